@@ -67,7 +67,8 @@ impl<'a> Arena<'a> {
                 );
             }
         }
-        let (start, length) = (Instant::now(), self.pace.jvm_warm_up);
+        let start = Instant::now();
+        let length = self.pace.jvm_warm_up;
         for &(contender, line) in turns.iter().cycle().take_while(|_| start.elapsed() < length) {
             self.turn(contender, line, WARM_UP_TURN).await;
         }
@@ -83,7 +84,8 @@ impl<'a> Arena<'a> {
             let masters = self.server.masters().into_iter().map(RedisServer::pid);
             SharedCore::confine(workers.chain(masters).collect())
         });
-        let (url, length) = (self.server.url(line.delay), self.pace.turn * line.turn_factor);
+        let url = self.server.url(line.delay);
+        let length = self.pace.turn * line.turn_factor;
         for &contender in &contenders {
             let starts_jvms = contender.needs_jvm() && self.workers[&contender].len() < line.processes;
             self.connect(contender, line, &url).await;
@@ -117,7 +119,8 @@ impl<'a> Arena<'a> {
     /// Runs the load in all workers of a contender at once, on names that were not used before.
     async fn turn(&mut self, contender: Contender, line: &Line, length: Duration) -> Figures {
         self.turns += 1;
-        let (name, before) = (format!("bench:{}", self.turns), self.server.totals().await);
+        let name = format!("bench:{}", self.turns);
+        let before = self.server.totals().await;
         let workers = self.workers.entry(contender).or_default();
         let start = Instant::now();
         for (index, worker) in workers.iter_mut().enumerate() {
@@ -129,7 +132,9 @@ impl<'a> Arena<'a> {
             };
             worker.start_load(&(name.clone() + &suffix), length, line.load);
         }
-        let (mut pairs, mut rate, mut longest_wait) = (0.0, 0.0, 0.0);
+        let mut pairs = 0.0;
+        let mut rate = 0.0;
+        let mut longest_wait = 0.0;
         for worker in workers.iter_mut() {
             let outcome = worker.outcome().await;
             pairs += outcome.pairs_in_time + f64::from(line.load.tasks);

@@ -102,7 +102,8 @@ impl Chart {
     pub(crate) fn draw(&self) -> String {
         let caption = "Each panel has its own scale, and its best value is bold.";
         let mut shapes = text(0.0, LINE_HEIGHT, GREY, "normal", caption);
-        let (mut width, mut y) = (LABEL_WIDTH, 4.5 * LINE_HEIGHT);
+        let mut width = LABEL_WIDTH;
+        let mut y = 4.5 * LINE_HEIGHT;
         let mut panels = Vec::new();
         for ChartColumn { line, heading, figures } in COLUMNS {
             shapes += &text(width, y - 2.0 * LINE_HEIGHT, GREY, "bold", heading[0]);

@@ -150,16 +150,21 @@ async fn crowd_rounds(server: &Server, series: &str, members: Members, size: u32
 
 /// Gathers and disperses one crowd, and returns the figures for each member.
 async fn run(server: &Server, worker: &mut Worker, name: &str, members: Members, size: u32) -> Figures {
-    let (before, pid) = (server.totals().await, worker.pid());
-    let (time_before, bytes_before) = (processor_time(pid), resident_bytes(pid));
+    let before = server.totals().await;
+    let pid = worker.pid();
+    let time_before = processor_time(pid);
+    let bytes_before = resident_bytes(pid);
     worker.ask(&format!("gather {name} {members:?} {size}")).await;
     // The other stores renew whole sessions.
     if members == Members::Holds && matches!(server, Server::Redis(_)) {
         tokio::time::sleep(RENEWAL_PERIOD).await;
     }
-    let (gathered, bytes, start) = (server.totals().await, resident_bytes(pid), Instant::now());
+    let gathered = server.totals().await;
+    let bytes = resident_bytes(pid);
+    let start = Instant::now();
     worker.ask("disperse").await;
-    let (elapsed, time) = (start.elapsed(), processor_time(pid));
+    let elapsed = start.elapsed();
+    let time = processor_time(pid);
     if members == Members::Holds {
         // What a keeper deletes when it closes does not count as left.
         worker.reconnect().await;

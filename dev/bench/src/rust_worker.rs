@@ -279,7 +279,8 @@ async fn run(clients: &[Client], url: &str, name: &str, length: Duration, load: 
         is_over: AtomicBool::new(false),
         held_shares: AtomicU32::new(0),
     });
-    let (start, mut tasks) = (Instant::now(), JoinSet::new());
+    let start = Instant::now();
+    let mut tasks = JoinSet::new();
     for (number, client) in (0..load.tasks).zip(clients.iter().cycle()) {
         let name = match load.names {
             Names::One => name.to_owned(),

@@ -209,7 +209,8 @@ impl Server {
     pub(crate) async fn flush(&self) -> Option<f64> {
         let mut total = None;
         for master in self.masters() {
-            let (mut commands, mut connection) = (redis::pipe(), master.connection().await);
+            let mut commands = redis::pipe();
+            let mut connection = master.connection().await;
             commands.atomic().cmd("DBSIZE").cmd("INFO").arg("memory");
             commands.cmd("FLUSHALL").arg("SYNC").ignore().cmd("INFO").arg("memory");
             let replies = commands.query_async(&mut connection).await;
@@ -239,7 +240,9 @@ fn install_servers(deployment: Deployment) {
 
 async fn redis_totals(masters: &[&RedisServer], masters_per_lock: usize) -> Figures {
     let mut scripts = 0;
-    let (mut seconds, mut keys, mut bytes) = (0.0, 0.0, 0.0);
+    let mut seconds = 0.0;
+    let mut keys = 0.0;
+    let mut bytes = 0.0;
     for master in masters {
         let info: String = master.query(&redis::cmd("INFO")).await;
         seconds += number(&info, "used_cpu_sys:") + number(&info, "used_cpu_user:");

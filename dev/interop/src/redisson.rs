@@ -86,7 +86,8 @@ fn build_folder() -> PathBuf {
 /// The command that runs the driver.
 #[track_caller]
 fn java(server: &RedisServer, times: Times, archive_option: &str) -> Command {
-    let (version, built) = (version(), build_folder());
+    let version = version();
+    let built = build_folder();
     let driver = built.join("driver.jar");
     assert!(
         driver.is_file(),

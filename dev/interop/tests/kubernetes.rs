@@ -53,7 +53,8 @@ async fn elected(candidacy: &mut Candidacy) {
 async fn shares_a_lease_with(library: &str) {
     const LEASE: Duration = Duration::from_secs(6);
     let cluster = KubernetesCluster::shared().await;
-    let (server, namespace) = (cluster.proxy_address(), cluster.fresh_namespace());
+    let server = cluster.proxy_address();
+    let namespace = cluster.fresh_namespace();
     let relay = Relay::start(server);
     let election = election(relay.address(), &namespace, LEASE);
 
@@ -63,7 +64,8 @@ async fn shares_a_lease_with(library: &str) {
     let mut candidacy = election.stand().unwrap();
     assert!(timeout(2 * LEASE, candidacy.changed()).await.is_err(), "two holders");
     let leader = election.leader().await.unwrap().unwrap();
-    assert_eq!((leader.candidate, leader.term), (format!("peer-{}", old.pid()), None));
+    assert_eq!(leader.candidate, format!("peer-{}", old.pid()));
+    assert_eq!(leader.term, None);
     old.close_input();
     elected(&mut candidacy).await;
 
@@ -80,7 +82,8 @@ async fn shares_a_lease_with(library: &str) {
     sleep(LEASE).await;
     assert_eq!(election.leader().await.unwrap().unwrap().term, None);
     let renewal = || cluster.lease(&namespace, NAME)["spec"]["renewTime"].take();
-    let (mut before_renewal, previous) = (Instant::now(), renewal());
+    let mut before_renewal = Instant::now();
+    let previous = renewal();
     wait_until("a renewal", TIMEOUT, async || {
         let asked = Instant::now();
         let is_renewed = renewal() != previous;
@@ -170,7 +173,8 @@ async fn count_requests(server: SocketAddr) -> (SocketAddr, Arc<AtomicUsize>) {
     let forward = move |mut client: TcpStream, requests: Arc<AtomicUsize>| async move {
         let mut upstream = TcpStream::connect(server).await?;
         client.set_nodelay(true).and(upstream.set_nodelay(true))?;
-        let ((mut from_client, mut to_client), (mut from_server, mut to_server)) = (client.split(), upstream.split());
+        let (mut from_client, mut to_client) = client.split();
+        let (mut from_server, mut to_server) = upstream.split();
         let counting = async {
             let mut chunk = Vec::with_capacity(1 << 16);
             while from_client.read_buf(&mut chunk).await? > 0 {

@@ -97,7 +97,8 @@ async fn from_rslock() {
         (quorum, format!("quorum://{hosts}?durable=true")),
     ] {
         let locks = LockManager::new(servers.iter().map(RedisServer::url).collect());
-        let (keeper, unprepared) = (connect(&url).unwrap(), Keeper::connect(&url).await.unwrap());
+        let keeper = connect(&url).unwrap();
+        let unprepared = Keeper::connect(&url).await.unwrap();
         let as_old_holder = async {
             let error = unprepared.mutex("lock:order:1").try_lock().await.unwrap_err();
             assert!(error.to_string().contains("Layout::Plain"), "{error}");
@@ -117,7 +118,8 @@ async fn from_rslock() {
 #[tokio::test]
 async fn work_keeps_the_lock_after_its_caller_is_cancelled() {
     let server = RedisServer::start();
-    let (locks, keeper) = (LockManager::new(vec![server.url()]), connect(&server.url()).unwrap());
+    let locks = LockManager::new(vec![server.url()]);
+    let keeper = connect(&server.url()).unwrap();
     let (begin, has_begun) = tokio::sync::oneshot::channel();
     let work = async move {
         begin.send(()).unwrap();
@@ -134,7 +136,8 @@ async fn work_keeps_the_lock_after_its_caller_is_cancelled() {
 #[tokio::test]
 async fn an_operator_can_free_a_lock_of_rslock() {
     let server = RedisServer::start();
-    let (locks, keeper) = (LockManager::new(vec![server.url()]), connect(&server.url()).unwrap());
+    let locks = LockManager::new(vec![server.url()]);
+    let keeper = connect(&server.url()).unwrap();
     for _ in 0..20 {
         let _lock = locks.lock("lock:order:1", Duration::from_secs(3_600)).await.unwrap();
         _ = keeper.force_unlock("lock:order:1").await.unwrap();
@@ -144,7 +147,8 @@ async fn an_operator_can_free_a_lock_of_rslock() {
 #[tokio::test]
 async fn from_set_nx() {
     let server = RedisServer::start();
-    let (mut redis, keeper) = (server.connection().await, connect(&server.url()).unwrap());
+    let mut redis = server.connection().await;
+    let keeper = connect(&server.url()).unwrap();
     for value in ["1", "", "web-7 4211", "8f0c5b1e-21a4-4be0-9cf1-0c8a5c2d7e11"] {
         assert!(set_nx(&mut redis, value).await.unwrap());
         assert_busy(keeper.clone()).await.unwrap();
@@ -170,10 +174,8 @@ async fn from_advisory_locks() {
     let url = server.url() + "?connect-timeout=20s";
     // One process of each release.
     let first = server.client().await;
-    let (second, third) = (
-        Keeper::connect(&url).await.unwrap(),
-        Keeper::connect(&url).await.unwrap(),
-    );
+    let second = Keeper::connect(&url).await.unwrap();
+    let third = Keeper::connect(&url).await.unwrap();
 
     let try_advisory = async || first.sql("SELECT pg_try_advisory_lock(42)").await == ["t"];
     assert!(try_advisory().await);

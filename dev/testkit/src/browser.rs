@@ -260,7 +260,8 @@ impl Drop for Browser {
     fn drop(&mut self) {
         // End the session first, or the browser would outlive the driver's process.
         if let Some(runtime) = self.runtime.take() {
-            let (client, (closed, has_closed)) = (self.client.clone(), mpsc::channel());
+            let client = self.client.clone();
+            let (closed, has_closed) = mpsc::channel();
             runtime.spawn(async move { closed.send(client.close().await.is_ok()) });
             let _ = has_closed.recv_timeout(TIMEOUT);
             runtime.shutdown_background();

@@ -97,7 +97,8 @@ impl KubernetesCluster {
     /// Kills a server if it runs, starts it, and waits until it is ready.
     pub async fn restart(&self, index: usize) {
         self.kill(index);
-        let (server, identity) = (&self.servers[index], &self.certificates.server);
+        let server = &self.servers[index];
+        let identity = &self.certificates.server;
         let mut command = Command::new(stores_folder().join("kube-apiserver"));
         command.args([
             &format!("--etcd-servers=http://{}", self.etcd.address(0)),

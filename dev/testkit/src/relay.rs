@@ -220,9 +220,11 @@ async fn serve(mut client: TcpStream, server: SocketAddr, state: Arc<State>) -> 
     let mut server = connect(server).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
-    let (mut requests, mut replies) = (Vec::new(), Vec::new());
+    let mut requests = Vec::new();
+    let mut replies = Vec::new();
     let mut releases = first.releases;
-    let (mut processes, mut silent) = (Vec::new(), first.to_swallow > 0);
+    let mut processes = Vec::new();
+    let mut silent = first.to_swallow > 0;
     loop {
         let now = changes.borrow_and_update().clone();
         if now.cuts != first.cuts {
@@ -250,7 +252,8 @@ async fn serve(mut client: TcpStream, server: SocketAddr, state: Arc<State>) -> 
             silent = tokio::task::block_in_place(|| processes.iter().any(|pid| was_opened_by(&client, *pid)));
         }
         let held = |direction: bool| (silent || direction).then_some(&state.held);
-        let ((from_client, to_client), (from_server, to_server)) = (client.split(), server.split());
+        let (from_client, to_client) = client.split();
+        let (from_server, to_server) = server.split();
         let undelivered = replies.len();
         let ended = tokio::select! {
             biased;

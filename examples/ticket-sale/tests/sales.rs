@@ -66,12 +66,18 @@ fn count(report: &Value, field: &str) -> u64 {
 
 fn assert_exact(report: &Value, stock: u64) {
     assert_eq!(
-        (
-            count(report, "sold"),
-            count(report, "oversold"),
-            count(report, "lost_updates")
-        ),
-        (stock, 0, 0),
+        count(report, "sold"),
+        stock,
+        "two holders may have sold one ticket: {report}"
+    );
+    assert_eq!(
+        count(report, "oversold"),
+        0,
+        "two holders may have sold one ticket: {report}"
+    );
+    assert_eq!(
+        count(report, "lost_updates"),
+        0,
         "two holders may have sold one ticket: {report}"
     );
 }

@@ -171,7 +171,8 @@ fn the_schema_is_printed_without_a_server() {
     }
     let output = lockkeeper(&["schema", "postgres://u:canary@host"]);
     let message = text(&output.stderr);
-    assert_eq!((output.status.code(), output.stdout.len()), (Some(64), 0));
+    assert_eq!(output.status.code(), Some(64));
+    assert_eq!(output.stdout.len(), 0);
     assert!(message.contains("a-z") && !message.contains("canary"), "{message}");
 }
 
@@ -224,7 +225,8 @@ fn there_is_no_default_server() {
             let mut program = Command::new(env!("CARGO_BIN_EXE_lockkeeper"));
             program.env_remove("LOCKKEEPER_URL").envs(empty);
             let output = program.args(line.split(' ')).output().expect("the CLI");
-            assert_eq!((output.status.code(), output.stdout.len()), (Some(64), 0), "{line}");
+            assert_eq!(output.status.code(), Some(64), "{line}");
+            assert_eq!(output.stdout.len(), 0, "{line}");
             assert!(text(&output.stderr).contains("set LOCKKEEPER_URL"), "{output:?}");
         }
     }

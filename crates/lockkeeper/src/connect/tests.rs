@@ -94,7 +94,8 @@ async fn any_address_will_do_with_tls(scheme: &str, host: &str, server: SocketAd
 /// The URL parameters for a client certificate. Its files last as long as the authority.
 fn identity(authority: &Authority) -> String {
     let client = authority.issue(&["client"]);
-    let (certificate, key) = (client.certificate().display(), client.key().display());
+    let certificate = client.certificate().display();
+    let key = client.key().display();
     format!("tls-cert={certificate}&tls-key={key}")
 }
 
@@ -146,7 +147,8 @@ async fn tls_verifies_the_name_at_every_address_of_a_store() {
 #[test(timed)]
 async fn a_keeper_on_etcd_does_not_wait_for_an_attempt_from_an_outage() {
     let ensemble = Ensemble::shared(Store::Etcd).await;
-    let (lost, healed) = (ensemble.relay(0), ensemble.relay(0));
+    let lost = ensemble.relay(0);
+    let healed = ensemble.relay(0);
     publish("outage.test", &[&lost]);
     lost.hold();
 

@@ -61,7 +61,8 @@ async fn the_clean_up_delays_only_releases_and_the_callers_of_its_names() {
         let (core, network) = client();
         let guard = acquire(&core, spec, BURST, WaitTimeout::Try).await.unwrap();
         abandon(&core, spec, 0..BURST);
-        let (before, began) = (network.sent(), Instant::now());
+        let before = network.sent();
+        let began = Instant::now();
         drop(guard);
         let _other = acquire(&core, spec, BURST + 1, WaitTimeout::Try).await.unwrap();
         assert_eq!(began.elapsed(), ROUND_TRIP);

@@ -83,7 +83,8 @@ fn tries(keeper: &Keeper, prefix: &str, count: usize) -> Vec<JoinHandle<(Result<
 /// The waiters use a hundred names, because the models copy a whole queue for each request.
 #[test(paused, model = bursts_of(BURST), long = bursts_of(LARGE_BURST))]
 async fn fair_waiters_queue_and_an_unrelated_hold_stays_held((family, count): (Family, usize)) {
-    let (_seeded, network) = (seed(1), Network::new());
+    let _seeded = seed(1);
+    let network = Network::new();
     let [keeper, other] = keepers(&network, family).await;
     let name = |number: usize| format!("hot{}", number % 100);
     let held = join_all((0..100).map(async |number| other.fair_mutex(name(number)).lock().await.unwrap())).await;
@@ -101,9 +102,11 @@ async fn fair_waiters_queue_and_an_unrelated_hold_stays_held((family, count): (F
 
 #[test(paused, model = bursts_of(BURST), long = bursts_of(LARGE_BURST))]
 async fn every_try_on_a_free_name_succeeds_and_delays_no_release((family, count): (Family, usize)) {
-    let (_seeded, network) = (seed(1), Network::new());
+    let _seeded = seed(1);
+    let network = Network::new();
     let [keeper, _] = keepers(&network, family).await;
-    let (unrelated, released) = (unrelated_hold(&keeper).await, keeper.mutex("released").lock().await);
+    let unrelated = unrelated_hold(&keeper).await;
+    let released = keeper.mutex("released").lock().await;
     let tries = tries(&keeper, "row", count);
     sleep(ms(100)).await;
     let (unlocked, took) = timed(released.unwrap().unlock()).await;
@@ -121,7 +124,8 @@ async fn every_try_on_a_free_name_succeeds_and_delays_no_release((family, count)
 
 #[test(paused, model = bursts_of(BURST * 3 / 2), long = bursts_of(LARGE_BURST))]
 async fn a_burst_of_unlocks_delays_no_renewal((family, count): (Family, usize)) {
-    let (_seeded, network) = (seed(1), Network::new());
+    let _seeded = seed(1);
+    let network = Network::new();
     let [keeper, _] = keepers(&network, family).await;
     let tries = join_all(tries(&keeper, "row", count)).await;
     let unrelated = unrelated_hold(&keeper).await;
@@ -134,12 +138,14 @@ async fn a_burst_of_unlocks_delays_no_renewal((family, count): (Family, usize)) 
 
 #[test(paused, model = FAMILIES)]
 async fn queued_callers_report_a_frozen_server_on_time(family: Family) {
-    let (_seeded, network) = (seed(1), Network::new());
+    let _seeded = seed(1);
+    let network = Network::new();
     let [keeper, _] = keepers(&network, family).await;
     network.freeze(0);
     let tries = tries(&keeper, "row", BURST);
     sleep(ms(1)).await;
-    let (bounded, unbounded) = (keeper.mutex("limited").max_wait(ms(700)), keeper.mutex("unlimited"));
+    let bounded = keeper.mutex("limited").max_wait(ms(700));
+    let unbounded = keeper.mutex("unlimited");
     let (bounded, unbounded) = tokio::join!(timed(bounded.lock()), timed(unbounded.lock()));
     let tries = join_all(tries).await.into_iter().map(|tried| (tried.unwrap(), secs(2)));
     for ((ended, took), expected) in tries.chain([(bounded, ms(700)), (unbounded, secs(10))]) {
@@ -150,7 +156,8 @@ async fn queued_callers_report_a_frozen_server_on_time(family: Family) {
 
 #[test(paused, model = FAMILIES)]
 async fn a_timeout_covers_the_queue_and_leaves_nothing_behind(family: Family) {
-    let (_seeded, network) = (seed(1), Network::new());
+    let _seeded = seed(1);
+    let network = Network::new();
     let [keeper, other] = keepers(&network, family).await;
     // This opens the session of the tries.
     let _first = join_all(tries(&keeper, "first", 1)).await;
@@ -181,10 +188,12 @@ async fn a_silent_shard_delays_no_other_and_is_not_hidden_by_it() {
         let (guard, took) = timed(client.mutex("healthy").lock()).await;
         drop(guard.unwrap());
         sleep(ROUND_TRIP).await;
-        assert_eq!((took, redis.server().exists("healthy")), (ROUND_TRIP, false));
+        assert_eq!(took, ROUND_TRIP);
+        assert!(!redis.server().exists("healthy"));
     }
     for (ended, took) in join_all(silent).await.into_iter().map(Result::unwrap) {
-        assert_eq!((ended.unwrap_err().is_unreachable(), took), (true, secs(2)));
+        assert!(ended.unwrap_err().is_unreachable());
+        assert_eq!(took, secs(2));
     }
 }
 
@@ -218,7 +227,8 @@ async fn a_try_is_retried_while_the_server_answers_others() {
 /// A batch job takes the same names in each round, so a caller waits for every one of the releases.
 #[test(paused, model = [(Family::Redis, BURST * 3 / 2)], long = bursts_of(LARGE_BURST))]
 async fn a_burst_of_awaited_releases_delays_no_renewal((family, count): (Family, usize)) {
-    let (_seeded, network) = (seed(1), Network::new());
+    let _seeded = seed(1);
+    let network = Network::new();
     let [keeper, _] = keepers(&network, family).await;
     let first_round = join_all(tries(&keeper, "row", count)).await;
     let unrelated = unrelated_hold(&keeper).await;
@@ -231,7 +241,8 @@ async fn a_burst_of_awaited_releases_delays_no_renewal((family, count): (Family,
 
 #[test(paused, model = bursts_of(BURST * 3 / 2))]
 async fn a_burst_of_operations_delays_no_renewal((family, count): (Family, usize)) {
-    let (_seeded, network) = (seed(1), Network::new());
+    let _seeded = seed(1);
+    let network = Network::new();
     let [keeper, _] = keepers(&network, family).await;
     let unrelated = unrelated_hold(&keeper).await;
     let latches = (0..count).map(|number| keeper.latch(format!("latch{number}")));
@@ -249,7 +260,8 @@ async fn chatty_hold(keeper: &Keeper) -> MutexGuard {
 #[test(paused, model = [false, true])]
 async fn an_unlock_that_is_not_polled_blocks_no_later_caller(waits: bool) {
     let client = SimulatedRedis::new(Layout::Redisson).client();
-    let (_chatty, mutex) = (chatty_hold(&client).await, client.mutex("a"));
+    let _chatty = chatty_hold(&client).await;
+    let mutex = client.mutex("a");
     let mut stalled = Box::pin(mutex.lock().await.unwrap().unlock());
     assert!(poll_immediate(&mut stalled).await.is_none());
     let (guard, took) = if waits {
@@ -274,7 +286,8 @@ async fn reading_a_leader_ends_although_the_server_answers_others() {
 /// Another machine has run the job, and its period has ended when this keeper's burst has.
 #[test(paused, model = FAMILIES)]
 async fn a_job_that_queues_beyond_its_period_does_not_run_again(family: Family) {
-    let (_seeded, network) = (seed(1), Network::new());
+    let _seeded = seed(1);
+    let network = Network::new();
     let [keeper, other] = keepers(&network, family).await;
     let [late, early] = [&keeper, &other].map(|keeper| keeper.job("job").once_per(secs(1)).due(hour(0)));
     assert!(runs(&early).await.unwrap());
@@ -287,7 +300,8 @@ async fn a_job_that_queues_beyond_its_period_does_not_run_again(family: Family) 
 
 #[test(paused)]
 async fn a_refused_release_is_retried_during_a_burst() {
-    let (_seeded, network) = (seed(1), Network::new());
+    let _seeded = seed(1);
+    let network = Network::new();
     let [keeper, other] = keepers(&network, Family::Redis).await;
     let guard = keeper.mutex("dropped").lock().await.unwrap();
     network
@@ -303,7 +317,8 @@ async fn a_refused_release_is_retried_during_a_burst() {
 
 #[test(paused)]
 async fn a_waiter_does_not_queue_behind_a_burst() {
-    let (_seeded, network) = (seed(1), Network::new());
+    let _seeded = seed(1);
+    let network = Network::new();
     let [keeper, other] = keepers(&network, Family::Redis).await;
     // The lease expires, so there is no hand-off and the waiter must ask.
     let _held = other.mutex("a").lease(Lease::fixed(secs(1))).lock().await.unwrap();

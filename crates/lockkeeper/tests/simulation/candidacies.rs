@@ -61,13 +61,15 @@ async fn a_leader_that_is_cut_off_steps_down_first_and_stands_by(store: Store) {
 /// No task runs between the jump of the clock and the question.
 #[test(paused, model = STORES)]
 async fn the_clock_alone_ends_a_term(store: Store) {
-    let (fleet, clock) = (Fleet::on(store, 1), SteeredClock::running());
+    let fleet = Fleet::on(store, 1);
+    let clock = SteeredClock::running();
     let mut candidacy = stand(&fleet.process(Keeper::builder().clock(clock.clone())).1);
     candidacy.changed().await.unwrap();
     clock.put_forward(candidacy.hold().unwrap().remaining() - ms(1));
     assert!(candidacy.is_leader());
     clock.put_forward(ms(1));
-    assert_eq!((candidacy.is_leader(), candidacy.term()), (false, None));
+    assert!(!candidacy.is_leader());
+    assert_eq!(candidacy.term(), None);
 }
 
 #[test(paused, model = STORES)]

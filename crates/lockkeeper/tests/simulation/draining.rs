@@ -34,7 +34,8 @@ struct Pair {
 
 impl Pair {
     fn on(store: Store) -> Self {
-        let (fleet, clock) = (Fleet::on(store, 1), WallClock::at("2027-01-10 09:59:59"));
+        let fleet = Fleet::on(store, 1);
+        let clock = WallClock::at("2027-01-10 09:59:59");
         let [(link, closing), (_, other)] = [(); 2].map(|()| fleet.process(Keeper::builder().clock(clock.clone())));
         Self {
             link,
@@ -127,7 +128,8 @@ async fn running_work_finishes_once_whichever_reply_is_lost(store: Store) {
     let log = Warnings::collect();
     let requests = assert_drains(store, None).await;
     assert_eq!(log.count_info(r#"count=2 names=["job", "order"]"#), 1);
-    assert_eq!((log.count_info("a run of a job has succeeded"), log.count("")), (1, 0));
+    assert_eq!(log.count_info("a run of a job has succeeded"), 1);
+    assert_eq!(log.count(""), 0);
     for number in 1..=requests {
         for fault in [Fault::LoseReply, Fault::Lose] {
             assert_drains(store, Some((number, fault))).await;
@@ -139,7 +141,8 @@ async fn running_work_finishes_once_whichever_reply_is_lost(store: Store) {
 async fn terms_end_at_once_and_no_job_starts_but_other_calls_are_served(store: Store) {
     let pair = Pair::on(store);
     let keeper = &pair.closing;
-    let (_leading, candidacy) = (lead(keeper), keeper.election("standing").stand().unwrap());
+    let _leading = lead(keeper);
+    let candidacy = keeper.election("standing").stand().unwrap();
     let _due_during_the_drain = pair.repeat(keeper.job("job").once_per(secs(7)).at_most_once());
     pair.abandon_payment().await;
     let closed = pair.close();
@@ -172,7 +175,8 @@ async fn at_most_once_runs_if_the_keeper_closes_during_the_write_of_its_mark(sto
 
 #[test(paused, model = STORES)]
 async fn the_loops_return_when_a_dropped_close_has_finished(store: Store) {
-    let (pair, log) = (Pair::on(store), Warnings::collect());
+    let pair = Pair::on(store);
+    let log = Warnings::collect();
     let loops = [lead(&pair.closing), pair.repeat(job(&pair.closing))];
     let _guard = pair.closing.mutex("row").lock().await.unwrap();
     sleep(secs(2)).await;
@@ -192,7 +196,9 @@ async fn the_loops_return_when_a_dropped_close_has_finished(store: Store) {
 async fn draining_work_may_close_its_keeper_and_start_more_work(store: Store) {
     for caller in ["repeat", "run", "carry"] {
         let pair = Pair::on(store);
-        let (keeper, events, leading) = (pair.closing.clone(), Arc::clone(&pair.events), lead(&pair.closing));
+        let keeper = pair.closing.clone();
+        let events = Arc::clone(&pair.events);
+        let leading = lead(&pair.closing);
         let closing = async move |_| {
             let inner_loop = keeper.election("inner").lead(|_| pending::<Result<(), Error>>());
             keeper.close().await;
@@ -238,19 +244,22 @@ async fn each_keeper_drains_the_work_under_its_own_locks() {
 
 #[test(paused, model = STORES)]
 async fn close_within_cancels_hung_work_in_time_for_its_margin_and_release(store: Store) {
-    let (pair, log) = (Pair::on(store), Warnings::collect());
+    let pair = Pair::on(store);
+    let log = Warnings::collect();
     spawn(job(&pair.closing).margin(secs(3)).repeat(async |run| {
         stop_slowly(run.hold().clone(), secs(3_600));
         pending::<Result<(), Error>>().await
     }));
     sleep(secs(2)).await;
-    let (unlimited, standby) = (pair.close(), locking(&pair.other.mutex("job")));
+    let unlimited = pair.close();
+    let standby = locking(&pair.other.mutex("job"));
     sleep(secs(600)).await;
     assert!(!unlimited.is_finished() && !standby.is_finished());
 
     let (report, took) = timed(pair.closing.close_within(secs(20))).await;
     assert_just_after(took, secs(19));
-    assert_eq!((report.freed, report.timed_out), (vec!["job".to_owned()], false));
+    assert_eq!(report.freed, ["job"]);
+    assert!(!report.timed_out);
     soon("the first call", unlimited).await.unwrap();
     drop(soon("the lock", standby).await.unwrap().unwrap());
     assert_eq!(
@@ -284,7 +293,8 @@ async fn an_outage_ends_the_drain_with_the_lease(store: Store) {
 
 #[test(paused)]
 async fn only_a_loop_that_is_called_after_close_fails_and_not_at_once() {
-    let (pair, log) = (Pair::on(None), Warnings::collect());
+    let pair = Pair::on(None);
+    let log = Warnings::collect();
     let loops = || [lead(&pair.closing), pair.repeat(job(&pair.closing))];
     let not_yet_polled = loops();
     pair.closing.close().await;
@@ -303,7 +313,8 @@ async fn only_a_loop_that_is_called_after_close_fails_and_not_at_once() {
 #[test(paused, model = STORES)]
 async fn an_idle_loop_inside_carried_work_does_not_delay_the_drain(store: Store) {
     let pair = Pair::on(store);
-    let (mutex, job) = (pair.closing.mutex("row"), job(&pair.closing));
+    let mutex = pair.closing.mutex("row");
+    let job = job(&pair.closing);
     let carrying: Task = spawn(async move { mutex.carry(|_| job.repeat(|_| succeeding(async {}))).await });
     sleep(secs(5)).await;
     assert!(timed(pair.closing.close()).await.1 < secs(1));

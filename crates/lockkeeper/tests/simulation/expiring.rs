@@ -44,7 +44,8 @@ async fn local_waiters_wait_for_the_expiry_and_nothing_is_logged(store: Store) {
     let (_, keeper) = fleet.process(Keeper::builder());
     assert_local_waiters_get_one_lease_each(keeper.mutex("a")).await;
     assert_local_waiters_get_one_lease_each(keeper.fair_mutex("b")).await;
-    assert_eq!((warnings.count(""), keeper.stats().lost), (0, 0));
+    assert_eq!(warnings.count(""), 0);
+    assert_eq!(keeper.stats().lost, 0);
 }
 
 #[test(paused)]

@@ -27,7 +27,8 @@ struct Desk {
 impl Desk {
     /// Starts a candidate whose work needs half a second to stop.
     fn candidate(&self, keeper: &Keeper) -> JoinHandle<Result<(), Error>> {
-        let (seat, was_shared) = (Arc::clone(&self.seat), Arc::clone(&self.was_shared));
+        let seat = Arc::clone(&self.seat);
+        let was_shared = Arc::clone(&self.was_shared);
         spawn(keeper.election("jobs").margin(secs(2)).lead(async move |hold| {
             let seated = seat.try_lock();
             was_shared.fetch_or(seated.is_err(), Relaxed);
@@ -46,7 +47,9 @@ impl Desk {
 #[test(paused, model = STORES)]
 async fn leaders_outlast_outages_and_log_each_once(store: Store) {
     for fault in [Fault::RefuseConnection, Fault::Lose] {
-        let (fleet, desk, warnings) = (Fleet::on(store, 1), Desk::default(), Warnings::collect());
+        let fleet = Fleet::on(store, 1);
+        let desk = Desk::default();
+        let warnings = Warnings::collect();
         let keepers = [(); 2].map(|()| fleet.process(Keeper::builder()).1);
         let candidates = keepers.each_ref().map(|keeper| desk.candidate(keeper));
         for earlier_outages in 0..2 {
@@ -68,7 +71,8 @@ async fn leaders_outlast_outages_and_log_each_once(store: Store) {
 
 #[test(paused, model = STORES)]
 async fn a_missing_permission_ends_only_a_candidate_that_was_never_served(store: Store) {
-    let (fleet, desk) = (Fleet::on(store, 1), Desk::default());
+    let fleet = Fleet::on(store, 1);
+    let desk = Desk::default();
     let candidate = || desk.candidate(&fleet.process(Keeper::builder()).1);
     let leader_and_standby = [candidate(), candidate()];
     assert!(desk.is_taken_after(1).await);
@@ -84,7 +88,9 @@ async fn a_missing_permission_ends_only_a_candidate_that_was_never_served(store:
 #[test(paused, model = STORES)]
 async fn the_standby_leads_only_when_the_old_work_has_stopped(store: Store) {
     for (is_cancelled, is_closed) in [(false, true), (true, false), (true, true)] {
-        let (fleet, desk, warnings) = (Fleet::on(store, 1), Desk::default(), Warnings::collect());
+        let fleet = Fleet::on(store, 1);
+        let desk = Desk::default();
+        let warnings = Warnings::collect();
         let [keeper, standby] = [(); 2].map(|()| fleet.process(Keeper::builder()).1);
         let leader = desk.candidate(&keeper);
         assert!(desk.is_taken_after(1).await);
@@ -101,11 +107,11 @@ async fn the_standby_leads_only_when_the_old_work_has_stopped(store: Store) {
 
 #[test(paused, model = STORES)]
 async fn work_that_returns_because_its_term_is_lost_gets_another(store: Store) {
-    let (fleet, clock, terms) = (Fleet::on(store, 1), SteeredClock::running(), Cell::new(0));
-    let (keeper, warnings) = (
-        fleet.process(Keeper::builder().clock(clock.clone())).1,
-        Warnings::collect(),
-    );
+    let fleet = Fleet::on(store, 1);
+    let clock = SteeredClock::running();
+    let terms = Cell::new(0);
+    let keeper = fleet.process(Keeper::builder().clock(clock.clone())).1;
+    let warnings = Warnings::collect();
     let leading = keeper.election("jobs").lead(async |hold| {
         terms.update(|count| count + 1);
         if terms.get() == 1 {
@@ -115,12 +121,15 @@ async fn work_that_returns_because_its_term_is_lost_gets_another(store: Store) {
         pending().await
     });
     timeout(secs(60), leading).await.unwrap_err();
-    assert_eq!((terms.get(), warnings.count("has returned")), (2, 0));
+    assert_eq!(terms.get(), 2);
+    assert_eq!(warnings.count("has returned"), 0);
 }
 
 #[test(paused, model = STORES)]
 async fn any_end_of_the_work_is_logged_and_followed_by_a_growing_pause(store: Store) {
-    let (fleet, warnings, starts) = (Fleet::on(store, 1), Warnings::collect(), RefCell::new(Vec::new()));
+    let fleet = Fleet::on(store, 1);
+    let warnings = Warnings::collect();
+    let starts = RefCell::new(Vec::new());
     let keeper = fleet.process(Keeper::builder()).1;
     let leading = keeper.election("jobs").lead(async |_hold| {
         starts.borrow_mut().push(Instant::now());
@@ -165,7 +174,8 @@ async fn a_panic_while_the_work_is_cancelled_ends_no_loop() {
             panic!("not committed");
         }
     }
-    let (keeper, warnings) = (Keeper::embedded(), Warnings::collect());
+    let keeper = Keeper::embedded();
+    let warnings = Warnings::collect();
     let leading = spawn(keeper.election("jobs").max_hold(secs(5)).lead(async |_hold| {
         let _transaction = PanicOnDrop;
         pending::<Result<(), Error>>().await
@@ -179,7 +189,9 @@ async fn a_panic_while_the_work_is_cancelled_ends_no_loop() {
 /// On another thread, a call inside the work can fail with `Closed` before the work is cancelled.
 #[test(paused)]
 async fn work_that_fails_because_the_keeper_is_closing_ends_the_loop_cleanly() {
-    let (keeper, warnings, seen) = (Keeper::embedded(), Warnings::collect(), Cell::new(None));
+    let keeper = Keeper::embedded();
+    let warnings = Warnings::collect();
+    let seen = Cell::new(None);
     let leading = keeper.election("jobs").lead(async |_hold| {
         let report = keeper.close().now_or_never();
         let locked = keeper.mutex("row").lock().await.map(drop);

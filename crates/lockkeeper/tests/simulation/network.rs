@@ -46,11 +46,13 @@ async fn each_fault_has_its_effect() {
 #[test(paused)]
 async fn a_rule_fires_at_its_match_and_holds_until_it_is_released() {
     let redis = SimulatedRedis::new(Layout::Redisson);
-    let (client, other) = (redis.client(), redis.client());
+    let client = redis.client();
+    let other = redis.client();
     let held = client.link.on(acquires("a")).nth(2).hold_requests();
     for mutex in [other.mutex("a"), client.mutex("b"), client.mutex("a")] {
         let (unlocked, took) = timed(async { mutex.lock().await?.unlock().await }).await;
-        assert_eq!((unlocked.unwrap(), took), (Unlocked::Freed, ROUND_TRIP * 2));
+        assert_eq!(unlocked.unwrap(), Unlocked::Freed);
+        assert_eq!(took, ROUND_TRIP * 2);
     }
     let locked = locking(&client.mutex("a"));
     held.fired().await;
@@ -61,7 +63,8 @@ async fn a_rule_fires_at_its_match_and_holds_until_it_is_released() {
     let (guard, at) = locked.await.unwrap().unwrap();
     assert_eq!(at - released, ROUND_TRIP);
     assert_eq!(redis.server().holder("a").as_deref(), Some(guard.owner()));
-    assert_eq!((held.times_fired(), client.traffic("a")), (1, [2, 0, 1]));
+    assert_eq!(held.times_fired(), 1);
+    assert_eq!(client.traffic("a"), [2, 0, 1]);
 }
 
 #[test(paused)]
@@ -90,7 +93,8 @@ async fn a_request_after_its_use_by_is_refused() {
 #[test(paused)]
 async fn a_crashed_process_sends_nothing_and_loses_its_subscriptions() {
     let redis = SimulatedRedis::new(Layout::Redisson);
-    let (client, other) = (redis.client(), redis.client());
+    let client = redis.client();
+    let other = redis.client();
     let _theirs = other.mutex("theirs").lock().await.unwrap();
     let guard = client.mutex("own").lock().await.unwrap();
     drop(locking(&client.mutex("theirs")));
@@ -99,14 +103,16 @@ async fn a_crashed_process_sends_nothing_and_loses_its_subscriptions() {
     redis.network.clear_log();
     drop(guard);
     sleep(secs(20)).await;
-    assert_eq!((client.link.log(), redis.server().channels()), (vec![], vec![]));
+    assert_eq!(client.link.log(), vec![]);
+    assert_eq!(redis.server().channels(), [""; 0]);
     assert!(redis.server().exists("own"));
 }
 
 #[test(paused)]
 async fn a_waiter_subscribes_again_after_a_partition() {
     let redis = SimulatedRedis::new(Layout::Redisson);
-    let (client, guard) = (redis.client(), redis.lock_after_waiting("a").await);
+    let client = redis.client();
+    let guard = redis.lock_after_waiting("a").await;
     let waiting = locking(&client.mutex("a"));
     sleep(ROUND_TRIP * 4).await;
     client.link.partition_for(secs(3));
@@ -124,7 +130,8 @@ async fn keys_expire_by_the_clock_of_the_server() {
     server.set_text("long", "", Some(secs(10)));
     server.step_clock_forward(secs(2));
     server.step_clock_back(secs(5));
-    assert_eq!((server.ttl("short"), server.ttl("long")), (None, Some(secs(13))));
+    assert_eq!(server.ttl("short"), None);
+    assert_eq!(server.ttl("long"), Some(secs(13)));
 }
 
 #[test(paused)]
@@ -157,10 +164,8 @@ async fn a_holder_keeps_its_name_after_a_crash() {
         let operator = redis.client();
         let mut found = operator.inspect("a").await.unwrap();
         operator.look_up_holder_connections([&mut found]).await;
-        let (described, expected) = (
-            found.holders[0].to_string(),
-            format!("model on host-0 (pid 0) for 0s, {ending}"),
-        );
+        let described = found.holders[0].to_string();
+        let expected = format!("model on host-0 (pid 0) for 0s, {ending}");
         assert_eq!(described, expected);
         holder.link.crash();
     }

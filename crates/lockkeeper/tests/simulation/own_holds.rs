@@ -47,7 +47,8 @@ async fn only_the_holders_own_errors_name_this_process(store: Store) {
 #[test(paused)]
 async fn an_expired_hold_or_one_of_several_names_is_not_blamed() {
     let redis = SimulatedRedis::new(Layout::Redisson);
-    let (client, other) = (redis.client(), redis.client());
+    let client = redis.client();
+    let other = redis.client();
     let fair = client.fair_mutex("fair").lease(Lease::fixed(secs(1)));
     let _own = (fair.lock().await.unwrap(), client.mutex("a").lock().await.unwrap());
     sleep(secs(2)).await;
@@ -130,5 +131,6 @@ async fn waits_that_no_scope_would_end_are_not_logged() {
     spawn(async move { election.campaign().await });
     spawn(async move { semaphore.acquire().await });
     sleep(secs(100)).await;
-    assert_eq!((keeper.stats().waiting, warnings.count(ADVICE)), (5, 0));
+    assert_eq!(keeper.stats().waiting, 5);
+    assert_eq!(warnings.count(ADVICE), 0);
 }

@@ -14,7 +14,8 @@ const PAUSE: Duration = secs(70);
 
 #[test(paused)]
 async fn a_paused_caller_does_not_retry_a_change_that_the_server_has_forgotten() {
-    let (_seeded, network) = (seed(1), Network::new());
+    let _seeded = seed(1);
+    let network = Network::new();
     let [(keeper, link), _] = keepers(&network, SlowStore::Redis);
     link.set_latency(Duration::ZERO);
     let latch = keeper.latch("a");
@@ -31,7 +32,8 @@ async fn a_paused_caller_does_not_retry_a_change_that_the_server_has_forgotten()
 
 #[test(paused, model = models())]
 async fn the_pause_of_a_caller_is_no_silence_of_the_server(store: SlowStore) {
-    let (_seeded, network) = (seed(1), Network::new());
+    let _seeded = seed(1);
+    let network = Network::new();
     let [(keeper, link), _] = keepers(&network, store);
     // After a real pause, the timer can fire before the reply is read.
     let lost = link.on(Matcher::requests().named("a")).lose_replies();
@@ -153,7 +155,8 @@ async fn the_unanswered_request_of_one_waiter_does_not_fail_the_next() {
 /// The timers of tokio stand still while the machine sleeps.
 #[test(paused)]
 async fn the_grant_of_another_caller_after_a_suspend_ends_no_doubt() {
-    let (redis, clock) = (SimulatedRedis::new(Layout::Redisson), SteeredClock::running());
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let clock = SteeredClock::running();
     let client = redis.client_from(Keeper::builder().clock(clock.clone()));
     client.link.set_latency(Duration::ZERO);
     let semaphore = counter(&client, 3).await.max_wait(secs(600));

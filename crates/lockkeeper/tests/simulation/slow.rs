@@ -45,7 +45,8 @@ pub(crate) fn keepers(network: &Network, store: SlowStore) -> [(Keeper, Link); 2
 #[test(paused, model = models())]
 async fn a_slow_server_costs_no_hold_and_serves_a_waiter(store: SlowStore) {
     for delays_requests in [true, false] {
-        let (_seeded, network) = (seed(1), Network::new());
+        let _seeded = seed(1);
+        let network = Network::new();
         let [(holder, _), (other, _)] = keepers(&network, store);
         let guard = holder.mutex("a").lock().await.unwrap();
         let faults = network.on(Matcher::any());
@@ -57,7 +58,8 @@ async fn a_slow_server_costs_no_hold_and_serves_a_waiter(store: SlowStore) {
         let free = timed(other.mutex("b").lock()).await.0.unwrap();
         let waiter = locking(&other.mutex("a"));
         sleep(secs(120)).await;
-        assert_eq!([guard.state(), free.state()], [HoldState::Held, HoldState::Held]);
+        assert_eq!(guard.state(), HoldState::Held);
+        assert_eq!(free.state(), HoldState::Held);
         guard.unlock().await.unwrap();
         let (next, _) = timeout(secs(20), waiter).await.unwrap().unwrap().unwrap();
         sleep(secs(60)).await;
@@ -68,7 +70,8 @@ async fn a_slow_server_costs_no_hold_and_serves_a_waiter(store: SlowStore) {
 #[test(paused, model = models())]
 async fn a_request_with_a_longer_timeout_is_still_revoked(store: SlowStore) {
     for cancelled_after in (500..10_000).step_by(500).map(ms) {
-        let (_seeded, network) = (seed(1), Network::new());
+        let _seeded = seed(1);
+        let network = Network::new();
         let [(caller, link), (other, _)] = keepers(&network, store);
         let slow = link.on(Matcher::any()).delay_requests(DELAY);
         drop(timeout(cancelled_after, caller.mutex("a").lock()).await);
@@ -81,7 +84,8 @@ async fn a_request_with_a_longer_timeout_is_still_revoked(store: SlowStore) {
 
 #[test(paused, model = [SlowStore::Redis])]
 async fn a_long_lease_bears_a_slower_server_but_an_outage_does_not_prolong_its_revocation(store: SlowStore) {
-    let (_seeded, network) = (seed(1), Network::new());
+    let _seeded = seed(1);
+    let network = Network::new();
     let [(keeper, link), _] = keepers(&network, store);
     let slow = link.on(Matcher::any()).delay_requests(secs(5));
     let guard = keeper
@@ -99,7 +103,8 @@ async fn a_long_lease_bears_a_slower_server_but_an_outage_does_not_prolong_its_r
 
 #[test(paused, model = [SlowStore::Redis])]
 async fn a_participant_with_a_long_lease_bears_a_slower_server(store: SlowStore) {
-    let (_seeded, network) = (seed(1), Network::new());
+    let _seeded = seed(1);
+    let network = Network::new();
     let [(keeper, link), _] = keepers(&network, store);
     // With the default lease, a request times out after 3.75 seconds at most.
     let _slow = link.on(Matcher::any()).delay_requests(secs(5));
@@ -114,7 +119,8 @@ async fn a_participant_with_a_long_lease_bears_a_slower_server(store: SlowStore)
 
 #[test(paused, model = [SlowStore::Redis, SlowStore::Session(Flavour::Postgres)])]
 async fn a_last_retry_that_has_too_little_time_does_not_hide_a_refusal(store: SlowStore) {
-    let (_seeded, network) = (seed(1), Network::new());
+    let _seeded = seed(1);
+    let network = Network::new();
     let [(keeper, link), _] = keepers(&network, store);
     let _guard = keeper.mutex("first").lock().await.unwrap();
     link.set_latency(ms(350));
@@ -138,7 +144,8 @@ async fn beside_quick_calls<T>(keeper: &Keeper, call: impl Future<Output = T>) -
 async fn a_read_that_always_takes_longer_than_its_timeout_ends(store: SlowStore) {
     // A session has its own timeout, which the quick calls keep short.
     for (delay, succeeds) in [(secs(4), matches!(store, SlowStore::Redis)), (secs(300), false)] {
-        let (_seeded, network) = (seed(1), Network::new());
+        let _seeded = seed(1);
+        let network = Network::new();
         let [(keeper, link), _] = keepers(&network, store);
         let _slow = link.on(Matcher::requests().named("slow")).delay_replies(delay);
         let result = beside_quick_calls(&keeper, keeper.latch("slow").wait()).await;
@@ -148,8 +155,10 @@ async fn a_read_that_always_takes_longer_than_its_timeout_ends(store: SlowStore)
 
 #[test(paused)]
 async fn an_unanswered_wait_times_out_only_at_its_own_timeout() {
-    let (_seeded, network) = (seed(1), Network::new());
-    let (link, builder) = (network.link(), Keeper::builder().unreachable_after(Duration::MAX));
+    let _seeded = seed(1);
+    let network = Network::new();
+    let link = network.link();
+    let builder = Keeper::builder().unreachable_after(Duration::MAX);
     let keeper = RedisModel::new(&network).keeper_with(&link, builder, ModelOptions::default());
     let _silent = link.on(Matcher::requests().named("a")).black_hole();
     let (result, took) = beside_quick_calls(&keeper, timed(keeper.latch("a").max_wait(secs(400)).wait())).await;
@@ -163,7 +172,8 @@ async fn an_unanswered_wait_times_out_only_at_its_own_timeout() {
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_retried_query_gets_the_answer_that_came_too_late(flavour: Flavour) {
-    let (_seeded, network) = (seed(1), Network::new());
+    let _seeded = seed(1);
+    let network = Network::new();
     let [(keeper, link), _] = keepers(&network, SlowStore::Session(flavour));
     // Opening the session and reading the latch take longer together than the first request may.
     let _slow = link.on(Matcher::requests()).delay_replies(ms(1_500));
@@ -174,7 +184,8 @@ async fn a_retried_query_gets_the_answer_that_came_too_late(flavour: Flavour) {
 #[test(paused, model = [SlowStore::Redis, SlowStore::Session(Flavour::Postgres)])]
 async fn a_long_outage_does_not_count_one_arrival_in_two_rounds(store: SlowStore) {
     for outage in [20, 59, 61, 95, 200].map(secs) {
-        let (_seeded, network) = (seed(1), Network::new());
+        let _seeded = seed(1);
+        let network = Network::new();
         let [(cut_off, link), (other, _)] = keepers(&network, store);
         let [once, twice] = [&cut_off, &other].map(|keeper| keeper.barrier("a", 2).max_wait(secs(600)));
         let _lost = link.on(Matcher::requests().named("a")).nth(1).lose_replies();
@@ -194,7 +205,8 @@ async fn a_long_outage_does_not_count_one_arrival_in_two_rounds(store: SlowStore
 
 #[test(paused, model = [true, false])]
 async fn an_arrival_that_cannot_have_run_is_retried_for_as_long_as_the_caller_allows(has_timeout: bool) {
-    let (_seeded, network) = (seed(1), Network::new());
+    let _seeded = seed(1);
+    let network = Network::new();
     let builder = Keeper::builder().unreachable_after(secs(if has_timeout { 10 } else { 600 }));
     let link = network.link();
     let keeper = RedisModel::new(&network).keeper_with(&link, builder, ModelOptions::default());
@@ -213,7 +225,8 @@ async fn an_arrival_that_cannot_have_run_is_retried_for_as_long_as_the_caller_al
 
 #[test(paused)]
 async fn a_participant_retries_within_its_lease_while_other_calls_are_answered() {
-    let (_seeded, network) = (seed(1), Network::new());
+    let _seeded = seed(1);
+    let network = Network::new();
     let [(keeper, link), (other, _)] = keepers(&network, SlowStore::Redis);
     let [early, late] = [&keeper, &other].map(|keeper| keeper.barrier("a", 2).lease(Lease::renewed(secs(12))));
     let arriving_late = async {
@@ -230,7 +243,8 @@ async fn a_participant_retries_within_its_lease_while_other_calls_are_answered()
 
 #[test(paused, model = models())]
 async fn a_silent_server_does_not_withhold_the_result_of_run(store: SlowStore) {
-    let (_seeded, network) = (seed(1), Network::new());
+    let _seeded = seed(1);
+    let network = Network::new();
     let [(keeper, link), (other, _)] = keepers(&network, store);
     let guard = keeper.mutex("a").lock().await.unwrap();
     let (result, took) = timed(guard.run(|_| succeeding(async { link.partition_for(secs(6)) }))).await;
@@ -241,7 +255,8 @@ async fn a_silent_server_does_not_withhold_the_result_of_run(store: SlowStore) {
 
 #[test(paused)]
 async fn an_arrival_with_a_long_lease_that_alone_is_unanswered_ends() {
-    let (_seeded, network) = (seed(1), Network::new());
+    let _seeded = seed(1);
+    let network = Network::new();
     let [(keeper, link), _] = keepers(&network, SlowStore::Redis);
     let _silent = link.on(Matcher::requests().named("a")).black_hole();
     let result = beside_quick_calls(
@@ -254,8 +269,10 @@ async fn an_arrival_with_a_long_lease_that_alone_is_unanswered_ends() {
 
 #[test(paused)]
 async fn the_window_of_an_arrival_begins_with_the_first_request_that_may_have_run() {
-    let (_seeded, network) = (seed(1), Network::new());
-    let (link, builder) = (network.link(), Keeper::builder().unreachable_after(secs(600)));
+    let _seeded = seed(1);
+    let network = Network::new();
+    let link = network.link();
+    let builder = Keeper::builder().unreachable_after(secs(600));
     let keeper = RedisModel::new(&network).keeper_with(&link, builder, ModelOptions::default());
     let refusing = link.on(Matcher::any()).refuse_connections();
     let barrier = keeper.barrier("a", 1);
@@ -270,11 +287,13 @@ async fn the_window_of_an_arrival_begins_with_the_first_request_that_may_have_ru
 
 #[test(paused, model = [SlowStore::Redis, SlowStore::Session(Flavour::Postgres)])]
 async fn an_error_gives_the_whole_silence_of_the_server(store: SlowStore) {
-    let (_seeded, network) = (seed(1), Network::new());
+    let _seeded = seed(1);
+    let network = Network::new();
     let [(keeper, link), _] = keepers(&network, store);
     let _guard = keeper.mutex("first").lock().await.unwrap();
     let _silent = link.on(Matcher::requests()).black_hole();
-    let (mutex, latch) = (keeper.mutex("a"), keeper.latch("b"));
+    let mutex = keeper.mutex("a");
+    let latch = keeper.latch("b");
     let (locked, counted) = tokio::join!(mutex.lock(), latch.count());
     for error in [locked.unwrap_err(), counted.unwrap_err()] {
         assert!(error.to_string().contains("timed out after 10"), "{error}");
@@ -284,7 +303,8 @@ async fn an_error_gives_the_whole_silence_of_the_server(store: SlowStore) {
 /// New callers keep the wait queue alive, and with it the memory of the outage.
 #[test(paused, model = models())]
 async fn a_server_that_is_slow_after_a_long_outage_serves_a_steady_stream_of_callers(store: SlowStore) {
-    let (_seeded, network) = (seed(1), Network::new());
+    let _seeded = seed(1);
+    let network = Network::new();
     let [(keeper, link), _] = keepers(&network, store);
     link.set_latency(ms(400));
     link.partition_for(secs(20));

@@ -73,7 +73,8 @@ async fn closing_waits_for_a_guard_with_a_long_margin(store: Store) {
     let guard = mutex.lock().await.unwrap();
     let margin = guard.view().margin();
     let (report, took) = timed(keeper.close()).await;
-    assert_eq!((report.freed.len(), report.timed_out), (1, false));
+    assert_eq!(report.freed.len(), 1);
+    assert!(!report.timed_out);
     assert_just_after(took, margin);
 }
 
@@ -83,7 +84,8 @@ async fn closing_leaves_a_lost_hold_the_rest_of_its_margin(store: Store) {
     let fleet = Fleet::on(store, 1);
     let [keeper, standby] = [(); 2].map(|()| fleet.process(Keeper::builder()).1);
     let guard = keeper.mutex("a").margin(MARGIN).max_hold(secs(5)).lock().await.unwrap();
-    let (_local, remote) = (locking(&keeper.mutex("a")), locking(&standby.mutex("a")));
+    let _local = locking(&keeper.mutex("a"));
+    let remote = locking(&standby.mutex("a"));
     guard.lost().await;
     let lost = Instant::now();
     sleep(ms(500)).await;
@@ -106,7 +108,8 @@ async fn a_downgrade_does_not_cut_the_wait_short(store: Store) {
 async fn the_view_of_a_released_guard_says_so(store: Store) {
     let fleet = Fleet::on(store, 1);
     let keeper = fleet.process(Keeper::builder()).1;
-    let (mut views, mut ends) = (Vec::new(), Vec::new());
+    let mut views = Vec::new();
+    let mut ends = Vec::new();
     for caller in [(); 3].map(|()| locking(&keeper.mutex("a"))) {
         let guard = caller.await.unwrap().unwrap().0;
         views.push(guard.view());

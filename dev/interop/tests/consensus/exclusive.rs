@@ -12,7 +12,8 @@ use crate::shared_object::{SOON, SharedObject, served_in_order};
 
 pub(crate) async fn both_sides_exclude_wake_and_keep_order(shared: SharedObject) {
     for sides in [[Theirs, Ours, Theirs, Theirs, Ours], [Ours, Theirs, Ours, Ours, Theirs]] {
-        let (held, mut waiters) = (shared.acquire(sides[0], 0).await, Vec::new());
+        let held = shared.acquire(sides[0], 0).await;
+        let mut waiters = Vec::new();
         for (position, side) in sides.into_iter().enumerate().skip(1) {
             waiters.push(shared.enqueue(side, position).await);
         }
@@ -44,7 +45,8 @@ pub(crate) async fn attempts_fail_only_while_the_other_side_holds(shared: Shared
 }
 
 pub(crate) async fn racing_holders_never_overlap(shared: SharedObject) {
-    let (is_held, last_token) = (Cell::new(false), Cell::new(0));
+    let is_held = Cell::new(false);
+    let last_token = Cell::new(0);
     let keepers = [shared.keeper().await, shared.keeper().await];
     let race = async |(caller, side): (usize, _)| {
         for _ in 0..10 {

@@ -26,16 +26,20 @@ pub(crate) async fn a_killed_peer_frees_the_lock(shared: SharedObject) {
 pub(crate) async fn a_forced_unlock_wakes_the_next_peer(shared: SharedObject) {
     let keeper = shared.keeper().await;
     let _stuck = shared.acquire(Theirs, 0).await;
-    let (next, last) = (shared.enqueue(Theirs, 1).await, shared.enqueue(Ours, 2).await);
+    let next = shared.enqueue(Theirs, 1).await;
+    let last = shared.enqueue(Ours, 2).await;
     let found = keeper.inspect(shared.name).await.unwrap();
-    assert_eq!((found.kind, found.holders.len()), (Some(ObjectKind::Mutex), 1));
+    assert_eq!(found.kind, Some(ObjectKind::Mutex));
+    assert_eq!(found.holders.len(), 1);
     assert!(keeper.force_unlock(shared.name).await.unwrap());
     served_in_order(next.granted().await, vec![last]).await;
 }
 
 pub(crate) async fn a_waiting_peer_follows_the_current_run_of_local_handoffs(shared: SharedObject) {
     let mutex = shared.keeper().await.mutex(shared.name);
-    let (tokens, handoffs, is_over) = (RefCell::new(Vec::new()), Cell::new(0), Cell::new(false));
+    let tokens = RefCell::new(Vec::new());
+    let handoffs = Cell::new(0);
+    let is_over = Cell::new(false);
     let ours = async |_| {
         while !is_over.get() {
             let guard = mutex.lock().await.unwrap();
@@ -55,7 +59,8 @@ pub(crate) async fn a_waiting_peer_follows_the_current_run_of_local_handoffs(sha
         }
         // Once the peer is in the queue and the hand-off budget has ended, none of our callers overtakes it.
         let guard = mutex.lock().await.unwrap();
-        let (waiter, served) = (shared.enqueue(Theirs, 1).await, tokens.borrow().len());
+        let waiter = shared.enqueue(Theirs, 1).await;
+        let served = tokens.borrow().len();
         keep_waiting([&waiter]).await;
         assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
         let held = waiter.granted().await;
@@ -71,7 +76,8 @@ pub(crate) async fn a_forced_unlock_passes_a_run_of_local_handoffs_to_the_peer(s
     let keeper = shared.keeper().await;
     let mutex = keeper.mutex(shared.name);
     let direct = mutex.lock().await.unwrap();
-    let (mut first, mut second) = (Box::pin(mutex.lock()), Box::pin(mutex.lock()));
+    let mut first = Box::pin(mutex.lock());
+    let mut second = Box::pin(mutex.lock());
     assert!((&mut first).now_or_never().is_none() && (&mut second).now_or_never().is_none());
     direct.unlock().await.unwrap();
     let first = soon(first).await.unwrap();

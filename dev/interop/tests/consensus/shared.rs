@@ -6,7 +6,8 @@ use crate::shared_object::{SharedObject, keep_waiting, served_in_order, soon};
 pub(crate) async fn readers_share_but_do_not_overtake_a_writer(write: SharedObject) {
     let read = write.with("read");
     for (side, other) in [(Ours, Theirs), (Theirs, Ours)] {
-        let (first, second) = (read.acquire(other, 0).await, read.acquire(side, 0).await);
+        let first = read.acquire(other, 0).await;
+        let second = read.acquire(side, 0).await;
         let writer = write.enqueue(side, 1).await;
         let readers = [read.enqueue(other, 2).await, read.enqueue(other, 3).await];
         second.release().await;
@@ -63,7 +64,8 @@ pub(crate) async fn an_upgrade_respects_their_readers(write: SharedObject) {
     reader.release().await;
 
     let guard = guard.try_upgrade().await.unwrap();
-    let (reader, writer) = (read.enqueue(Theirs, 1).await, write.enqueue(Theirs, 2).await);
+    let reader = read.enqueue(Theirs, 1).await;
+    let writer = write.enqueue(Theirs, 2).await;
     keep_waiting([&reader, &writer]).await;
     guard.unlock().await.unwrap();
     served_in_order(reader.granted().await, vec![writer]).await;

@@ -95,7 +95,8 @@ impl SharedObject {
 
     pub(crate) fn request(self, method: &str) -> String {
         let is_bare = self.root.is_empty() && self.library.store() == Store::Etcd;
-        let (separator, name) = (if is_bare { "" } else { "/" }, self.name.replace('/', "%2F"));
+        let separator = if is_bare { "" } else { "/" };
+        let name = self.name.replace('/', "%2F");
         format!("{} {method} {}{separator}{name}", self.object, self.root)
     }
 

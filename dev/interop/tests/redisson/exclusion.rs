@@ -6,7 +6,7 @@ use std::time::Duration;
 use lockkeeper::{Keeper, Lease};
 use lockkeeper_interop::holding::{Hold, Kind};
 
-use super::redis_with_java::{LONG, RedisWithJava, ms, redis, soon};
+use super::redis_with_java::{LONG, RedisWithJava, ms, shared_redis, soon};
 
 /// A Redisson kind and a Lockkeeper kind that exclude each other.
 #[derive(Clone, Copy)]
@@ -68,7 +68,8 @@ pairs! {
 
 async fn each_finds_the_lock_busy(redis: &RedisWithJava, pair: Pair) {
     let name = &pair.name("refused");
-    let (java, keeper) = (redis.thread(name), redis.keeper().await);
+    let java = redis.thread(name);
+    let keeper = redis.keeper().await;
     let theirs = pair.theirs;
 
     java.tell(format!("{theirs} lock {name}")).await;
@@ -94,7 +95,8 @@ async fn each_finds_the_lock_busy(redis: &RedisWithJava, pair: Pair) {
 
 async fn each_wakes_the_other(redis: &RedisWithJava, pair: Pair) {
     let name = &pair.name("woken");
-    let (java, keeper) = (redis.thread(name), redis.keeper().await);
+    let java = redis.thread(name);
+    let keeper = redis.keeper().await;
     let theirs = pair.theirs;
 
     // No lease expires during the test, so only a message or a spin lock's poll can lead to a grant.
@@ -128,7 +130,8 @@ async fn each_wakes_the_other(redis: &RedisWithJava, pair: Pair) {
 
 async fn each_reports_the_holder(redis: &RedisWithJava, pair: Pair) {
     let name = &pair.name("told");
-    let (java, keeper) = (redis.thread(name), redis.keeper().await);
+    let java = redis.thread(name);
+    let keeper = redis.keeper().await;
     let theirs = pair.theirs;
 
     java.tell(format!("{theirs} lock {name}")).await;

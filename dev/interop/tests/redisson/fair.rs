@@ -6,7 +6,7 @@ use std::time::Duration;
 use lockkeeper::{Error, Lease};
 use redis::cmd;
 
-use super::redis_with_java::{LONG, key, ms, redis, soon};
+use super::redis_with_java::{LONG, key, ms, shared_redis, soon};
 
 async fn queue_entries(name: &str) -> Vec<String> {
     let queue = key("redisson_lock_queue", name);
@@ -65,7 +65,8 @@ async fn first_come_first_served_across_both() {
 
 #[tokio::test]
 async fn a_waiter_that_gives_up_leaves_no_entry() {
-    let (java, other) = (shared_redis().thread("fair-2"), shared_redis().thread("fair-2-other"));
+    let java = shared_redis().thread("fair-2");
+    let other = shared_redis().thread("fair-2-other");
     let keeper = shared_redis().keeper().await;
     java.tell("fair lock fair-2 60000").await;
 
@@ -98,7 +99,8 @@ async fn a_waiter_that_gives_up_leaves_no_entry() {
 /// The lock ends without a message. With only Redisson waiters, the head would keep sleeping.
 #[tokio::test]
 async fn a_lock_that_ends_without_a_message_strands_nobody() {
-    let (java, head) = (shared_redis().thread("fair-3"), shared_redis().thread("fair-3-head"));
+    let java = shared_redis().thread("fair-3");
+    let head = shared_redis().thread("fair-3-head");
     let keeper = shared_redis().keeper().await;
     java.tell("fair lock fair-3 60000").await;
     let first = head.start("fair lock fair-3 60000");
@@ -117,7 +119,8 @@ async fn a_lock_that_ends_without_a_message_strands_nobody() {
 /// A Java head that gives up wakes no one. Our waiter behind it gets the lock anyway.
 #[tokio::test]
 async fn a_java_head_that_gave_up_strands_nobody_of_ours() {
-    let (java, head) = (shared_redis().thread("fair-7"), shared_redis().thread("fair-7-head"));
+    let java = shared_redis().thread("fair-7");
+    let head = shared_redis().thread("fair-7-head");
     let keeper = shared_redis().keeper().await;
     java.tell("fair lock fair-7 60000").await;
     let giving_up = head.start("fair tryLock fair-7 1500");
@@ -135,7 +138,8 @@ async fn a_java_head_that_gave_up_strands_nobody_of_ours() {
 /// When our head gives up, the same step wakes the Java waiter behind it.
 #[tokio::test]
 async fn a_head_of_ours_that_gives_up_on_a_free_lock_calls_javas() {
-    let (java, behind) = (shared_redis().thread("fair-4"), shared_redis().thread("fair-4-behind"));
+    let java = shared_redis().thread("fair-4");
+    let behind = shared_redis().thread("fair-4-behind");
     let keeper = shared_redis().keeper().await;
     java.tell("fair lock fair-4 60000").await;
     let mutex = keeper.fair_mutex("fair-4").max_wait(Duration::from_secs(20));
@@ -152,7 +156,8 @@ async fn a_head_of_ours_that_gives_up_on_a_free_lock_calls_javas() {
 
 #[tokio::test]
 async fn a_dead_waiter_of_ours_costs_java_one_grace() {
-    let (java, behind) = (shared_redis().thread("fair-5"), shared_redis().thread("fair-5-behind"));
+    let java = shared_redis().thread("fair-5");
+    let behind = shared_redis().thread("fair-5-behind");
     java.tell("fair lock fair-5 3000").await;
     let mut dead = shared_redis().start_rust(&["fair:fair-5".to_owned()]);
     shared_redis().queued("fair-5", 1).await;
@@ -168,7 +173,8 @@ async fn a_dead_waiter_of_ours_costs_java_one_grace() {
 
 #[tokio::test]
 async fn a_try_overtakes_no_waiter() {
-    let (java, keeper) = (shared_redis().thread("fair-6"), shared_redis().keeper().await);
+    let java = shared_redis().thread("fair-6");
+    let keeper = shared_redis().keeper().await;
     let waiter = shared_redis().another_java();
     java.tell("fair lock fair-6 60000").await;
     let _waiting = waiter.thread("waiter").start("fair lock fair-6 60000");
@@ -190,7 +196,8 @@ async fn sleeping_waiters_of_one_process_keep_their_order_among_javas() {
     let served = Arc::new(Mutex::new(Vec::new()));
     let mut waiters = tokio::task::JoinSet::new();
     for (position, side) in (0..).zip("rrjjrrrjrjjjrr".chars()) {
-        let (served, mutex) = (Arc::clone(&served), mutex.clone());
+        let served = Arc::clone(&served);
+        let mutex = mutex.clone();
         waiters.spawn(async move {
             if side == 'j' {
                 let java = shared_redis().thread(&format!("fair-8-{position}"));

@@ -3,7 +3,7 @@
 use lockkeeper_interop::PeerThread;
 use redis::cmd;
 
-use super::redis_with_java::{key, redis};
+use super::redis_with_java::{key, shared_redis};
 
 async fn stored(name: &str) -> (u64, i64) {
     let token = key("redisson_lock_token", name);
@@ -20,7 +20,8 @@ async fn java_takes_it(java: &PeerThread<'_>, name: &str) -> u64 {
 
 #[tokio::test]
 async fn both_share_one_token_sequence() {
-    let (java, keeper) = (shared_redis().thread("fenced-1"), shared_redis().keeper().await);
+    let java = shared_redis().thread("fenced-1");
+    let keeper = shared_redis().keeper().await;
     let mutex = keeper.redisson_fenced_mutex("fenced-1");
     let mut last = java_takes_it(&java, "fenced-1").await;
     assert_eq!(last, 1, "Java counts from one");
@@ -41,7 +42,8 @@ async fn both_share_one_token_sequence() {
 
 #[tokio::test]
 async fn java_continues_from_a_key_that_we_made() {
-    let (java, keeper) = (shared_redis().thread("fenced-2"), shared_redis().keeper().await);
+    let java = shared_redis().thread("fenced-2");
+    let keeper = shared_redis().keeper().await;
     let guard = keeper.redisson_fenced_mutex("fenced-2").lock().await.unwrap();
     let token = guard.token().get();
     guard.unlock().await.unwrap();
@@ -51,7 +53,8 @@ async fn java_continues_from_a_key_that_we_made() {
 
 #[tokio::test]
 async fn every_way_of_javas_to_lock_raises_it() {
-    let (java, keeper) = (shared_redis().thread("fenced-3"), shared_redis().keeper().await);
+    let java = shared_redis().thread("fenced-3");
+    let keeper = shared_redis().keeper().await;
     let mutex = keeper.redisson_fenced_mutex("fenced-3");
     let mut last = 0;
     for way in [
@@ -73,7 +76,8 @@ async fn every_way_of_javas_to_lock_raises_it() {
 
 #[tokio::test]
 async fn java_waits_for_its_token() {
-    let (java, keeper) = (shared_redis().thread("fenced-4"), shared_redis().keeper().await);
+    let java = shared_redis().thread("fenced-4");
+    let keeper = shared_redis().keeper().await;
     let guard = keeper.redisson_fenced_mutex("fenced-4").lock().await.unwrap();
     let token_when_busy: String = java.ask("fenced tryLockAndGetToken fenced-4 0").await;
     assert_eq!(token_when_busy, "null");
@@ -91,7 +95,8 @@ async fn java_waits_for_its_token() {
 /// An ordinary mutex never creates Redisson's token key. If the key exists, the mutex exceeds and raises it.
 #[tokio::test]
 async fn an_ordinary_mutex_follows_the_sequence_too() {
-    let (java, keeper) = (shared_redis().thread("fenced-5"), shared_redis().keeper().await);
+    let java = shared_redis().thread("fenced-5");
+    let keeper = shared_redis().keeper().await;
     let mut last = java_takes_it(&java, "fenced-5").await;
     for _ in 0..3 {
         let guard = keeper.mutex("fenced-5").lock().await.unwrap();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use lockkeeper::{Keeper, LatchEnd};
 use redis::cmd;
 
-use super::redis_with_java::{LONG, messages_until, redis, soon};
+use super::redis_with_java::{LONG, messages_until, shared_redis, soon};
 
 /// Braces are always added, also to names that have some.
 fn channel(name: &str) -> String {
@@ -21,7 +21,8 @@ async fn waiting(keeper: &Keeper, name: &str) -> tokio::task::JoinHandle<LatchEn
 
 #[tokio::test]
 async fn counts_agree() {
-    let (java, keeper) = (shared_redis().thread("latch-1"), shared_redis().keeper().await);
+    let java = shared_redis().thread("latch-1");
+    let keeper = shared_redis().keeper().await;
     let latch = keeper.latch("latch-1");
     for round in 0..2 {
         let set = if round == 0 {
@@ -48,7 +49,8 @@ async fn counts_agree() {
 
 #[tokio::test]
 async fn java_opens_and_we_continue() {
-    let (java, keeper) = (shared_redis().thread("latch-2"), shared_redis().keeper().await);
+    let java = shared_redis().thread("latch-2");
+    let keeper = shared_redis().keeper().await;
     for name in ["latch-2", "{latch}-2"] {
         java.tell(format!("latch trySetCount {name} 2")).await;
         let waiting = waiting(&keeper, name).await;
@@ -85,7 +87,8 @@ async fn we_open_and_java_continues() {
 /// An early `0` makes Redisson's waiters spin, so only the step that reaches zero may publish it.
 #[tokio::test]
 async fn zero_is_published_once_and_only_at_zero() {
-    let (java, keeper) = (shared_redis().thread("latch-4"), shared_redis().keeper().await);
+    let java = shared_redis().thread("latch-4");
+    let keeper = shared_redis().keeper().await;
     let latch = keeper.latch("latch-4");
     // Record what both sides publish while each sets and counts down once.
     let client = redis::Client::open(shared_redis().server.url()).unwrap();
@@ -112,7 +115,8 @@ async fn zero_is_published_once_and_only_at_zero() {
 
 #[tokio::test]
 async fn a_latch_that_java_deletes_is_reported_as_removed() {
-    let (java, keeper) = (shared_redis().thread("latch-5"), shared_redis().keeper().await);
+    let java = shared_redis().thread("latch-5");
+    let keeper = shared_redis().keeper().await;
     keeper.latch("latch-5").try_set_count(1).await.unwrap();
     let waiting = waiting(&keeper, "latch-5").await;
     assert!(java.ask::<bool>("latch delete latch-5").await);
@@ -127,10 +131,8 @@ async fn a_latch_that_java_deletes_is_reported_as_removed() {
 /// A removal by either side wakes no Redisson waiter. A timed wait runs to its timeout and then reports success.
 #[tokio::test]
 async fn a_latch_that_we_remove_is_gone_for_java() {
-    let (java, waiter) = (
-        shared_redis().thread("latch-6"),
-        shared_redis().thread("latch-6-waiter"),
-    );
+    let java = shared_redis().thread("latch-6");
+    let waiter = shared_redis().thread("latch-6-waiter");
     let keeper = shared_redis().keeper().await;
     java.tell("latch trySetCount latch-6 1").await;
     let waiting = waiter.start("latch await latch-6 2000");

@@ -7,7 +7,7 @@ use futures_util::future::{join_all, poll_immediate};
 use lockkeeper::{Error, Keeper, Lease, MultiLock, Unlocked};
 use lockkeeper_testkit::{RedisServer, wait_until};
 
-use super::redis_with_java::{LONG, SOON, key, ms, redis, soon};
+use super::redis_with_java::{LONG, SOON, key, ms, shared_redis, soon};
 
 fn several(keeper: &Keeper, names: &[&str]) -> MultiLock {
     keeper.multi_lock(names).lease(Lease::fixed(LONG))
@@ -19,7 +19,8 @@ async fn is_free(keeper: &Keeper, name: &str) -> bool {
 
 #[tokio::test]
 async fn one_name_that_java_holds_keeps_us_out_of_all() {
-    let (java, keeper) = (shared_redis().thread("multi-1"), shared_redis().keeper().await);
+    let java = shared_redis().thread("multi-1");
+    let keeper = shared_redis().keeper().await;
     let all = several(&keeper, &["multi-1-a", "multi-1-b", "multi-1-c"]);
     for name in ["multi-1-a", "multi-1-b", "multi-1-c"] {
         java.tell(format!("mutex lock {name} 60000")).await;
@@ -44,8 +45,10 @@ async fn one_name_that_java_holds_keeps_us_out_of_all() {
 
 #[tokio::test]
 async fn javas_multi_lock_is_a_lock_of_each_name() {
-    let (java, keeper) = (shared_redis().thread("multi-2"), shared_redis().keeper().await);
-    let (one, names) = ("multi-2-a+multi-2-b", ["multi-2-a", "multi-2-b"]);
+    let java = shared_redis().thread("multi-2");
+    let keeper = shared_redis().keeper().await;
+    let one = "multi-2-a+multi-2-b";
+    let names = ["multi-2-a", "multi-2-b"];
     java.tell(format!("multi lock {one} 60000")).await;
     let owner: String = java.ask("client owner -").await;
     for name in names {
@@ -75,8 +78,10 @@ async fn javas_multi_lock_is_a_lock_of_each_name() {
 
 #[tokio::test]
 async fn what_we_hold_keeps_javas_locks_and_multi_locks_out() {
-    let (java, keeper) = (shared_redis().thread("multi-3"), shared_redis().keeper().await);
-    let (one, names) = ("multi-3-a+multi-3-b", ["multi-3-a", "multi-3-b"]);
+    let java = shared_redis().thread("multi-3");
+    let keeper = shared_redis().keeper().await;
+    let one = "multi-3-a+multi-3-b";
+    let names = ["multi-3-a", "multi-3-b"];
     let guard = several(&keeper, &names).lock().await.unwrap();
     for name in names {
         assert!(java.ask::<bool>(format!("mutex isLocked {name}")).await);
@@ -113,7 +118,8 @@ async fn what_we_hold_keeps_javas_locks_and_multi_locks_out() {
 /// loss.
 #[tokio::test]
 async fn a_name_that_java_frees_by_force_is_the_loss_of_all() {
-    let (java, keeper) = (shared_redis().thread("multi-4"), shared_redis().keeper().await);
+    let java = shared_redis().thread("multi-4");
+    let keeper = shared_redis().keeper().await;
     let guard = several(&keeper, &["multi-4-a", "multi-4-b"]).lock().await.unwrap();
     assert!(java.ask::<bool>("mutex forceUnlock multi-4-a").await);
     assert!(java.ask::<bool>("mutex tryLock multi-4-a").await);
@@ -167,11 +173,10 @@ async fn sets_in_different_orders_never_wait_in_a_ring() {
 
 /// Our multi lock of `{name}-a` on the shared server and `{name}-b` on `far`. Java's has the opposite order.
 async fn on_two_servers(name: &str, far: &RedisServer) -> (MultiLock, String) {
-    let (near, other) = (
-        shared_redis().keeper().await,
-        Keeper::connect(&far.url()).await.unwrap(),
-    );
-    let (a, b) = (format!("{name}-a"), format!("{name}-b"));
+    let near = shared_redis().keeper().await;
+    let other = Keeper::connect(&far.url()).await.unwrap();
+    let a = format!("{name}-a");
+    let b = format!("{name}-b");
     let ours = MultiLock::new().mutex(near.mutex(&a)).mutex(other.mutex(&b));
     (ours, format!("{b}@{}+{a}", far.address()))
 }
@@ -179,15 +184,14 @@ async fn on_two_servers(name: &str, far: &RedisServer) -> (MultiLock, String) {
 /// Each side holds one member and waits for the other. Java would do so for a minute, so we must give way.
 #[tokio::test]
 async fn we_resolve_a_deadlock_with_java_on_two_servers() {
-    let (java, far, keeper) = (
-        shared_redis().thread("multi-6"),
-        RedisServer::start(),
-        shared_redis().keeper().await,
-    );
+    let java = shared_redis().thread("multi-6");
+    let far = RedisServer::start();
+    let keeper = shared_redis().keeper().await;
     let (ours, theirs) = on_two_servers("multi-6", &far).await;
     // A holder that has had to wait hands the lock off without freeing it.
     let mutex = keeper.mutex("multi-6-a");
-    let (first, mut blocker) = (mutex.lock().await.unwrap(), Box::pin(mutex.lock()));
+    let first = mutex.lock().await.unwrap();
+    let mut blocker = Box::pin(mutex.lock());
     assert!(poll_immediate(&mut blocker).await.is_none());
     first.unlock().await.unwrap();
     let blocker = blocker.await.unwrap();
@@ -221,7 +225,8 @@ async fn we_resolve_a_deadlock_with_java_on_two_servers() {
 #[tokio::test]
 async fn crowds_in_opposite_orders_on_two_servers_all_finish() {
     const ROUNDS: usize = 10;
-    let (far, inside) = (RedisServer::start(), tokio::sync::Mutex::new(()));
+    let far = RedisServer::start();
+    let inside = tokio::sync::Mutex::new(());
     let work = async || {
         let _alone = inside.try_lock().expect("one holder");
         tokio::time::sleep(ms(2)).await;

@@ -7,7 +7,7 @@ use lockkeeper_interop::redisson;
 use lockkeeper_testkit::wait_until;
 use redis::cmd;
 
-use super::redis_with_java::{LONG, SOON, key, ms, redis, soon};
+use super::redis_with_java::{LONG, SOON, key, ms, shared_redis, soon};
 
 fn channel(name: &str) -> String {
     key("redisson_lock__channel", name)
@@ -18,7 +18,8 @@ const NAMES: [&str; 4] = ["wake:plain", "{wake}:tag", "wake:{in}:the:{middle}", 
 
 #[tokio::test]
 async fn rust_waits_and_is_woken_by_java() {
-    let (java, keeper) = (shared_redis().thread("mutex-3"), shared_redis().keeper().await);
+    let java = shared_redis().thread("mutex-3");
+    let keeper = shared_redis().keeper().await;
     for name in NAMES {
         java.tell(format!("mutex lock {name}-r 60000")).await;
         let mutex = keeper.mutex(format!("{name}-r")).lease(Lease::fixed(LONG));
@@ -33,7 +34,8 @@ async fn rust_waits_and_is_woken_by_java() {
 
 #[tokio::test]
 async fn java_waits_and_is_woken_by_rust() {
-    let (java, keeper) = (shared_redis().thread("mutex-4"), shared_redis().keeper().await);
+    let java = shared_redis().thread("mutex-4");
+    let keeper = shared_redis().keeper().await;
     for (round, name) in NAMES.into_iter().enumerate() {
         let mutex = keeper.mutex(format!("{name}-j")).lease(Lease::fixed(LONG));
         let guard = mutex.lock().await.unwrap();
@@ -52,7 +54,8 @@ async fn java_waits_and_is_woken_by_rust() {
 
 #[tokio::test]
 async fn re_entry_counts_agree() {
-    let (java, other) = (shared_redis().thread("mutex-5"), shared_redis().thread("mutex-5-other"));
+    let java = shared_redis().thread("mutex-5");
+    let other = shared_redis().thread("mutex-5-other");
     let keeper = shared_redis().keeper().await;
     let mutex = keeper.mutex("mutex-5");
     for count in 1..=3_u64 {
@@ -90,7 +93,8 @@ async fn re_entry_counts_agree() {
 /// Redisson has no second field in a lock's hash.
 #[tokio::test]
 async fn the_grant_record_does_not_disturb_java() {
-    let (java, keeper) = (shared_redis().thread("mutex-record"), shared_redis().keeper().await);
+    let java = shared_redis().thread("mutex-record");
+    let keeper = shared_redis().keeper().await;
     let fields = async || {
         shared_redis()
             .server
@@ -121,7 +125,8 @@ async fn the_grant_record_does_not_disturb_java() {
 
 #[tokio::test]
 async fn remaining_times_agree() {
-    let (java, keeper) = (shared_redis().thread("mutex-6"), shared_redis().keeper().await);
+    let java = shared_redis().thread("mutex-6");
+    let keeper = shared_redis().keeper().await;
     // Each reading must lie between the readings before and after it.
     let seen = async || -> u64 {
         let before: u64 = java.ask("mutex remainTimeToLive mutex-6").await;
@@ -155,7 +160,8 @@ async fn remaining_times_agree() {
 
 #[tokio::test]
 async fn java_frees_ours_by_force() {
-    let (java, keeper) = (shared_redis().thread("mutex-7"), shared_redis().keeper().await);
+    let java = shared_redis().thread("mutex-7");
+    let keeper = shared_redis().keeper().await;
     let renewed = keeper.mutex("mutex-7").lease(Lease::renewed(Duration::from_secs(3)));
     let guard = renewed.lock().await.unwrap();
     assert!(java.ask::<bool>("mutex forceUnlock mutex-7").await);
@@ -179,7 +185,8 @@ async fn java_frees_ours_by_force() {
 
 #[tokio::test]
 async fn we_free_javas_by_force() {
-    let (java, other) = (shared_redis().thread("mutex-8"), shared_redis().thread("mutex-8-other"));
+    let java = shared_redis().thread("mutex-8");
+    let other = shared_redis().thread("mutex-8-other");
     let keeper = shared_redis().keeper().await;
     java.tell("mutex lock mutex-8 60000").await;
     let waiting = other.start("mutex lock mutex-8");
@@ -193,7 +200,8 @@ async fn we_free_javas_by_force() {
 
 #[tokio::test]
 async fn tokens_rise_over_holds_of_java() {
-    let (java, keeper) = (shared_redis().thread("mutex-9"), shared_redis().keeper().await);
+    let java = shared_redis().thread("mutex-9");
+    let keeper = shared_redis().keeper().await;
     let mutex = keeper.mutex("mutex-9");
     let mut last = 0;
     for _ in 0..5 {
@@ -208,7 +216,8 @@ async fn tokens_rise_over_holds_of_java() {
 
 #[tokio::test]
 async fn many_wait_on_both_sides_and_each_gets_its_turn() {
-    let (java, keeper) = (shared_redis().thread("mutex-10"), shared_redis().keeper().await);
+    let java = shared_redis().thread("mutex-10");
+    let keeper = shared_redis().keeper().await;
     java.tell("mutex lock mutex-10 60000").await;
     let names: Vec<String> = (0..5).map(|number| format!("mutex-10-{number}")).collect();
     let threads: Vec<_> = names.iter().map(|name| shared_redis().thread(name)).collect();
@@ -242,7 +251,8 @@ async fn many_wait_on_both_sides_and_each_gets_its_turn() {
 
 #[tokio::test]
 async fn a_key_of_another_kind_is_reported_as_such() {
-    let (java, keeper) = (shared_redis().thread("mutex-11"), shared_redis().keeper().await);
+    let java = shared_redis().thread("mutex-11");
+    let keeper = shared_redis().keeper().await;
     let () = shared_redis()
         .server
         .query(cmd("SET").arg("mutex-11").arg("a value"))
@@ -262,7 +272,8 @@ async fn a_key_of_another_kind_is_reported_as_such() {
 #[tokio::test]
 async fn unlock_latches_do_not_disturb() {
     const ROUNDS: usize = 50;
-    let (java, keeper) = (shared_redis().thread("mutex-12"), shared_redis().keeper().await);
+    let java = shared_redis().thread("mutex-12");
+    let keeper = shared_redis().keeper().await;
     for _ in 0..ROUNDS {
         java.tell("mutex lock mutex-12").await;
         java.tell("mutex unlock mutex-12").await;
@@ -279,7 +290,8 @@ async fn unlock_latches_do_not_disturb() {
     }
     let before = latches().await;
     let found = keeper.inspect("mutex-12").await.unwrap();
-    assert_eq!((found.kind, found.holders.len()), (None, 0));
+    assert_eq!(found.kind, None);
+    assert_eq!(found.holders.len(), 0);
     let guard = keeper.mutex("mutex-12").lock().await.unwrap();
     assert_eq!(
         keeper.inspect("mutex-12").await.unwrap().holders[0].owner,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lockkeeper::{Error, Keeper, Lease, Semaphore};
 
-use super::redis_with_java::{LONG, redis, soon};
+use super::redis_with_java::{LONG, shared_redis, soon};
 
 async fn semaphore(keeper: &Keeper, name: &str, permits: u32) -> Semaphore {
     let semaphore = keeper.semaphore(name).lease(Lease::fixed(LONG));
@@ -14,7 +14,8 @@ async fn semaphore(keeper: &Keeper, name: &str, permits: u32) -> Semaphore {
 
 #[tokio::test]
 async fn java_uses_the_declared_number() {
-    let (java, keeper) = (shared_redis().thread("declared"), shared_redis().keeper().await);
+    let java = shared_redis().thread("declared");
+    let keeper = shared_redis().keeper().await;
     assert!(java.ask::<bool>("permits trySetPermits declared 2").await);
     let theirs: String = java.ask("permits acquire declared 2 60000").await;
     let _ours = keeper.semaphore("declared").permits(3).try_acquire().await.unwrap();
@@ -31,7 +32,8 @@ async fn java_uses_the_declared_number() {
 
 #[tokio::test]
 async fn numbers_agree() {
-    let (java, keeper) = (shared_redis().thread("permits-1"), shared_redis().keeper().await);
+    let java = shared_redis().thread("permits-1");
+    let keeper = shared_redis().keeper().await;
     let semaphore = semaphore(&keeper, "permits-1", 3).await;
     let agreed = async || {
         let java: (i64, u32, i64) = (
@@ -84,7 +86,8 @@ async fn numbers_agree() {
 
 #[tokio::test]
 async fn each_wakes_the_other() {
-    let (java, keeper) = (shared_redis().thread("permits-2"), shared_redis().keeper().await);
+    let java = shared_redis().thread("permits-2");
+    let keeper = shared_redis().keeper().await;
     for name in ["permits-2", "{permits}-2"] {
         let semaphore = semaphore(&keeper, name, 1).await;
         // A permit without an expiry, so that no timer can wake the waiter.
@@ -156,7 +159,8 @@ async fn a_release_of_many_wakes_every_eligible_waiter() {
 
 #[tokio::test]
 async fn ids_and_leases_are_known_to_both() {
-    let (java, keeper) = (shared_redis().thread("permits-4"), shared_redis().keeper().await);
+    let java = shared_redis().thread("permits-4");
+    let keeper = shared_redis().keeper().await;
     let semaphore = semaphore(&keeper, "permits-4", 3).await;
     let permit = semaphore.acquire_many(2).await.unwrap();
     let ids: Vec<String> = permit.ids().map(str::to_owned).collect();
@@ -190,7 +194,8 @@ async fn ids_and_leases_are_known_to_both() {
 
 #[tokio::test]
 async fn a_permit_of_java_that_ran_out_is_ours() {
-    let (java, keeper) = (shared_redis().thread("permits-5"), shared_redis().keeper().await);
+    let java = shared_redis().thread("permits-5");
+    let keeper = shared_redis().keeper().await;
     let semaphore = semaphore(&keeper, "permits-5", 1).await;
     let id: String = java.ask("permits acquire permits-5 1 500").await;
     let permit = soon("the end of Java's lease", semaphore.acquire()).await.unwrap();
@@ -204,7 +209,8 @@ async fn a_permit_of_java_that_ran_out_is_ours() {
 
 #[tokio::test]
 async fn killed_holders_are_survived() {
-    let (java, keeper) = (shared_redis().thread("permits-6"), shared_redis().keeper().await);
+    let java = shared_redis().thread("permits-6");
+    let keeper = shared_redis().keeper().await;
     let semaphore = semaphore(&keeper, "permits-6", 1).await;
     let dead = shared_redis().another_java();
     dead.thread("holder").tell("permits acquire permits-6 1 2000").await;

@@ -6,7 +6,7 @@ use lockkeeper::{Error, Keeper, Lease, Polling, RwLock};
 use lockkeeper_testkit::wait_until;
 use redis::cmd;
 
-use super::redis_with_java::{LONG, SOON, key, ms, redis, soon};
+use super::redis_with_java::{LONG, SOON, key, ms, shared_redis, soon};
 
 const fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
@@ -22,10 +22,8 @@ async fn time_left(name: &str) -> i64 {
 
 #[tokio::test]
 async fn readers_of_both_come_in_together() {
-    let (java, other) = (
-        shared_redis().thread("rwlock-1"),
-        shared_redis().thread("rwlock-1-other"),
-    );
+    let java = shared_redis().thread("rwlock-1");
+    let other = shared_redis().thread("rwlock-1-other");
     let keeper = shared_redis().keeper().await;
     let lock = handle(&keeper, "rwlock-1");
     java.tell("read lock rwlock-1 30000").await;
@@ -64,7 +62,8 @@ async fn readers_of_both_come_in_together() {
 
 #[tokio::test]
 async fn no_reader_shortens_anothers_lease() {
-    let (java, keeper) = (shared_redis().thread("rwlock-2"), shared_redis().keeper().await);
+    let java = shared_redis().thread("rwlock-2");
+    let keeper = shared_redis().keeper().await;
     // Ours is the longer one, and then Java's.
     java.tell("read lock rwlock-2 20000").await;
     let guard = handle(&keeper, "rwlock-2").read().await.unwrap();
@@ -117,7 +116,8 @@ async fn a_writer_of_ours_wakes_all_readers_of_java() {
 
 #[tokio::test]
 async fn a_writer_of_java_wakes_all_readers_of_ours() {
-    let (java, keeper) = (shared_redis().thread("rwlock-4"), shared_redis().keeper().await);
+    let java = shared_redis().thread("rwlock-4");
+    let keeper = shared_redis().keeper().await;
     java.tell("write lock rwlock-4 60000").await;
     let waiting: Vec<_> = (0..3)
         .map(|_| {
@@ -136,10 +136,8 @@ async fn a_writer_of_java_wakes_all_readers_of_ours() {
 
 #[tokio::test]
 async fn our_downgrade_wakes_javas_readers() {
-    let (java, other) = (
-        shared_redis().thread("rwlock-5"),
-        shared_redis().thread("rwlock-5-other"),
-    );
+    let java = shared_redis().thread("rwlock-5");
+    let other = shared_redis().thread("rwlock-5-other");
     let keeper = shared_redis().keeper().await;
     let writer = handle(&keeper, "rwlock-5").write().await.unwrap();
     let waiting = java.start("read lock rwlock-5 60000");
@@ -182,7 +180,8 @@ async fn javas_downgrade_lets_our_readers_in() {
 
 #[tokio::test]
 async fn a_reader_becomes_the_writer_when_java_has_gone() {
-    let (java, keeper) = (shared_redis().thread("rwlock-7"), shared_redis().keeper().await);
+    let java = shared_redis().thread("rwlock-7");
+    let keeper = shared_redis().keeper().await;
     java.tell("read lock rwlock-7 60000").await;
     let guard = handle(&keeper, "rwlock-7").read().await.unwrap();
     let (guard, error) = guard.try_upgrade().await.expect_err("Java reads too").into_parts();
@@ -198,10 +197,8 @@ async fn a_reader_becomes_the_writer_when_java_has_gone() {
 
 #[tokio::test]
 async fn force_from_either_side() {
-    let (java, other) = (
-        shared_redis().thread("rwlock-8"),
-        shared_redis().thread("rwlock-8-other"),
-    );
+    let java = shared_redis().thread("rwlock-8");
+    let other = shared_redis().thread("rwlock-8-other");
     let keeper = shared_redis().keeper().await;
     let lock = keeper.rwlock("rwlock-8").lease(Lease::renewed(seconds(3)));
     let writer = lock.write().await.unwrap();
@@ -272,7 +269,8 @@ async fn a_dead_reader_is_forgotten_beside_a_live_one() {
 
 #[tokio::test]
 async fn locks_of_the_other_kind_are_reported_as_such() {
-    let (java, keeper) = (shared_redis().thread("rwlock-10"), shared_redis().keeper().await);
+    let java = shared_redis().thread("rwlock-10");
+    let keeper = shared_redis().keeper().await;
     java.tell("mutex lock rwlock-10 60000").await;
     let lock = handle(&keeper, "rwlock-10");
     for rejected in [lock.try_read().await.err(), lock.try_write().await.err()] {

@@ -4,11 +4,12 @@ use lockkeeper::Error;
 use lockkeeper_testkit::wait_until;
 use redis::cmd;
 
-use super::redis_with_java::{SOON, key, messages_until, ms, redis, soon};
+use super::redis_with_java::{SOON, key, messages_until, ms, shared_redis, soon};
 
 #[tokio::test]
 async fn numbers_agree() {
-    let (java, keeper) = (shared_redis().thread("semaphore-1"), shared_redis().keeper().await);
+    let java = shared_redis().thread("semaphore-1");
+    let keeper = shared_redis().keeper().await;
     let semaphore = keeper.counting_semaphore("semaphore-1");
     let agreed = async || {
         let theirs: i64 = java.ask("semaphore availablePermits semaphore-1").await;
@@ -48,7 +49,8 @@ async fn numbers_agree() {
 
 #[tokio::test]
 async fn each_wakes_the_other() {
-    let (java, keeper) = (shared_redis().thread("semaphore-2"), shared_redis().keeper().await);
+    let java = shared_redis().thread("semaphore-2");
+    let keeper = shared_redis().keeper().await;
     for name in ["semaphore-2", "{semaphore}-2"] {
         let semaphore = keeper.counting_semaphore(name);
         // Nothing expires here. Without a message Java would wait for ever, and we would wait for 30 seconds.
@@ -72,7 +74,8 @@ async fn each_wakes_the_other() {
 
 #[tokio::test]
 async fn a_release_of_many_wakes_every_eligible_waiter() {
-    let (java, keeper) = (shared_redis().thread("semaphore-3"), shared_redis().keeper().await);
+    let java = shared_redis().thread("semaphore-3");
+    let keeper = shared_redis().keeper().await;
     let semaphore = keeper.counting_semaphore("semaphore-3");
     let names = ["semaphore-3-a", "semaphore-3-b", "semaphore-3-c"];
     let theirs = names.map(|name| shared_redis().thread(name).start("semaphore acquire semaphore-3 1"));

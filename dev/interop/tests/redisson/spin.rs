@@ -6,7 +6,8 @@ use lockkeeper::Lease;
 #[tokio::test]
 async fn both_wait_without_any_message() {
     let redis = RedisWithJava::new();
-    let (java, keeper) = (redis.thread("spin"), redis.keeper().await);
+    let java = redis.thread("spin");
+    let keeper = redis.keeper().await;
     let mutex = keeper.spin_mutex("spin").lease(Lease::fixed(LONG));
 
     java.tell("spin lock spin 60000").await;
@@ -29,7 +30,8 @@ async fn both_wait_without_any_message() {
 #[tokio::test]
 async fn a_lock_of_another_kind_is_kept_out() {
     let redis = RedisWithJava::new();
-    let (java, keeper) = (redis.thread("other"), redis.keeper().await);
+    let java = redis.thread("other");
+    let keeper = redis.keeper().await;
     java.tell("mutex lock other 60000").await;
     let mutex = keeper.spin_mutex("other");
     let waiting = tokio::spawn(async move { mutex.lock().await });

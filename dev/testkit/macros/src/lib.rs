@@ -36,7 +36,8 @@ fn register(arguments: &Punctuated<Meta, Token![,]>, function: &ItemFn) -> syn::
         Some(_) => quote!(#lanes::Runtime::#runtime.block_on(::std::boxed::Box::pin(#name(#values)))),
         None => quote!(#name(#values)),
     };
-    let (alone, with_value) = (call(quote!()), call(quote!(value.into())));
+    let alone = call(quote!());
+    let with_value = call(quote!(value.into()));
 
     let path = quote!(concat!(module_path!(), "::", stringify!(#name)));
     if is_set("worker") {

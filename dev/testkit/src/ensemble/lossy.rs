@@ -46,7 +46,8 @@ pub struct LossyRelay {
 impl LossyRelay {
     /// Starts the relay on the caller's runtime.
     pub(crate) async fn start(framing: Framing, server: SocketAddr) -> Self {
-        let (address, count) = (free_address(), Arc::<ReplyCount>::default());
+        let address = free_address();
+        let count = Arc::<ReplyCount>::default();
         let listener = TcpListener::bind(address).await.expect("the relay's port is free");
         let shared = Arc::clone(&count);
         let task = tokio::spawn(async move {
@@ -87,7 +88,8 @@ async fn serve(framing: Framing, mut client: TcpStream, server: SocketAddr, coun
     let mut server = TcpStream::connect(server).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
-    let ((mut from_client, to_client), (from_server, mut to_server)) = (client.split(), server.split());
+    let (mut from_client, to_client) = client.split();
+    let (from_server, mut to_server) = server.split();
     tokio::select! {
         ended = copy(&mut from_client, &mut to_server) => ended.map(drop),
         ended = forward_replies(framing, from_server, to_client, &count) => ended,

@@ -44,7 +44,8 @@ pub(super) struct Member {
 
 impl Member {
     pub(super) fn new(has_relays: bool) -> Self {
-        let (peer, election) = (free_address(), free_address());
+        let peer = free_address();
+        let election = free_address();
         let listeners = [peer, election].into_iter().filter(|_| has_relays);
         Self {
             plain: free_address(),

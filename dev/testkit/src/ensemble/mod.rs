@@ -199,7 +199,8 @@ impl Ensemble {
 
     /// Starts etcd's gRPC proxy in front of a member. Returns its address, and its process.
     pub async fn grpc_proxy(&self, index: usize) -> (SocketAddr, Process) {
-        let (address, member) = (free_address(), &self.members[index]);
+        let address = free_address();
+        let member = &self.members[index];
         let mut command = Command::new(builder::etcd_program());
         command
             .env("ETCD_UNSUPPORTED_ARCH", "arm64")

@@ -48,9 +48,12 @@ fn run_tests() -> Result<ExitCode, String> {
         times: Mutex::default(),
     });
 
-    let (mut trials, mut left_out, mut widest) = (Vec::new(), BTreeMap::<Lane, usize>::new(), 1);
+    let mut trials = Vec::new();
+    let mut left_out = BTreeMap::<Lane, usize>::new();
+    let mut widest = 1;
     for (index, (name, row)) in table().into_iter().enumerate() {
-        let (lane, (slice, slices)) = (row.lane, selection.slice);
+        let lane = row.lane;
+        let (slice, slices) = selection.slice;
         if !selection.matches(&name, &row) {
             continue;
         }

@@ -18,7 +18,8 @@ pub(super) fn below_root(path: &str) -> &str {
 pub(super) fn table() -> Vec<(String, Row)> {
     let mut table = Vec::new();
     for case in inventory::iter::<Case> {
-        let (path, mut rows) = (below_root(case.path), Vec::new());
+        let path = below_root(case.path);
+        let mut rows = Vec::new();
         (case.add_rows)(&mut rows);
         assert!(!rows.is_empty(), "{path} is in no lane");
         table.extend(rows.into_iter().map(|row| match row.label.as_str() {
@@ -46,7 +47,8 @@ pub(super) struct Selection {
 
 impl Selection {
     pub(super) fn read() -> Result<Self, String> {
-        let (mut options, mut filters) = (Vec::<String>::new(), Vec::new());
+        let mut options = Vec::<String>::new();
+        let mut filters = Vec::new();
         for word in env::args() {
             let is_expected = (options.last()).is_none_or(|last| OPTIONS_WITH_VALUES.contains(&last.as_str()));
             if is_expected || word.starts_with('-') {

@@ -96,7 +96,8 @@ impl Router {
         let key = match &*command {
             "HELLO" | "AUTH" | "SELECT" | "CLIENT" => return Route::All,
             "SCAN" => {
-                let (cursor, count) = (number(&words[1]), self.servers.len());
+                let cursor = number(&words[1]);
+                let count = self.servers.len();
                 words[1] = (cursor / count).to_string().into();
                 return Route::Scan(cursor % count);
             }
@@ -150,8 +151,11 @@ impl Router {
 /// Serves one client until it or a server closes its connection.
 async fn serve(client: TcpStream, router: Arc<Router>) -> Option<()> {
     let (from_client, mut to_client) = split(client)?;
-    let ((output, mut outgoing), (routes, pending)) = (unbounded_channel::<Vec<u8>>(), unbounded_channel());
-    let (mut tasks, mut to_servers, mut replies) = (JoinSet::new(), Vec::new(), Vec::new());
+    let (output, mut outgoing) = unbounded_channel::<Vec<u8>>();
+    let (routes, pending) = unbounded_channel();
+    let mut tasks = JoinSet::new();
+    let mut to_servers = Vec::new();
+    let mut replies = Vec::new();
     for server in &router.servers {
         let (from_server, to_server) = split(TcpStream::connect(server).await.ok()?)?;
         let (sender, receiver) = unbounded_channel();
@@ -218,7 +222,8 @@ async fn reply_in_order(
                 replies[0].recv().await?
             }
             Route::Scan(index) => {
-                let (reply, count) = (replies[index].recv().await?, replies.len());
+                let reply = replies[index].recv().await?;
+                let count = replies.len();
                 let page = resp::elements(&reply);
                 let cursor = match number(resp::text(page[0])) {
                     0 => (index + 1) % count,

@@ -46,7 +46,9 @@ pub struct ManagedRedis {
 impl ManagedRedis {
     /// Starts the servers, and returns once they accept writes.
     pub async fn start(restriction: Restriction) -> Self {
-        let (mut servers, mut cluster, mut gateway) = (Vec::new(), None, None);
+        let mut servers = Vec::new();
+        let mut cluster = None;
+        let mut gateway = None;
         let mut behind_gateway = |count, quirk| {
             servers.extend((0..count).map(|_| RedisServer::start()));
             let upstreams = servers.iter().map(RedisServer::address).collect();
@@ -116,13 +118,15 @@ pub async fn twemproxy(server: &RedisServer) -> Option<(Process, String)> {
     }
     let program = program?;
 
-    let (address, file) = (free_address(), server.folder().join("twemproxy.yml"));
+    let address = free_address();
+    let file = server.folder().join("twemproxy.yml");
     let pool = format!(
         "pool:\n  listen: {address}\n  redis: true\n  servers:\n   - {}:1\n",
         server.address()
     );
     fs::write(&file, pool).expect("a file in the server's folder");
-    let (file, statistics) = (file.to_string_lossy(), free_address().port().to_string());
+    let file = file.to_string_lossy();
+    let statistics = free_address().port().to_string();
     let arguments = ["-c", &file, "-a", "127.0.0.1", "-s", &statistics, "-o", "/dev/null"];
     let process = Process::start(program, arguments).expect("twemproxy starts");
     wait_until("twemproxy", Duration::from_secs(30), async || {

@@ -34,8 +34,10 @@ impl Pgpool {
     pub async fn start(primary: &PostgresServer, standby: &PostgresServer) -> Self {
         crate::lanes::before_a_server_starts(super::is_balancer_available);
         let program = find_program("pgpool").expect("Pgpool-II; run .ci/stores to install it");
-        let (address, folder) = (free_address(), server_folder());
-        let (port, path) = (address.port(), folder.path().display());
+        let address = free_address();
+        let folder = server_folder();
+        let port = address.port();
+        let path = folder.path().display();
         // Later versions have renamed `socket_dir` and `logdir`. Each version ignores the names that it does not know.
         let mut settings = format!(
             "backend_clustering_mode = 'streaming_replication'\nlisten_addresses = '127.0.0.1'\nport = {port}\n\

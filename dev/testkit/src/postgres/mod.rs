@@ -191,7 +191,8 @@ impl PostgresServer {
 
     /// Changes a setting of the running server. New connections have it when this returns.
     pub async fn set(&self, name: &str, value: &str) {
-        let (client, loaded) = (self.client().await, "SELECT pg_conf_load_time()");
+        let client = self.client().await;
+        let loaded = "SELECT pg_conf_load_time()";
         let before = client.sql(loaded).await;
         client.sql(&format!("ALTER SYSTEM SET {name} = '{value}'")).await;
         client.sql("SELECT pg_reload_conf()").await;
@@ -271,7 +272,8 @@ impl PostgresServer {
 
     /// Starts a standby with the same options, and waits until it follows this server.
     pub async fn start_standby(&self, replication: Replication) -> Self {
-        let (upstream, name) = (self.relay(), Self::fresh_schema());
+        let upstream = self.relay();
+        let name = Self::fresh_schema();
         let port = upstream.address().port();
         let copy = |data: &Path| {
             let source = format!("--dbname=host=127.0.0.1 port={port} user=postgres application_name={name}");

@@ -30,7 +30,8 @@ impl PgBouncer {
     pub async fn start(server: &PostgresServer, pool_size: usize) -> Self {
         crate::lanes::before_a_server_starts(super::is_pooler_available);
         let program = find_program("pgbouncer").expect("PgBouncer; run .ci/stores to install it");
-        let (address, folder) = (free_address(), server_folder());
+        let address = free_address();
+        let folder = server_folder();
         // A backend that keeps the plans of hundreds of tests' schemas gets slow, so they are replaced often.
         let settings = format!(
             "[databases]\npostgres = host=127.0.0.1 port={}\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {}\n\

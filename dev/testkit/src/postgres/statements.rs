@@ -32,7 +32,8 @@ pub struct StatementRelay {
 impl StatementRelay {
     /// Starts a relay to `server` on a free port.
     pub async fn start(server: SocketAddr) -> Self {
-        let (address, traffic) = (free_address(), Arc::<Traffic>::default());
+        let address = free_address();
+        let traffic = Arc::<Traffic>::default();
         let listener = TcpListener::bind(address).await.expect("the relay's port is free");
         let task = tokio::spawn(accept(listener, server, Arc::clone(&traffic)));
         Self { address, traffic, task }
@@ -84,7 +85,8 @@ async fn serve(mut client: TcpStream, server: SocketAddr, traffic: &Traffic) -> 
     let mut server = TcpStream::connect(server).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
-    let ((from_client, mut to_client), (mut from_server, to_server)) = (client.split(), server.split());
+    let (from_client, mut to_client) = client.split();
+    let (mut from_server, to_server) = server.split();
     tokio::select! {
         ended = forward_requests(from_client, to_server, traffic) => ended,
         ended = tokio::io::copy(&mut from_server, &mut to_client) => ended.map(drop),

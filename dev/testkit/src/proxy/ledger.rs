@@ -147,7 +147,8 @@ mod tests {
 
     #[test]
     fn replies_belong_to_requests_in_order_and_pushes_to_none() {
-        let (mut ledger, mut journal) = (Ledger::default(), Journal::default());
+        let mut ledger = Ledger::default();
+        let mut journal = Journal::default();
         let get = sent(&mut ledger, &mut journal, "GET a\r\n");
         let set = sent(&mut ledger, &mut journal, "SET a b\r\n");
         assert_eq!(ledger.origin(b"$1\r\nx\r\n"), Origin::Reply(get));
@@ -161,7 +162,8 @@ mod tests {
     #[test]
     fn a_subscription_is_answered_once_per_channel_in_both_protocols() {
         for kind in ['*', '>'] {
-            let (mut ledger, mut journal) = (Ledger::default(), Journal::default());
+            let mut ledger = Ledger::default();
+            let mut journal = Journal::default();
             let subscribe = sent(&mut ledger, &mut journal, "SUBSCRIBE a b\r\n");
             let ping = sent(&mut ledger, &mut journal, "PING\r\n");
             let confirmation = format!("{kind}3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n");
@@ -187,7 +189,8 @@ mod tests {
 
     #[test]
     fn a_refused_subscription_is_answered_by_its_error() {
-        let (mut ledger, mut journal) = (Ledger::default(), Journal::default());
+        let mut ledger = Ledger::default();
+        let mut journal = Journal::default();
         let subscribe = sent(&mut ledger, &mut journal, "SSUBSCRIBE a b\r\n");
         assert_eq!(ledger.origin(b"-NOPERM no\r\n"), Origin::Reply(subscribe));
         assert!(ledger.open.is_empty());
@@ -195,7 +198,8 @@ mod tests {
 
     #[test]
     fn the_reply_to_a_duplicate_is_marked() {
-        let (mut ledger, mut journal) = (Ledger::default(), Journal::default());
+        let mut ledger = Ledger::default();
+        let mut journal = Journal::default();
         let increment = sent(&mut ledger, &mut journal, "INCR a\r\n");
         ledger.expect(&increment, true);
         assert_eq!(ledger.origin(b":1\r\n"), Origin::Reply(increment));

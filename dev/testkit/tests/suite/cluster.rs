@@ -20,7 +20,8 @@ async fn a_slot_moves_with_its_keys() {
     let slot = cluster.slot("a").await;
     let from = cluster.first_master_of(slot);
     let to = (from + 1) % 3;
-    let (from, to) = (cluster.master(from), cluster.master(to));
+    let from = cluster.master(from);
+    let to = cluster.master(to);
     let _: String = from.query(cmd("SET").arg("a").arg(1)).await;
     cluster.begin_move(slot, from, to).await;
     cluster.end_move(slot, from, to).await;

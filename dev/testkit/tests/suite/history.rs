@@ -63,7 +63,8 @@ fn a_recorded_history_is_read_back_as_it_was() {
     let entries = history.entries();
     assert_eq!(entries.len(), 5);
     let grant = entries[0].grant().unwrap();
-    assert_eq!((grant.owner.as_str(), grant.token), ("a:1", Some(u64::MAX)));
+    assert_eq!(grant.owner.as_str(), "a:1");
+    assert_eq!(grant.token, Some(u64::MAX));
     assert_eq!(grant.deadline, Some(start + 2 * HOUR_NS));
     assert_eq!(
         entries[0].active(),

@@ -74,7 +74,8 @@ fn overlapping(history: &History) -> BTreeSet<u64> {
         .filter(|(first, second)| position(history, first) < position(history, second))
         .filter(|(first, second)| first.sharing == Sharing::Exclusive || second.sharing == Sharing::Exclusive)
         .filter(|(first, second)| {
-            let (first, second) = (times(first), times(second));
+            let first = times(first);
+            let second = times(second);
             first.0.max(second.0) < first.1.min(second.1)
         })
         .map(|(_, second)| second.number)

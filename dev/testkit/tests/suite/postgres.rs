@@ -20,7 +20,9 @@ async fn a_crash_loses_only_what_was_not_flushed() {
 #[test(stores)]
 async fn a_frozen_server_is_silent_and_still_ends_when_dropped() {
     let server = PostgresServer::start().await;
-    let (client, address, folder) = (server.client().await, server.address(), server.folder().to_owned());
+    let client = server.client().await;
+    let address = server.address();
+    let folder = server.folder().to_owned();
     server.freeze();
     // untimed: no reply comes, however long this waits
     let reply = real_time::timeout(Duration::from_millis(200), client.sql("SELECT 1")).await;
@@ -60,7 +62,8 @@ async fn the_clock_can_be_set() {
 #[test(stores)]
 async fn the_pooler_leads_to_its_server() {
     let stream = tokio::net::TcpStream::connect(PgBouncer::shared().await.address());
-    let (stream, mut config) = (stream.await.unwrap(), tokio_postgres::Config::new());
+    let stream = stream.await.unwrap();
+    let mut config = tokio_postgres::Config::new();
     let connected = config.user("postgres").connect_raw(stream, tokio_postgres::NoTls).await;
     let (client, connection) = connected.unwrap();
     tokio::spawn(connection);

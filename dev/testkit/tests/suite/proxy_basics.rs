@@ -35,15 +35,15 @@ async fn requests_pass_are_counted_and_logged() {
         .unwrap();
     let value: String = cmd("get").arg("key").query_async(&mut connection).await.unwrap();
     assert_eq!(value, "value");
-    assert_eq!((proxy.requests_of("SET"), proxy.requests_of("get")), (1, 1));
+    assert_eq!(proxy.requests_of("SET"), 1);
+    assert_eq!(proxy.requests_of("get"), 1);
     assert_eq!(proxy.connections(), 1);
     assert_eq!(proxy.open_connections(), 1);
     let log = proxy.log();
     let set = log.iter().find(|request| request.command == "SET").unwrap();
-    assert_eq!(
-        (set.argument(0), set.argument(1), set.argument(2)),
-        ("key".into(), "value".into(), "".into())
-    );
+    assert_eq!(set.argument(0), "key");
+    assert_eq!(set.argument(1), "value");
+    assert_eq!(set.argument(2), "");
     assert!(set.contains("val") && !set.contains("nothing") && set.connection == 1);
     assert_eq!(proxy.requests(), u64::try_from(log.len()).unwrap());
     proxy.clear_log();

@@ -144,7 +144,8 @@ async fn held_replies_have_run_already_and_come_in_order() {
     wait_until("the second run", SOON, async || redis.value("a").await == Some(2)).await;
     assert!(!first.is_finished() && !second.is_finished());
     redis.proxy.clear();
-    assert_eq!((first.await.unwrap().unwrap(), second.await.unwrap().unwrap()), (1, 2));
+    assert_eq!(first.await.unwrap().unwrap(), 1);
+    assert_eq!(second.await.unwrap().unwrap(), 2);
 }
 
 #[test(wire)]
@@ -312,7 +313,8 @@ async fn conditions_on_the_request_and_the_connection_choose() {
     let reply = timeout(MOMENT, cmd("PING").query_async::<String>(&mut second)).await;
     assert!(reply.is_err());
     increment(&mut first, "z").await.unwrap_err();
-    assert_eq!((on_second.times_fired(), on_z.times_fired()), (1, 1));
+    assert_eq!(on_second.times_fired(), 1);
+    assert_eq!(on_z.times_fired(), 1);
     let scripted = redis.proxy.on(Matcher::scripts()).swallow_reply_then_reset();
     let mut third = redis.connect().await;
     let script = cmd("EVAL")
@@ -321,7 +323,8 @@ async fn conditions_on_the_request_and_the_connection_choose() {
         .query_async::<i64>(&mut third)
         .await;
     assert!(script.is_err());
-    assert_eq!((scripted.times_fired(), redis.value("a").await), (1, Some(2)));
+    assert_eq!(scripted.times_fired(), 1);
+    assert_eq!(redis.value("a").await, Some(2));
 }
 
 #[test(wire, paused)]
@@ -329,7 +332,8 @@ async fn the_proxy_works_while_the_clock_of_the_test_is_paused() {
     let redis = ProxiedServer::new();
     let mut connection = redis.connect().await;
     redis.proxy.on(Matcher::any()).delay_replies(Duration::from_millis(20));
-    let (real, virtually) = (Instant::now(), tokio::time::Instant::now());
+    let real = Instant::now();
+    let virtually = tokio::time::Instant::now();
     assert_eq!(increment(&mut connection, "a").await.unwrap(), 1);
     assert!(real.elapsed() >= Duration::from_millis(20));
     // untimed: this clock is virtual

@@ -12,12 +12,15 @@ const SOON: Duration = Duration::from_secs(10);
 #[test]
 fn a_blind_write_over_an_unread_change_is_a_lost_update() {
     let register = Register::new();
-    let (mine, theirs) = (register.read(), register.read());
+    let mine = register.read();
+    let theirs = register.read();
     assert!(register.write(mine, mine.value + 1));
     assert!(!register.write(theirs, theirs.value + 1));
     assert_eq!(register.read().value, 1);
     let tally = register.tally();
-    assert_eq!((tally.writes, tally.lost_updates, tally.refused_stale), (2, 1, 0));
+    assert_eq!(tally.writes, 2);
+    assert_eq!(tally.lost_updates, 1);
+    assert_eq!(tally.refused_stale, 0);
 }
 
 #[test]
@@ -29,7 +32,9 @@ fn a_guarded_write_needs_the_highest_token_so_far() {
     assert_eq!(register.write_guarded(6, 60), Err(Stale { highest: 7 }));
     assert_eq!(register.read().value, 70);
     let tally = register.tally();
-    assert_eq!((tally.writes, tally.lost_updates, tally.refused_stale), (3, 0, 1));
+    assert_eq!(tally.writes, 3);
+    assert_eq!(tally.lost_updates, 0);
+    assert_eq!(tally.refused_stale, 1);
 }
 
 #[test]
@@ -37,7 +42,8 @@ fn clients_are_judged_each_by_its_own_reading() {
     let server = RegisterServer::start();
     let mut first = RegisterClient::connect(server.address()).unwrap();
     let mut second = RegisterClient::connect(server.address()).unwrap();
-    assert_eq!((first.read().unwrap(), second.read().unwrap()), (0, 0));
+    assert_eq!(first.read().unwrap(), 0);
+    assert_eq!(second.read().unwrap(), 0);
     assert!(first.write(-3).unwrap());
     assert!(!second.write(4).unwrap());
     assert!(second.write(5).is_err(), "a write needs a reading of its own");
@@ -45,7 +51,9 @@ fn clients_are_judged_each_by_its_own_reading() {
     assert_eq!(second.write_guarded(1, 8).unwrap(), Err(Stale { highest: u64::MAX }));
     assert_eq!(second.read().unwrap(), 9);
     let tally = server.register().tally();
-    assert_eq!((tally.writes, tally.lost_updates, tally.refused_stale), (3, 1, 1));
+    assert_eq!(tally.writes, 3);
+    assert_eq!(tally.lost_updates, 1);
+    assert_eq!(tally.refused_stale, 1);
     drop(server);
     assert!(first.read().is_err());
 }
@@ -69,7 +77,8 @@ fn unlocked_increments_lose_exactly_the_updates_that_are_counted() {
         }
     });
     let tally = server.register().tally();
-    assert_eq!((tally.writes, tally.lost_updates), (200, 150));
+    assert_eq!(tally.writes, 200);
+    assert_eq!(tally.lost_updates, 150);
     assert_eq!(server.register().read().value, 50);
 }
 

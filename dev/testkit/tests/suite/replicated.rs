@@ -18,10 +18,8 @@ async fn has(group: &ReplicatedGroup, node: usize, key: &str) -> bool {
 #[test(long)]
 async fn a_killed_master_is_replaced_and_comes_back_as_a_replica() {
     let group = ReplicatedGroup::start().await;
-    assert_eq!(
-        (group.named_master().await, group.masters_by_role().await),
-        (Some(0), vec![0])
-    );
+    assert_eq!(group.named_master().await, Some(0));
+    assert_eq!(group.masters_by_role().await, vec![0]);
     set(&group, 0, "a").await;
     for replica in [1, 2] {
         wait_until("the copy", SOON, async || has(&group, replica, "a").await).await;

@@ -221,7 +221,10 @@ const RED_AT_ONCE: Fate = Fate {
 /// In the lane `wire` a companion runs beside the first attempt, and must have ended before the second.
 async fn fate(lane: &str, stalls: bool, orders: [&str; 2]) -> Fate {
     let mut program = Process::from_command(planted(&format!("LOCKKEEPER_LANES={lane} obeys companion"))).unwrap();
-    let (mut attempts, mut answered, mut inconclusive, mut lacks_companion) = (0, 0, 0, lane == "wire");
+    let mut attempts = 0;
+    let mut answered = 0;
+    let mut inconclusive = 0;
+    let mut lacks_companion = lane == "wire";
     loop {
         let line = match program.next_line(TIMEOUT).await {
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => break,
@@ -256,19 +259,25 @@ async fn fate(lane: &str, stalls: bool, orders: [&str; 2]) -> Fate {
 #[test(model = ["timed out: no reply", "called `Result::unwrap()` on an `Err` value: Elapsed(())"])]
 async fn a_timeout_during_a_stall_is_inconclusive_and_runs_once_more_alone(message: &str) {
     let fate = fate("wire", true, [&format!("test: {message}"), "pass"]).await;
-    assert_eq!((fate.attempts, fate.inconclusive, fate.has_passed), (2, 1, true));
+    assert_eq!(fate.attempts, 2);
+    assert_eq!(fate.inconclusive, 1);
+    assert!(fate.has_passed);
 }
 
 #[test]
 async fn a_second_failure_is_red_even_during_a_stall() {
     let fate = fate("wire", true, ["test: timed out: no reply"; 2]).await;
-    assert_eq!((fate.attempts, fate.inconclusive, fate.has_passed), (2, 1, false));
+    assert_eq!(fate.attempts, 2);
+    assert_eq!(fate.inconclusive, 1);
+    assert!(!fate.has_passed);
 }
 
 #[test]
 async fn a_pass_during_a_stall_counts() {
     let fate = fate("wire", true, ["pass"; 2]).await;
-    assert_eq!((fate.attempts, fate.inconclusive, fate.has_passed), (1, 0, true));
+    assert_eq!(fate.attempts, 1);
+    assert_eq!(fate.inconclusive, 0);
+    assert!(fate.has_passed);
 }
 
 #[test]

@@ -90,7 +90,8 @@ async fn channels_are_listed_while_they_have_subscribers() {
 async fn a_killed_server_is_gone_and_comes_back_on_its_port_empty() {
     let server = RedisServer::start();
     set(&server, "a", "1").await;
-    let (address, pid) = (server.address(), server.pid());
+    let address = server.address();
+    let pid = server.pid();
     server.kill();
     assert!(!server.is_running());
     assert!(std::net::TcpStream::connect(address).is_err());
@@ -201,13 +202,15 @@ fn a_start_that_fails_says_why() {
 #[test]
 fn versions_of_both_programs_are_read() {
     let redis = ServerVersion::parse("Redis server v=7.0.15 sha=00000000:0 malloc=jemalloc bits=64").unwrap();
-    assert_eq!(
-        (redis.kind, redis.major, redis.minor, redis.patch),
-        (ServerKind::Redis, 7, 0, 15)
-    );
+    assert_eq!(redis.kind, ServerKind::Redis);
+    assert_eq!(redis.major, 7);
+    assert_eq!(redis.minor, 0);
+    assert_eq!(redis.patch, 15);
     assert!(redis.at_least(6, 2) && redis.at_least(7, 0) && !redis.at_least(7, 2));
     let valkey = ServerVersion::parse("Valkey server v=8.1.0-rc1 sha=00000000:0").unwrap();
-    assert_eq!((valkey.kind, valkey.major, valkey.minor), (ServerKind::Valkey, 8, 1));
+    assert_eq!(valkey.kind, ServerKind::Valkey);
+    assert_eq!(valkey.major, 8);
+    assert_eq!(valkey.minor, 1);
     assert!(
         !ServerVersion::parse("Redis server v=6.2.14 x")
             .unwrap()
@@ -231,7 +234,8 @@ async fn a_killed_test_leaves_no_server_and_no_folder() {
     let mut worker = Process::from_command(lockkeeper_testkit::lanes::worker("server::worker_with_a_server")).unwrap();
     let line = worker.line_starting_with("server ", SOON).await.unwrap();
     let (pid, folder) = line.split_once(' ').unwrap();
-    let (pid, folder) = (format!("/proc/{pid}"), std::path::PathBuf::from(folder));
+    let pid = format!("/proc/{pid}");
+    let folder = std::path::PathBuf::from(folder);
     assert!(std::path::Path::new(&pid).exists() && folder.exists());
     worker.kill().unwrap();
     wait_until("the orphan's end", SOON, async || {

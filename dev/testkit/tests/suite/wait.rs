@@ -88,8 +88,10 @@ async fn real_timeouts_hold_and_sleeps_end_in_order() {
 
 #[test]
 fn the_boot_clock_runs_with_real_time() {
-    let (clock, start_ns) = (Instant::now(), boot_time_ns());
+    let clock = Instant::now();
+    let start_ns = boot_time_ns();
     std::thread::sleep(Duration::from_millis(5));
-    let (passed, counted) = (clock.elapsed(), boot_time_ns() - start_ns);
+    let passed = clock.elapsed();
+    let counted = boot_time_ns() - start_ns;
     assert!(counted >= 5_000_000 && Duration::from_nanos(counted) < passed + Duration::from_secs(5));
 }

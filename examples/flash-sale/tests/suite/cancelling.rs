@@ -82,7 +82,8 @@ async fn nothing_is_left_of_buyers_who_go_away() {
     }
 
     let books = service.stock().books(TICKET).await.expect("the books");
-    assert_eq!((books.sold, books.left), (0, books.stock), "nothing was sold to them");
+    assert_eq!(books.sold, 0, "nothing was sold to them");
+    assert_eq!(books.left, books.stock, "nothing was sold to them");
     service.stop().await;
 }
 

@@ -15,9 +15,11 @@ async fn responses_report_sales_and_remaining_stock() {
     restock(at, 2).await;
 
     let first = buy(at, "mutex").await;
-    assert_eq!((first.status, first.kind.as_str()), (200, "application/json"));
+    assert_eq!(first.status, 200);
+    assert_eq!(first.kind.as_str(), "application/json");
     let ticket = first.json();
-    assert_eq!((&ticket["strategy"], &ticket["left"]), (&json!("mutex"), &json!(1)));
+    assert_eq!(&ticket["strategy"], &json!("mutex"));
+    assert_eq!(&ticket["left"], &json!(1));
 
     let second = buy(at, "fenced").await.json();
     assert!(
@@ -40,7 +42,8 @@ async fn a_coupon_is_taken_under_the_lock_of_its_number() {
     let at = service.address();
 
     let taken = ask(at, "GET", "/api/v1/coupon/add?coupon_id=7", None).await.json();
-    assert_eq!((&taken["coupon_id"], &taken["left"]), (&json!(7), &json!(99)));
+    assert_eq!(&taken["coupon_id"], &json!(7));
+    assert_eq!(&taken["left"], &json!(99));
 
     let guard = service.keeper().mutex("lock:coupon:7").lock().await.expect("the lock");
     let busy = ask(at, "GET", "/api/v1/coupon/add?coupon_id=7", None).await;
@@ -274,7 +277,8 @@ async fn the_page_is_strict_and_asks_nothing_of_other_hosts() {
     let at = service.address();
 
     let page = ask(at, "GET", "/", None).await;
-    assert_eq!((page.status, page.kind.as_str()), (200, "text/html; charset=utf-8"));
+    assert_eq!(page.status, 200);
+    assert_eq!(page.kind.as_str(), "text/html; charset=utf-8");
     let policy = page.headers["content-security-policy"].to_str().expect("text");
     assert!(
         policy.starts_with("default-src 'none'; script-src 'self'") && !policy.contains("unsafe"),

@@ -83,7 +83,10 @@ async fn sells(stock: Stock, dialect: Dialect) {
         "an overwrite loses the sale before it"
     );
     let books = stock.books(TICKET).await.expect("the books");
-    assert_eq!((books.stock, books.left, books.sold, books.lost_updates), (5, 3, 3, 1));
+    assert_eq!(books.stock, 5);
+    assert_eq!(books.left, 3);
+    assert_eq!(books.sold, 3);
+    assert_eq!(books.lost_updates, 1);
 
     stock.put(TICKET, 1).await.expect("for sale");
     assert!(record(0, Condition::SomeLeft).await && !record(0, Condition::SomeLeft).await);

@@ -41,7 +41,8 @@ async fn sells_out(stores: &StoreArguments, deployment: Deployment) {
     }
 
     let coupon = ask(targets[1], "GET", "/api/v1/coupon/add?coupon_id=7", None).await;
-    assert_eq!((coupon.status, &coupon.json()["left"]), (200, &json!(99)), "{coupon:?}");
+    assert_eq!(coupon.status, 200, "{coupon:?}");
+    assert_eq!(&coupon.json()["left"], &json!(99), "{coupon:?}");
 
     for instance in instances {
         assert_eq!(instance.stop().await.unconfirmed, Vec::<String>::new());
@@ -143,12 +144,11 @@ async fn a_quorum_rejects_unsupported_strategies_with_a_reason() {
     }
 
     let view = ask(at, "GET", "/api/v1/runs/current", None).await.json();
-    assert_eq!(
-        (&view["state"], &view["unsupported"]),
-        (&json!("idle"), &json!(unsupported))
-    );
+    assert_eq!(&view["state"], &json!("idle"));
+    assert_eq!(&view["unsupported"], &json!(unsupported));
     let books = service.stock().books(TICKET).await.expect("the books");
-    assert_eq!((books.sold, books.left), (0, 10), "nothing of it was sold");
+    assert_eq!(books.sold, 0, "nothing of it was sold");
+    assert_eq!(books.left, 10, "nothing of it was sold");
     assert_eq!(service.buyers(), 0);
 
     let order =
@@ -162,10 +162,8 @@ async fn a_quorum_rejects_unsupported_strategies_with_a_reason() {
     .await;
 
     for lap in view["laps"].as_array().expect("laps") {
-        assert_eq!(
-            (&lap["figures"]["sold"], &lap["figures"]["failed"]),
-            (&json!(20), &json!(0))
-        );
+        assert_eq!(&lap["figures"]["sold"], &json!(20));
+        assert_eq!(&lap["figures"]["failed"], &json!(0));
     }
     service.stop().await;
 }

@@ -61,7 +61,8 @@ async fn resume_after_another_sale(lease: &str, unlock_by_force: bool) -> Answer
     slow.thaw();
     let late = buying.await.expect("no panic");
     let snapshot = stock.read(TICKET).await.expect("an answer").expect("for sale");
-    assert_eq!((snapshot.left, stock.highest_token(TICKET).await.ok()), (9, token));
+    assert_eq!(snapshot.left, 9);
+    assert_eq!(stock.highest_token(TICKET).await.ok(), token);
     assert_eq!(stock.books(TICKET).await.expect("the books").sold, 1);
     late
 }

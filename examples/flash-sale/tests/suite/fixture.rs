@@ -33,11 +33,8 @@ impl Answer {
     /// Checks that it is a problem of this kind.
     #[track_caller]
     pub(crate) fn is_problem(&self, status: u16, name: &str) {
-        assert_eq!(
-            (self.status, self.kind.as_str()),
-            (status, "application/problem+json"),
-            "{self:?}"
-        );
+        assert_eq!(self.status, status, "{self:?}");
+        assert_eq!(self.kind.as_str(), "application/problem+json", "{self:?}");
         let body = self.json();
         assert_eq!(body["type"], format!("/problems/{name}"), "{self:?}");
         assert_eq!(body["status"], status);

@@ -45,11 +45,8 @@ async fn a_hung_sale_releases_the_lock() {
     }
 
     let stock = ask(service.address(), "GET", "/api/v1/stock", None).await.json();
-    assert_eq!(
-        (&stock["oversold"], &stock["lost_updates"]),
-        (&0.into(), &0.into()),
-        "{stock}"
-    );
+    assert_eq!(stock["oversold"], 0, "{stock}");
+    assert_eq!(stock["lost_updates"], 0, "{stock}");
     service.stop().await;
 }
 

@@ -31,8 +31,10 @@ pub(crate) async fn sell(targets: Vec<SocketAddr>, service: &Service, strategy: 
 #[track_caller]
 pub(crate) fn assert_sold_out(sale: &Figures) {
     assert_eq!(sale.books.oversold, 0, "two holders sold one ticket: {sale:?}");
-    assert_eq!((sale.bought, sale.sold_out), (STOCK, REQUESTS - STOCK), "{sale:?}");
-    assert_eq!((sale.books.sold, sale.books.left), (STOCK, 0), "{sale:?}");
+    assert_eq!(sale.bought, STOCK, "{sale:?}");
+    assert_eq!(sale.sold_out, REQUESTS - STOCK, "{sale:?}");
+    assert_eq!(sale.books.sold, STOCK, "{sale:?}");
+    assert_eq!(sale.books.left, 0, "{sale:?}");
     assert!(
         !sale.broke_a_promise() && sale.failed == 0 && sale.wait.p50 <= sale.wait.max,
         "{sale:?}"
@@ -69,11 +71,8 @@ async fn a_finished_run_reports_the_database_totals() {
 
     let order = json!({"stock": 30, "requests": 60, "concurrency": 8, "strategies": ["mutex", "fenced"]});
     let started = ask(at, "POST", "/api/v1/runs", Some(&order)).await;
-    assert_eq!(
-        (started.status, &started.json()["state"]),
-        (202, &json!("running")),
-        "{started:?}"
-    );
+    assert_eq!(started.status, 202, "{started:?}");
+    assert_eq!(&started.json()["state"], &json!("running"), "{started:?}");
     assert_eq!(started.headers["location"], "/api/v1/runs/current");
 
     let view = wait_until("the run ends", SOON, async || {
@@ -84,14 +83,11 @@ async fn a_finished_run_reports_the_database_totals() {
     assert_eq!(view["id"], started.json()["id"]);
     for (lap, strategy) in view["laps"].as_array().expect("laps").iter().zip(["mutex", "fenced"]) {
         let figures = &lap["figures"];
-        assert_eq!(
-            (&figures["strategy"], &lap["state"]),
-            (&json!(strategy), &json!("done"))
-        );
-        assert_eq!(
-            (&figures["sold"], &figures["sold_out"], &figures["left"]),
-            (&json!(30), &json!(30), &json!(0))
-        );
+        assert_eq!(&figures["strategy"], &json!(strategy));
+        assert_eq!(&lap["state"], &json!("done"));
+        assert_eq!(&figures["sold"], &json!(30));
+        assert_eq!(&figures["sold_out"], &json!(30));
+        assert_eq!(&figures["left"], &json!(0));
         assert_eq!(
             lap["curve"].as_array().and_then(|curve| curve.last()).expect("a point")["bought"],
             30
@@ -99,7 +95,8 @@ async fn a_finished_run_reports_the_database_totals() {
     }
 
     let books = service.stock().books(TICKET).await.expect("the books");
-    assert_eq!((books.sold, books.left), (30, 0));
+    assert_eq!(books.sold, 30);
+    assert_eq!(books.left, 0);
     service.stop().await;
 }
 

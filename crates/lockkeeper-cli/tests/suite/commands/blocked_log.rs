@@ -7,7 +7,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rustix::fs::{OFlags, fcntl_setfl};
 
-use super::fixture::{Background, Program, lockkeeper, show, wait_until};
+use super::fixture::{Background, Program, lockkeeper, show, wait_for};
 
 /// Starts the CLI. Every write to its standard error blocks for as long as the returned reader exists.
 fn start(server: &RedisServer, options: &str, command: &[&str]) -> (Program, PipeReader) {
@@ -22,7 +22,7 @@ fn start(server: &RedisServer, options: &str, command: &[&str]) -> (Program, Pip
 }
 
 fn exit_code(mut program: Program) -> Option<i32> {
-    wait_until("the exit", || program.0.try_wait().unwrap().is_some());
+    wait_for("the exit", || program.0.try_wait().unwrap().is_some());
     program.0.wait().unwrap().code()
 }
 
@@ -37,7 +37,7 @@ fn a_leader_resigns_and_obeys_sigterm() {
     // The first term fails, which is reported.
     let script = "mkdir first 2>&- && exit 3; touch second; exec sleep 300";
     let (program, _log) = start(&server, "elect job", &["sh", "-c", script]);
-    wait_until("the second term", || server.folder().join("second").exists());
+    wait_for("the second term", || server.folder().join("second").exists());
     assert_eq!(terminate(program), Some(143));
     assert_eq!(show(&server, "job")["state"], "free");
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use lockkeeper_testkit::RedisServer;
 use nix::sys::signal::Signal;
 
-use super::fixture::{Background, Program, code, lockkeeper, run, show, wait_until};
+use super::fixture::{Background, Program, code, lockkeeper, run, show, wait_for};
 
 fn candidate(server: &RedisServer, options: &[&str], name: &str) -> Background {
     let options = [options, &["--candidate", name]].concat();
@@ -17,12 +17,13 @@ fn the_command_runs_while_leading_and_the_next_one_takes_over() {
     let server = RedisServer::start();
     let first = candidate(&server, &[], "one").started();
     let found = show(&server, "jobs");
-    assert_eq!((&found["kind"], &found["state"]), (&"election".into(), &"held".into()));
+    assert_eq!(found["kind"], "election");
+    assert_eq!(found["state"], "held");
     assert_eq!(found["holders"][0]["candidate"], "one");
     let term = found["token"].as_u64().unwrap();
     let second = candidate(&server, &[], "two");
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    wait_until("the second campaigns", || {
+    wait_for("the second campaigns", || {
         !runtime.block_on(server.pubsub_channels()).is_empty()
     });
     assert!(!second.has_started(), "two holders");
@@ -58,13 +59,13 @@ fn the_command_runs_again_at_the_next_term() {
             .map(str::to_owned)
             .collect::<Vec<_>>()
     };
-    wait_until("three terms", || lines().len() >= 3);
+    wait_for("three terms", || lines().len() >= 3);
     let messages = std::fs::read_to_string(messages).unwrap();
     assert!(messages.contains("code 3") && messages.contains("--once"), "{messages}");
     let pid = nix::unistd::Pid::from_raw(i32::try_from(program.0.id()).unwrap());
     nix::sys::signal::kill(pid, Signal::SIGTERM).unwrap();
     let mut status = None;
-    wait_until("the end", || {
+    wait_for("the end", || {
         status = program.0.try_wait().unwrap();
         status.is_some()
     });
@@ -73,7 +74,7 @@ fn the_command_runs_again_at_the_next_term() {
     assert!(ended == Some(143) || ended == Some(3), "{status:?}");
     let terms: Vec<u64> = lines().iter().map(|line| line.parse().unwrap()).collect();
     assert!(terms.is_sorted_by(|one, next| one < next), "a token fell: {terms:?}");
-    wait_until("nobody leads", || show(&server, "jobs")["state"] == "free");
+    wait_for("nobody leads", || show(&server, "jobs")["state"] == "free");
 }
 
 #[test(wire)]
@@ -81,14 +82,14 @@ fn a_reload_ends_neither_the_leader_nor_a_standby() {
     let server = RedisServer::start();
     let leader = candidate(&server, &[], "one").started();
     let standby = candidate(&server, &["--verbose"], "two");
-    wait_until("the standby's start", || standby.errors().contains("connecting"));
+    wait_for("the standby's start", || standby.errors().contains("connecting"));
     for signal in [Signal::SIGHUP, Signal::SIGUSR1, Signal::SIGUSR2, Signal::SIGTERM] {
         standby.signal(signal);
     }
     assert_eq!(standby.ended().0.code(), Some(143));
     leader.signal(Signal::SIGHUP);
     leader.finish_command();
-    wait_until("another term", || {
+    wait_for("another term", || {
         leader.errors().matches("became the leader of \"jobs\"").count() >= 2
     });
 }
@@ -114,10 +115,10 @@ fn a_deposed_leader_is_stopped_and_campaigns_again() {
             .map(|(pid, term)| (pid.to_owned(), term.parse().unwrap()))
             .collect()
     };
-    wait_until("the first term", || terms().len() == 1);
+    wait_for("the first term", || terms().len() == 1);
     let output = run(&server, &["unlock", "--force", "--json", "jobs"]);
     assert_eq!(code(&output), 0, "{output:?}");
-    wait_until("another term", || terms().len() == 2);
+    wait_for("another term", || terms().len() == 2);
     let terms = terms();
     assert!(terms[0].1 < terms[1].1, "the token fell: {terms:?}");
     assert!(
@@ -171,14 +172,14 @@ fn a_standby_outlives_an_outage_of_the_server() {
     let leader = candidate(&server, &["--once", "--lease", "2s"], "one").started();
     let standby = candidate(&server, &[], "two");
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    wait_until("the standby campaigns", || {
+    wait_for("the standby campaigns", || {
         !runtime.block_on(server.pubsub_channels()).is_empty()
     });
     // The outage outlasts the ten seconds for which a waiting call tolerates an unreachable server.
     server.freeze();
     let (status, text) = leader.ended();
     assert_eq!(status.code(), Some(79), "{text}");
-    wait_until("the standby reports the error and retries", || {
+    wait_for("the standby reports the error and retries", || {
         standby.errors().contains("retrying")
     });
     server.thaw();

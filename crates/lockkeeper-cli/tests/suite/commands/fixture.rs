@@ -68,7 +68,7 @@ pub(crate) fn preloadable(server: &RedisServer, name: &str) -> PathBuf {
 
 /// Polls until the condition holds. Panics after 20 seconds.
 #[track_caller]
-pub(crate) fn wait_until(what: &str, condition: impl FnMut() -> bool) {
+pub(crate) fn wait_for(what: &str, condition: impl FnMut() -> bool) {
     block_until(what, Duration::from_secs(20), condition);
 }
 
@@ -123,7 +123,7 @@ impl Background {
     }
 
     pub(crate) fn started(self) -> Self {
-        wait_until("the command started", || self.has_started());
+        wait_for("the command started", || self.has_started());
         self
     }
 
@@ -152,7 +152,7 @@ impl Background {
     }
 
     pub(crate) fn ended(mut self) -> (ExitStatus, String) {
-        wait_until("the CLI ended", || self.child.try_wait().unwrap().is_some());
+        wait_for("the CLI ended", || self.child.try_wait().unwrap().is_some());
         (self.child.wait().unwrap(), self.errors())
     }
 }

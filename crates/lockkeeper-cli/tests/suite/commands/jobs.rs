@@ -8,7 +8,7 @@ use lockkeeper_testkit::{Matcher, Proxy, RedisCluster, RedisFeature, RedisServer
 use nix::sys::signal::Signal;
 use redis::cmd;
 
-use super::fixture::{Background, assert_ran, code, run, show, wait_until};
+use super::fixture::{Background, assert_ran, code, run, show, wait_for};
 
 /// A period that no test is likely to cross.
 const ONCE: &str = "--once-per=400d";
@@ -45,7 +45,8 @@ fn the_mark_is_shown_and_only_unlock_mark_clears_it() {
     let server = RedisServer::start();
     assert_ran(&call(&server, &[], "true"));
     let found = show(&server, "job");
-    assert_eq!((&found["kind"], &found["state"]), (&"job".into(), &"free".into()));
+    assert_eq!(found["kind"], "job");
+    assert_eq!(found["state"], "free");
     let mark = found["mark"].as_str().unwrap();
     assert!(mark.ends_with("T00:00:00Z"), "{mark}");
     let unlock = |option| result(&run(&server, &["unlock", option, "job"]));
@@ -176,13 +177,14 @@ fn a_job_outlasts_a_short_outage_in_silence() {
     let proxy = Proxy::start(server.address());
     server.kill();
     let job = Background::start(&server, &["--url", &proxy.url(), ONCE], "job");
-    wait_until("a failed attempt", || {
+    wait_for("a failed attempt", || {
         proxy.connections() > 0 && proxy.open_connections() == 0
     });
     server.restart_empty();
     job.finish_command();
     let (status, printed) = job.started().ended();
-    assert_eq!((status.code(), &*printed), (Some(0), ""));
+    assert_eq!(status.code(), Some(0));
+    assert_eq!(&*printed, "");
     assert_eq!(show(&server, "job")["kind"], "job");
 }
 

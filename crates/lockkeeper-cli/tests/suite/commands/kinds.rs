@@ -2,7 +2,7 @@
 
 use lockkeeper_testkit::RedisServer;
 
-use super::fixture::{Background, assert_busy, assert_ran, code, run, show, side_by_side, try_run, wait_until};
+use super::fixture::{Background, assert_busy, assert_ran, code, run, show, side_by_side, try_run, wait_for};
 
 #[test(wire)]
 fn a_fair_lock_is_taken_in_order_and_shows_who_waits() {
@@ -11,22 +11,20 @@ fn a_fair_lock_is_taken_in_order_and_shows_who_waits() {
     let holder = Background::start(&server, &fair, "line").started();
     assert_busy(&try_run(&server, &fair, &["line"]));
     let second = Background::start(&server, &fair, "line");
-    wait_until("the second waits", || {
+    wait_for("the second waits", || {
         show(&server, "line")["waiters"]
             .as_array()
             .is_some_and(|line| line.len() == 1)
     });
     let third = Background::start(&server, &fair, "line");
-    wait_until("the third waits", || {
+    wait_for("the third waits", || {
         show(&server, "line")["waiters"]
             .as_array()
             .is_some_and(|line| line.len() == 2)
     });
     let found = show(&server, "line");
-    assert_eq!(
-        (&found["kind"], &found["state"]),
-        (&"fair mutex".into(), &"held".into())
-    );
+    assert_eq!(found["kind"], "fair mutex");
+    assert_eq!(found["state"], "held");
     holder.finish_command();
     let second = second.started();
     assert!(!third.has_started(), "two holders: the third is out of its turn");
@@ -41,15 +39,14 @@ fn a_fair_lock_is_taken_in_order_and_shows_who_waits() {
 #[test(wire)]
 fn readers_run_together_and_a_writer_alone() {
     let server = RedisServer::start();
-    let (read, write) = (["--as", "read"], ["--as", "write"]);
+    let read = ["--as", "read"];
+    let write = ["--as", "write"];
     let one = Background::start(&server, &read, "prices").started();
     let two = Background::start(&server, &read, "prices").started();
     assert_busy(&try_run(&server, &write, &["prices"]));
     let found = show(&server, "prices");
-    assert_eq!(
-        (&found["kind"], &found["state"]),
-        (&"read-write lock".into(), &"held".into())
-    );
+    assert_eq!(found["kind"], "read-write lock");
+    assert_eq!(found["state"], "held");
     let holders = found["holders"].as_array().unwrap();
     assert_eq!(holders.len(), 2);
     assert!(
@@ -81,12 +78,11 @@ fn permits_limit_concurrent_commands() {
     // Without `--permits`, the existing number applies.
     assert_busy(&try_run(&server, &["--as", "permit"], &["workers"]));
     let found = show(&server, "workers");
-    assert_eq!((&found["kind"], &found["state"]), (&"semaphore".into(), &"held".into()));
+    assert_eq!(found["kind"], "semaphore");
+    assert_eq!(found["state"], "held");
     assert_eq!(found["holders"].as_array().unwrap().len(), 2);
-    assert_eq!(
-        (&found["counts"]["available"], &found["counts"]["acquired"]),
-        (&0.into(), &2.into())
-    );
+    assert_eq!(found["counts"]["available"], 0);
+    assert_eq!(found["counts"]["acquired"], 2);
     let three = Background::start(&server, &permit, "workers");
     one.finish_command();
     let three = three.started();
@@ -95,10 +91,8 @@ fn permits_limit_concurrent_commands() {
         assert_eq!(ended.ended().0.code(), Some(0));
     }
     let found = show(&server, "workers");
-    assert_eq!(
-        (&found["counts"]["available"], &found["state"]),
-        (&2.into(), &"free".into())
-    );
+    assert_eq!(found["counts"]["available"], 2);
+    assert_eq!(found["state"], "free");
 }
 
 #[test(wire)]
@@ -115,13 +109,14 @@ fn unset_permits_are_reported_at_once() {
     let server = RedisServer::start();
     let unset = "no permits are set; --permits N sets them";
     let waiting = Background::start(&server, &["--as", "permit"], "workers");
-    wait_until("the warning", || waiting.errors().contains(unset));
+    wait_for("the warning", || waiting.errors().contains(unset));
     let output = run(
         &server,
         &["run", "--as", "permit", "--wait", "0", "workers", "--", "true"],
     );
     let printed = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!((code(&output), printed.matches(unset).count()), (75, 1), "{printed}");
+    assert_eq!(code(&output), 75, "{printed}");
+    assert_eq!(printed.matches(unset).count(), 1, "{printed}");
     // Setting the permits unblocks the waiter. There are enough for both processes, in either order.
     assert_ran(&try_run(&server, &["--as", "permit", "--permits", "2"], &["workers"]));
     waiting.finish_command();

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use lockkeeper_testkit::{RedisFeature, RedisServer};
 
-use super::fixture::{Background, code, run, show, wait_until};
+use super::fixture::{Background, code, run, show, wait_for};
 
 #[test(timed)]
 fn a_waiter_names_the_holder_and_verbose_reports_each_stage() {
@@ -15,7 +15,7 @@ fn a_waiter_names_the_holder_and_verbose_reports_each_stage() {
     let several = Background::start_as(&server, "run", &[], &["free", "job"]);
     let verbose = Background::start(&server, &["--verbose"], "job");
     for waiter in [&several, &verbose] {
-        wait_until("the holder is named", || waiter.errors().contains(&pid));
+        wait_for("the holder is named", || waiter.errors().contains(&pid));
         assert!(waiter.errors().contains("waiting for \"job\": held by "));
     }
     for program in [&quiet, &several, &verbose, &holder] {
@@ -50,7 +50,7 @@ fn the_first_report_gives_the_error_of_a_server_that_grants_nothing() {
             let mut lines = printed.lines().filter(|line| !line.contains("connecting to"));
             lines.next().map(str::to_owned)
         };
-        wait_until("the wait is reported", || first_report().is_some());
+        wait_for("the wait is reported", || first_report().is_some());
         assert!(first_report().unwrap().contains("NOREPLICAS"), "{}", waiter.errors());
     }
 }
@@ -77,11 +77,8 @@ fn the_busy_code_applies_only_if_another_client_came_first() {
             .chain(["--", "exit 75"])
             .collect();
         let output = run(&server, &words);
-        assert_eq!(
-            (code(&output), output.stderr.is_empty()),
-            (expected, is_silent),
-            "{options}: {output:?}"
-        );
+        assert_eq!(code(&output), expected, "{options}: {output:?}");
+        assert_eq!(output.stderr.is_empty(), is_silent, "{options}: {output:?}");
     }
 }
 
@@ -92,7 +89,7 @@ fn a_server_that_freezes_late_in_the_wait_is_not_busy() {
     let started = Instant::now();
     let waiters = [&[][..], &["--once-per", "5m", "--verbose"]]
         .map(|kind| Background::start(&server, &[&["--wait", "2s", "--busy-code", "0"], kind].concat(), "job"));
-    wait_until("the waits are reported", || {
+    wait_for("the waits are reported", || {
         waiters.iter().all(|waiter| waiter.errors().contains("waiting for"))
     });
     server.freeze();

@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use lockkeeper_testkit::RedisServer;
 
-use super::fixture::{Program, lockkeeper, wait_until};
+use super::fixture::{Program, lockkeeper, wait_for};
 
 #[test(wire)]
 fn orphans_are_reaped_and_the_command_keeps_its_exit_code() {
@@ -21,7 +21,7 @@ fn orphans_are_reaped_and_the_command_keeps_its_exit_code() {
         let orphans = BufReader::new(program.0.stdout.take().unwrap()).lines().take(50);
         let orphans: Vec<_> = orphans.map(|id| format!("/proc/{}", id.unwrap())).collect();
         assert_eq!(orphans.len(), 50);
-        wait_until("no zombie is left", || {
+        wait_for("no zombie is left", || {
             !orphans.iter().any(|orphan| Path::new(orphan).exists())
         });
         assert_eq!(program.0.wait().unwrap().code(), Some(7));

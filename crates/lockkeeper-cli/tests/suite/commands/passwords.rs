@@ -4,7 +4,7 @@ use lockkeeper_testkit::RedisServer;
 use redis::cmd;
 use tempfile::NamedTempFile;
 
-use super::fixture::{Background, code, run, wait_until};
+use super::fixture::{Background, code, run, wait_for};
 
 /// A server with the user `job`, and the file with its password.
 struct Login {
@@ -49,8 +49,8 @@ impl Login {
 
 #[track_caller]
 fn await_retries(program: &Background) {
-    wait_until("the refusal", || program.errors().contains("password"));
-    wait_until("a retry", || program.errors().contains("password; retrying"));
+    wait_for("the refusal", || program.errors().contains("password"));
+    wait_for("a retry", || program.errors().contains("password; retrying"));
 }
 
 #[test(wire = ["run", "elect"])]
@@ -58,7 +58,7 @@ async fn a_waiter_retries_until_the_file_has_the_new_password(subcommand: &str) 
     let login = Login::new("~* &* +@all");
     let holder = Background::start_as(&login.server, subcommand, &[], &["job"]).started();
     let waiter = login.start(subcommand);
-    wait_until("the wait", || waiter.errors().contains("waiting for"));
+    wait_for("the wait", || waiter.errors().contains("waiting for"));
     login.change_on_the_server().await;
     await_retries(&waiter);
     login.change_in_the_file();

@@ -8,7 +8,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use super::fixture::{
-    Background, assert_busy, assert_ran, code, lockkeeper, run, show, side_by_side, try_run, wait_until,
+    Background, assert_busy, assert_ran, code, lockkeeper, run, show, side_by_side, try_run, wait_for,
 };
 
 #[test(wire)]
@@ -22,8 +22,10 @@ fn the_command_runs_under_the_lock_and_its_code_comes_back() {
     let text = String::from_utf8(output.stdout).unwrap();
     let mut lines = text.lines();
     let held: Value = serde_json::from_str(lines.next().unwrap()).unwrap();
-    assert_eq!((&held["name"], &held["kind"]), (&"job".into(), &"mutex".into()));
-    assert_eq!((&held["layout"], &held["state"]), (&"redisson".into(), &"held".into()));
+    assert_eq!(held["name"], "job");
+    assert_eq!(held["kind"], "mutex");
+    assert_eq!(held["layout"], "redisson");
+    assert_eq!(held["state"], "held");
     let holder = &held["holders"][0];
     assert_eq!(holder["holds"], 1);
     assert!(holder["ttl_ms"].as_u64().unwrap() > 25_000);
@@ -49,7 +51,8 @@ fn a_held_lock_is_not_acquired_in_time(seconds: u64) {
     let server = RedisServer::start();
     side_by_side(["redisson", "plain"], |layout| {
         let holder = Background::start(&server, &["--layout", layout], layout).started();
-        let (wait, started) = (format!("--wait={seconds}s"), Instant::now());
+        let wait = format!("--wait={seconds}s");
+        let started = Instant::now();
         assert_busy(&run(&server, &["run", &wait, "--layout", layout, layout, "--", "true"]));
         assert!(started.elapsed() >= Duration::from_secs(seconds));
         assert_eq!(show(&server, layout)["layout"], layout);
@@ -77,7 +80,7 @@ fn a_signal_while_waiting_leaves_nothing() {
     let holder = Background::start(&server, &[], "job").started();
     let waiting = Background::start(&server, &[], "job");
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    wait_until("the waiter is subscribed", || {
+    wait_for("the waiter is subscribed", || {
         !runtime.block_on(server.pubsub_channels()).is_empty()
     });
     waiting.signal(Signal::SIGTERM);
@@ -104,7 +107,8 @@ fn a_force_unlock_is_reported_to_the_operator_and_to_the_holder() {
     let output = run(&server, &["unlock", "--force", "--json", "--reason", "test", "job"]);
     assert_eq!(code(&output), 0, "{output:?}");
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!((&report["freed"], &report["state"]), (&true.into(), &"free".into()));
+    assert_eq!(report["freed"], true);
+    assert_eq!(report["state"], "free");
     assert_eq!(report["holders"].as_array().unwrap().len(), 1);
     holder.finish_command();
     let (status, text) = holder.ended();
@@ -157,13 +161,13 @@ fn a_killed_cli_leaves_neither_child_nor_grandchild() {
         .args(["run", "job", "--", "sh", "-c", &script])
         .spawn()
         .unwrap();
-    wait_until("the command started", || folder.path().join("ready").exists());
+    wait_for("the command started", || folder.path().join("ready").exists());
     program.kill().unwrap();
     program.wait().unwrap();
     for whose in ["child", "grandchild"] {
         let pid = std::fs::read_to_string(folder.path().join(whose)).unwrap();
         let stat = format!("/proc/{}/stat", pid.trim());
-        wait_until("the process is gone", || match std::fs::read_to_string(&stat) {
+        wait_for("the process is gone", || match std::fs::read_to_string(&stat) {
             Ok(text) => text.rsplit(')').next().unwrap_or("").trim_start().starts_with('Z'),
             Err(_) => true,
         });
@@ -180,7 +184,7 @@ fn a_server_that_is_down_at_the_start_is_waited_for() {
     assert!(started.elapsed() >= Duration::from_millis(1_200), "{given_up:?}");
     for (command, options) in [("run", &[][..]), ("run", &["--wait", "20s"]), ("elect", &[])] {
         let waiter = Background::start_as(&server, command, options, &["job"]);
-        wait_until("a first failure", || waiter.errors().contains("retrying"));
+        wait_for("a first failure", || waiter.errors().contains("retrying"));
         server.restart_empty();
         let waiter = waiter.started();
         let printed = waiter.errors();
@@ -196,7 +200,7 @@ fn a_server_that_is_down_at_the_start_is_waited_for() {
     }
     // Only a signal ends a candidate's wait.
     let standby = Background::start_as(&server, "elect", &[], &["job"]);
-    wait_until("a first failure", || standby.errors().contains("retrying"));
+    wait_for("a first failure", || standby.errors().contains("retrying"));
     standby.signal(Signal::SIGTERM);
     assert_eq!(standby.ended().0.code(), Some(143));
 }

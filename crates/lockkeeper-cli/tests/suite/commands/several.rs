@@ -2,7 +2,7 @@
 
 use lockkeeper_testkit::RedisServer;
 
-use super::fixture::{Background, assert_busy, assert_ran, code, run, show, side_by_side, try_run, wait_until};
+use super::fixture::{Background, assert_busy, assert_ran, code, run, show, side_by_side, try_run, wait_for};
 
 const KINDS: [&[&str]; 6] = [
     &["--as", "mutex"],
@@ -35,7 +35,8 @@ fn several_names_are_taken_together() {
     let holder = Background::start_as(&server, "run", &[], &["b", "a"]).started();
     let processes = ["a", "b"].map(|name| {
         let found = show(&server, name);
-        assert_eq!((&found["kind"], &found["state"]), (&"mutex".into(), &"held".into()));
+        assert_eq!(found["kind"], "mutex");
+        assert_eq!(found["state"], "held");
         let owner = found["holders"][0]["owner"].as_str().unwrap();
         owner.split_once(':').unwrap().0.to_owned()
     });
@@ -53,7 +54,7 @@ fn several_names_are_taken_together() {
     assert_eq!(code(&run(&server, &["unlock", "--force", "c"])), 0);
     next.finish_command();
     assert_eq!(next.ended().0.code(), Some(79));
-    wait_until("the other name to be free", || show(&server, "a")["state"] == "free");
+    wait_for("the other name to be free", || show(&server, "a")["state"] == "free");
 }
 
 #[test(wire = KINDS)]
@@ -105,10 +106,10 @@ fn a_wait_that_a_signal_ends_holds_none(kind: &[&str]) {
     let server = RedisServer::start();
     let holder = Background::start(&server, against(kind), "y").started();
     let waiting = Background::start_as(&server, "run", kind, &["x", "y"]);
-    wait_until("the wait", || is_awaited(&server, "y"));
+    wait_for("the wait", || is_awaited(&server, "y"));
     waiting.signal(nix::sys::signal::Signal::SIGTERM);
     assert!(!waiting.ended().0.success());
-    wait_until("its release", || show(&server, "x")["state"] != "held");
+    wait_for("its release", || show(&server, "x")["state"] != "held");
     holder.finish_command();
     assert_eq!(holder.ended().0.code(), Some(0));
 }
@@ -181,7 +182,7 @@ fn any_takes_the_name_that_is_free_or_waits_for_one() {
 
     std::thread::scope(|scope| {
         let waiting = scope.spawn(|| any("20s"));
-        wait_until("the wait", || names.iter().any(|name| is_awaited(&server, name)));
+        wait_for("the wait", || names.iter().any(|name| is_awaited(&server, name)));
         first.finish_command();
         assert_eq!(waiting.join().unwrap().stdout, b"gpu:0 token\n");
     });

@@ -2,7 +2,7 @@
 
 use lockkeeper_testkit::RedisServer;
 
-use super::fixture::{Background, assert_ran, code, run, show, try_run, wait_until};
+use super::fixture::{Background, assert_ran, code, run, show, try_run, wait_for};
 
 #[test(wire)]
 fn show_lists_the_participants_of_a_barrier() {
@@ -15,11 +15,12 @@ fn show_lists_the_participants_of_a_barrier() {
             keeper.barrier("step", 2).wait().await
         }
     });
-    wait_until("a waiting participant", || {
+    wait_for("a waiting participant", || {
         show(&server, "step")["counts"]["waiting"] == 1
     });
     let found = show(&server, "step");
-    assert_eq!((&found["kind"], &found["state"]), (&"barrier".into(), &"set".into()));
+    assert_eq!(found["kind"], "barrier");
+    assert_eq!(found["state"], "set");
     let waiters = found["waiters"].as_array().unwrap();
     assert!(
         waiters.len() == 1 && waiters[0]["ttl_ms"].as_u64() > Some(10_000),
@@ -28,7 +29,7 @@ fn show_lists_the_participants_of_a_barrier() {
     // A barrier cannot be force-unlocked.
     assert_eq!(code(&run(&server, &["unlock", "--force", "step"])), 1);
     waiting.abort();
-    wait_until("a broken barrier", || show(&server, "step")["counts"]["broken"] == 1);
+    wait_for("a broken barrier", || show(&server, "step")["counts"]["broken"] == 1);
     assert!(show(&server, "step")["waiters"].is_null());
 }
 
@@ -54,11 +55,8 @@ fn show_reports_objects_without_holders() {
         ("list", "set", None),
     ] {
         let found = show(&server, kind);
-        assert_eq!(
-            (&found["kind"], &found["state"]),
-            (&kind.into(), &state.into()),
-            "{found}"
-        );
+        assert_eq!(found["kind"], kind, "{found}");
+        assert_eq!(found["state"], state, "{found}");
         if let Some((word, number)) = count {
             assert_eq!(found["counts"][word], number, "{found}");
         }
@@ -77,10 +75,8 @@ fn force_unlock_releases_permits_and_rejects_objects_without_holders() {
     let output = run(&server, &["unlock", "--force", "--json", "workers"]);
     assert_eq!(code(&output), 0, "{output:?}");
     let printed: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!(
-        (&printed["freed"], printed["holders"].as_array().unwrap().len()),
-        (&true.into(), 2)
-    );
+    assert_eq!(printed["freed"], true);
+    assert_eq!(printed["holders"].as_array().unwrap().len(), 2);
     assert_eq!(show(&server, "workers")["counts"]["available"], 2);
     assert_ran(&try_run(&server, &permit, &["workers"]));
     drop(holders);

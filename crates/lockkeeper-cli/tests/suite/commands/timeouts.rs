@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use lockkeeper_testkit::{Matcher, Need, Proxy, RedisServer};
 use nix::sys::signal::Signal;
 
-use super::fixture::{Background, code, lockkeeper, preloadable, side_by_side, wait_until};
+use super::fixture::{Background, code, lockkeeper, preloadable, side_by_side, wait_for};
 
 /// The delay that a busy machine may add to a timeout. The faults under test add at least five seconds.
 const LEEWAY: Duration = Duration::from_millis(2_500);
@@ -33,7 +33,7 @@ fn a_server_that_freezes_meanwhile_does_not_outlast_the_wait() {
         Background::start_as(&server, "run", &options, names)
     });
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    wait_until("each waiter has subscribed", || {
+    wait_for("each waiter has subscribed", || {
         let channels = runtime.block_on(server.pubsub_channels()).join(" ");
         let mut held = cases.iter().filter_map(|(_, names)| names.last());
         held.all(|name| channels.contains(&format!("{{{name}}}")))
@@ -59,9 +59,9 @@ fn a_frozen_server_adds_nothing_to_the_wait() {
     // A busy machine delays some runs, but a timeout longer than `--wait` delays all of them.
     let is_on_time = |_| {
         let waiter = Background::start(&server, &["--wait", "2s", "--verbose"], "job");
-        wait_until("the start of the wait", || waiter.errors().contains("connecting"));
+        wait_for("the start of the wait", || waiter.errors().contains("connecting"));
         let started = Instant::now();
-        wait_until("its report", || waiter.errors().lines().count() > 1);
+        wait_for("its report", || waiter.errors().lines().count() > 1);
         server.freeze();
         let (status, printed) = waiter.ended();
         let took = started.elapsed();
@@ -145,11 +145,11 @@ fn a_guardian_that_is_killed_during_the_wait_is_replaced() {
     let server = RedisServer::start();
     let holder = Background::start(&server, &[], "job").started();
     let waiter = Background::start(&server, &["--quiet"], "job");
-    wait_until("the guardian", || waiter.children().len() == 1);
+    wait_for("the guardian", || waiter.children().len() == 1);
     for pid in waiter.children() {
         nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), Signal::SIGKILL).unwrap();
         let state = || std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-        wait_until("the helper's end", || state().contains(") Z "));
+        wait_for("the helper's end", || state().contains(") Z "));
     }
     holder.finish_command();
     waiter.finish_command();

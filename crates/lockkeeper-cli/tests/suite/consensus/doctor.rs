@@ -49,7 +49,8 @@ async fn a_lock_is_tried_and_nothing_is_left(store: Store) {
     }
     // Only containers have no owner, and no data but Lockkeeper's signature. The server removes them once they are
     // empty.
-    let (client, mut paths) = (zookeeper_client(ensemble).await, vec![root]);
+    let client = zookeeper_client(ensemble).await;
+    let mut paths = vec![root];
     while let Some(path) = paths.pop() {
         if let Ok((data, stat)) = client.get_data(&path).await
             && let Ok(children) = client.list_children(&path).await
@@ -118,7 +119,8 @@ async fn a_restricted_user_of_etcd_is_tested_with_a_lock() {
 #[test(long, multi_thread)]
 async fn a_restricted_user_of_zookeeper_is_tested_with_a_lock() {
     let ensemble = Ensemble::shared(Store::ZooKeeper).await;
-    let (root, client) = (ensemble.fresh_root(), zookeeper_client(ensemble).await);
+    let root = ensemble.fresh_root();
+    let client = zookeeper_client(ensemble).await;
     client.auth("digest", b"app:canary").await.unwrap();
     let private = CreateMode::Persistent.with_acls(Acls::creator_all());
     client.mkdir(&format!("{root}/lockkeeper"), &private).await.unwrap();

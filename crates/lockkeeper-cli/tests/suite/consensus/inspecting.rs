@@ -68,7 +68,8 @@ async fn is_shown_and_unlocked(url: &str, holder: &str) {
         assert!(printed.contains(holder) && !printed.contains("no expiry"), "{printed}");
     }
     let console = Console::at(url, &[], &[]).await;
-    let (page, request) = (console.open(), unlock_request(&console, "job").await);
+    let page = console.open();
+    let request = unlock_request(&console, "job").await;
     assert_eq!(send(&console, &page, &request, |_| {}).status, 200);
     assert_eq!(
         send(&console, &page, &request, |_| {}).status,
@@ -100,11 +101,11 @@ async fn etcdctl_is_shown_with_its_lease() {
 #[test(stores, multi_thread)]
 async fn the_nodes_of_curator_are_shown_with_session_and_address() {
     let ensemble = Ensemble::shared(Store::ZooKeeper).await;
-    let (root, client) = (ensemble.fresh_root(), zookeeper_client(ensemble).await);
+    let root = ensemble.fresh_root();
+    let client = zookeeper_client(ensemble).await;
     for (parent, label) in [("job", "lock"), ("job", "lock"), ("pool/leases", "lease")] {
-        let (parent, options) = (format!("{root}/{parent}"), |mode: CreateMode| {
-            mode.with_acls(Acls::anyone_all())
-        });
+        let parent = format!("{root}/{parent}");
+        let options = |mode: CreateMode| mode.with_acls(Acls::anyone_all());
         client.mkdir(&parent, &options(CreateMode::Persistent)).await.unwrap();
         let path = format!("{parent}/_c_8f0c5b1e-21a4-4be0-9cf1-0c8a5c2d7e11-{label}-");
         client

@@ -96,7 +96,8 @@ struct Job {
 
 impl Job {
     fn new(url: &str) -> Self {
-        let (url, folder) = (url.to_owned(), tempfile::tempdir().unwrap());
+        let url = url.to_owned();
+        let folder = tempfile::tempdir().unwrap();
         Self { url, folder }
     }
 

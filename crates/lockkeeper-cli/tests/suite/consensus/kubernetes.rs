@@ -50,7 +50,8 @@ async fn the_guides_manifest_elects_one_leader() {
     let mut second = start(&url, "elect --once janitor");
     let found = show(&url, "janitor");
     let process = &found["holders"][0]["process"];
-    assert_eq!((&found["token"], &process["pid"]), (&term.into(), &first.pid().into()));
+    assert_eq!(found["token"], term);
+    assert_eq!(process["pid"], first.pid());
     let listed = cluster
         .kubectl()
         .args(["get", "lease", "--namespace", &namespace])

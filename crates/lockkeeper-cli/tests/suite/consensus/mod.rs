@@ -26,7 +26,8 @@ async fn relayed_url(store: SessionStore) -> (String, Relay) {
         SessionStore::Consensus(store) => Ensemble::shared(store).await.address(0),
         SessionStore::Postgres => PostgresServer::shared().await.address(),
     };
-    let (url, relay) = (fresh_url(store).await, Relay::start(server));
+    let url = fresh_url(store).await;
+    let relay = Relay::start(server);
     (url.replace(&server.to_string(), &relay.address().to_string()), relay)
 }
 

@@ -14,7 +14,8 @@ async fn a_role_that_may_not_create_works_after_the_printed_sql_and_grants() {
         (base.clone(), "lockkeeper"),
         (base + "?lockkeeper-schema=order", "order"),
     ] {
-        let (job, advice) = ("run job -- true", format!("`lockkeeper schema {name}`"));
+        let job = "run job -- true";
+        let advice = format!("`lockkeeper schema {name}`");
         let refusal = expect(1, &url, job);
         assert_contains(&refusal, "permission denied for database");
         assert_contains(&refusal, &advice);

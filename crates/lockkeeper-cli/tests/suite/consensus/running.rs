@@ -20,10 +20,8 @@ async fn every_kind_of_lock_excludes_names_its_holder_and_can_be_unlocked(store:
         ("permit", "--as permit --permits 1", "--as permit"),
     ] {
         let mut holder = holding(&url, &format!("run {first} {name}")).await;
-        let (pid, rival) = (
-            format!("(pid {})", holder.pid()),
-            format!("run --wait 0 {second} {name} -- true"),
-        );
+        let pid = format!("(pid {})", holder.pid());
+        let rival = format!("run --wait 0 {second} {name} -- true");
         assert_contains(&expect(75, &url, &rival), &pid);
         assert_contains(&expect(0, &url, &format!("ls {name}")), &pid);
         assert_contains(&expect(0, &url, &format!("unlock --force {name}")), &pid);

@@ -81,7 +81,8 @@ async fn wrong_tokens_do_not_fill_the_log() {
     // Each line counts the attempts that were not logged before it. Some may overtake the first line.
     assert_eq!(send(&console, &page, &good, |_| {}).status, 200);
     let records = records(&console);
-    assert_eq!((records.len(), &records[1]["outcome"]), (2, &"freed".into()));
+    assert_eq!(records.len(), 2);
+    assert_eq!(records[1]["outcome"], "freed");
     let counts = records.iter().filter_map(|record| record["wrong_tokens"].as_u64());
     assert_eq!(counts.sum::<u64>(), TRIES - 1);
 }

@@ -30,13 +30,11 @@ async fn owner(server: &RedisServer, name: &str) -> String {
 
 #[track_caller]
 fn assert_is_reported(lock: &Value, guard: &MutexGuard, owner: &str) {
-    assert_eq!(
-        (&lock["kind"], &lock["state"]),
-        (&"mutex".into(), &"held".into()),
-        "{lock}"
-    );
+    assert_eq!(lock["kind"], "mutex", "{lock}");
+    assert_eq!(lock["state"], "held", "{lock}");
     let holders = lock["holders"].as_array().expect("holders");
-    assert_eq!((holders.len(), &holders[0]["owner"]), (1, &owner.into()), "{lock}");
+    assert_eq!(holders.len(), 1, "{lock}");
+    assert_eq!(holders[0]["owner"], owner, "{lock}");
     assert_eq!(lock["token"], guard.token().get(), "{lock}");
     let left = holders[0]["ttl_ms"].as_u64().expect("a time left");
     let lease = u64::try_from(LEASE.as_millis()).expect("short");
@@ -94,11 +92,8 @@ async fn is_seen_and_freed(url: &str, at: impl AsyncFn(&str) -> Vec<usize>, serv
     for (name, guard) in names.iter().zip(guards) {
         let unlock_request = unlock_request(&console, name).await;
         let response = send(&console, &page, &unlock_request, |_| {});
-        assert_eq!(
-            (response.status, &response.json()["freed"]),
-            (200, &true.into()),
-            "{response:?}"
-        );
+        assert_eq!(response.status, 200, "{response:?}");
+        assert_eq!(response.json()["freed"], true, "{response:?}");
         for place in at(name).await {
             // A quorum does not wait for its slowest node.
             let is_freed = async || !exists(servers[place], name).await;

@@ -23,7 +23,8 @@ async fn a_holder_is_named_before_and_after_its_crash() {
     let server = RedisServer::start();
     let mut process = holder(&server, &["--lease", "10m"], "job").await;
     let first = || listed(&server.url(), &[])["job"]["holders"][0].clone();
-    let (alive, pid) = (first(), process.pid());
+    let alive = first();
+    let pid = process.pid();
     assert!(alive["process"]["pid"] == pid && alive["connected"] == true, "{alive}");
     process.kill().expect("it runs");
     wait_until("it is not connected", TIMEOUT, async || first()["connected"] == false).await;
@@ -78,10 +79,8 @@ async fn redisson_objects_are_listed_with_their_kind() {
         ]
     );
     let lock = &found["order:1"];
-    assert_eq!(
-        (&lock["holders"][0]["owner"], &lock["holders"][0]["holds"]),
-        (&JAVA.into(), &2.into())
-    );
+    assert_eq!(lock["holders"][0]["owner"], JAVA);
+    assert_eq!(lock["holders"][0]["holds"], 2);
     assert_eq!(lock["token"], 7);
     assert_eq!(found["hand-written"]["layout"], "plain");
     assert_eq!(found["prices"]["holders"][0]["mode"], "read");

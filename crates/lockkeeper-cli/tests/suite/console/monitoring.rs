@@ -20,7 +20,8 @@ async fn probes_need_no_password_and_follow_the_server() {
     let console = Console::with_environment(&server, &[], &password).await;
     let status = |path| console.request("GET", path, &[("host", "pod.example")], None).status;
     assert_eq!(status("/metrics"), 421);
-    assert_eq!((status("/health"), status("/health/live")), (503, 200));
+    assert_eq!(status("/health"), 503);
+    assert_eq!(status("/health/live"), 200);
     server.restart_empty();
     wait_until("the probe succeeds", TIMEOUT, async || status("/health") == 200).await;
     server.freeze();

@@ -275,10 +275,8 @@ async fn ten_thousand_locks_are_sorted_filtered_and_paged() {
     browser.click("#next").await;
     starts_with("order:10050", "51–100 of 10,001").await;
     let last = console.request("GET", "/api/locks?page=999", &[], None).json();
-    assert_eq!(
-        (&last["page"], &last["locks"][0]["name"]),
-        (&200.into(), &"report".into())
-    );
+    assert_eq!(last["page"], 200);
+    assert_eq!(last["locks"][0]["name"], "report");
     browser.click("#previous").await;
     starts_with("order:10000", "1–50 of 10,001").await;
 
@@ -311,7 +309,8 @@ async fn it_is_reached_over_tls_with_a_password() {
     let authority = Authority::new();
     let identity = authority.issue(&["localhost", "127.0.0.1"]);
     let path = |path: &std::path::Path| path.to_str().expect("text").to_owned();
-    let (certificate, key) = (path(identity.certificate()), path(identity.key()));
+    let certificate = path(identity.certificate());
+    let key = path(identity.key());
     let password = [("LOCKKEEPER_CONSOLE_PASSWORD", "canary-bird-7")];
     let options = ["--tls-cert", &certificate, "--tls-key", &key];
     let console = Console::with_environment(&server, &options, &password).await;

@@ -55,16 +55,15 @@ impl Service {
     /// Holds a mutex since `age` seconds ago, for another `left` seconds.
     async fn holds(&self, server: &RedisServer, name: &str, age: u64, left: u64) {
         let since = now_ms() * 1_000 - age * 1_000_000 + 4_211;
-        let (field, grant) = (format!("{}:token", self.owner), format!("{since} 1 {since}"));
+        let field = format!("{}:token", self.owner);
+        let grant = format!("{since} 1 {since}");
         execute(server, &["HSET", name, &self.owner, "1", &field, &grant]).await;
         execute(server, &["EXPIRE", name, &left.to_string()]).await;
     }
 
     async fn waits_for(&mut self, server: &RedisServer, name: &str) {
-        let (queue, entry) = (
-            format!("lockkeeper_queue:{{{name}}}"),
-            format!("10000 1 {}", self.owner),
-        );
+        let queue = format!("lockkeeper_queue:{{{name}}}");
+        let entry = format!("10000 1 {}", self.owner);
         execute(
             server,
             &["ZADD", &queue, &server.calls("zadd").await.to_string(), &entry],
@@ -93,7 +92,8 @@ async fn open_shop(server: &RedisServer) -> impl Sized + use<> {
     }
     let workers = [start("billing@worker-1:912").await, start("billing@worker-2:877").await];
     let deploys = [start("deploy@ci-2:20417").await, start("deploy@ci-5:18330").await];
-    let (crashed, mut backup) = (start("backup@db-1:30781").await, start("backup@db-2:28114").await);
+    let crashed = start("backup@db-1:30781").await;
+    let mut backup = start("backup@db-2:28114").await;
     let importer = start("import@worker-3:1504").await;
 
     crashed.holds(server, "backup:nightly", 3 * 3_600, 40 * 60).await;
@@ -123,7 +123,8 @@ async fn open_shop(server: &RedisServer) -> impl Sized + use<> {
     )
     .await;
 
-    let (expiry, later) = ((now_ms() + 300_000).to_string(), "300");
+    let expiry = (now_ms() + 300_000).to_string();
+    let later = "300";
     for reader in &web[..3] {
         let hold = format!("{{prices}}:{}:rwlock_timeout:1", reader.owner);
         execute(server, &["HSET", "prices", "mode", "read", &reader.owner, "1"]).await;

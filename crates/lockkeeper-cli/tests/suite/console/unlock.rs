@@ -72,15 +72,10 @@ async fn a_lock_of_another_process_is_freed_and_the_reason_recorded() {
     let [record] = &records(&console)[..] else {
         panic!("{}", console.errors())
     };
-    assert_eq!(
-        (&record["event"], &record["outcome"], &record["name"], &record["reason"]),
-        (
-            &"force-unlock".into(),
-            &"freed".into(),
-            &"job".into(),
-            &"its machine is gone".into()
-        )
-    );
+    assert_eq!(record["event"], "force-unlock");
+    assert_eq!(record["outcome"], "freed");
+    assert_eq!(record["name"], "job");
+    assert_eq!(record["reason"], "its machine is gone");
     assert_eq!(record["holders"], unlock_request["holders"]);
     assert_eq!(record["processes"][0]["program"], "sh");
     assert!(
@@ -99,20 +94,14 @@ async fn every_kind_that_is_held_can_be_freed() {
     execute(&server, &["SET", "counted", "3"]).await;
     for name in ["order:1", "queue", "prices", "hand-written"] {
         let response = send(&console, &page, &unlock_request(&console, name).await, |_| {});
-        assert_eq!(
-            (response.status, &response.json()["freed"]),
-            (200, &true.into()),
-            "{name} {response:?}"
-        );
+        assert_eq!(response.status, 200, "{name} {response:?}");
+        assert_eq!(response.json()["freed"], true, "{name} {response:?}");
         assert!(!exists(&server, name).await, "{name}");
     }
     // The held permit is added to the two available ones.
     let response = send(&console, &page, &unlock_request(&console, "permits").await, |_| {});
-    assert_eq!(
-        (response.status, &response.json()["freed"]),
-        (200, &true.into()),
-        "{response:?}"
-    );
+    assert_eq!(response.status, 200, "{response:?}");
+    assert_eq!(response.json()["freed"], true, "{response:?}");
     let left: String = server.query(redis::cmd("GET").arg("permits")).await;
     assert_eq!(left, "3");
     let response = send(&console, &page, &unlock_request(&console, "counted").await, |_| {});
@@ -247,7 +236,8 @@ async fn an_audit_record_is_always_one_line() {
     unlock_request["reason"] = "gone\n{\"event\":\"force-unlock\"}\u{1b}[2J".into();
     assert_eq!(send(&console, &page, &unlock_request, |_| {}).status, 200);
     let records = records(&console);
-    assert_eq!((records.len(), &records[0]["reason"]), (1, &unlock_request["reason"]));
+    assert_eq!(records.len(), 1);
+    assert_eq!(&records[0]["reason"], &unlock_request["reason"]);
     assert!(!console.errors().contains('\u{1b}'));
 }
 

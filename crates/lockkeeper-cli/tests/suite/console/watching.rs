@@ -27,20 +27,21 @@ async fn each_change_is_printed_until_an_interrupt() {
     execute(&server, &["PEXPIRE", "order:1", "600000"]).await;
     let mut watch = watching(&server.url(), &["--json", "order:*"]);
     let (change, lock) = next(&mut watch).await;
-    assert_eq!((change.as_str(), &lock["name"]), ("added", &"order:1".into()));
+    assert_eq!(change.as_str(), "added");
+    assert_eq!(lock["name"], "order:1");
     execute(&server, &["HINCRBY", "order:1", JAVA, "1"]).await;
     let (change, lock) = next(&mut watch).await;
-    assert_eq!((change.as_str(), &lock["holders"][0]["holds"]), ("changed", &2.into()));
+    assert_eq!(change.as_str(), "changed");
+    assert_eq!(lock["holders"][0]["holds"], 2);
     execute(&server, &["HSET", "other", JAVA, "1"]).await;
     execute(&server, &["DEL", "order:1"]).await;
     let (change, lock) = next(&mut watch).await;
-    assert_eq!((change.as_str(), &lock["name"]), ("removed", &"order:1".into()));
+    assert_eq!(change.as_str(), "removed");
+    assert_eq!(lock["name"], "order:1");
     execute(&server, &["HSET", "order:2", JAVA, "1"]).await;
     let (change, lock) = next(&mut watch).await;
-    assert_eq!(
-        (change.as_str(), &lock["holders"][0]["ttl_ms"]),
-        ("added", &Value::Null)
-    );
+    assert_eq!(change.as_str(), "added");
+    assert_eq!(&lock["holders"][0]["ttl_ms"], &Value::Null);
 
     interrupt(&watch);
     assert_eq!(watch.wait(TIMEOUT).await.expect("it ends").code(), Some(0));

@@ -16,10 +16,8 @@ fn a_loss_sends_term_and_ends_with_79() {
     launcher.await_file("ready");
     launcher.touch("lose");
     let output = running.end();
-    assert_eq!(
-        (text(&output.stdout), output.status.code()),
-        ("cleaned\n".to_owned(), Some(79))
-    );
+    assert_eq!(text(&output.stdout), "cleaned\n".to_owned());
+    assert_eq!(output.status.code(), Some(79));
 }
 
 #[test]

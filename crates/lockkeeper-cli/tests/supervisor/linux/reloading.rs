@@ -10,7 +10,8 @@ use nix::unistd::Pid;
 fn standby(launcher: &Launcher, screen: &mut Screen) -> (Pid, Pid) {
     launcher.touch("elect");
     launcher.touch("busy");
-    let (folder, words) = (launcher.path(""), launcher.words(&["true"]).join(" "));
+    let folder = launcher.path("");
+    let words = launcher.words(&["true"]).join(" ");
     screen.command(&format!(
         "cd {}; env --default-signal=HUP {words} & echo $$ $! >ids",
         folder.display()
@@ -22,7 +23,8 @@ fn standby(launcher: &Launcher, screen: &mut Screen) -> (Pid, Pid) {
 
 #[test]
 fn a_standby_ignores_sighup_while_its_terminal_is_open() {
-    let (launcher, mut screen) = (Launcher::new(LONG_LEASE, 100), Screen::shell());
+    let launcher = Launcher::new(LONG_LEASE, 100);
+    let mut screen = Screen::shell();
     standby(&launcher, &mut screen);
     screen.command("kill -HUP $!; kill -TERM $!; wait $!");
     screen.expect_code(143);
@@ -30,7 +32,8 @@ fn a_standby_ignores_sighup_while_its_terminal_is_open() {
 
 #[test]
 fn a_standby_obeys_sighup_after_its_terminal_has_closed() {
-    let (launcher, mut screen) = (Launcher::new(LONG_LEASE, 100), Screen::shell());
+    let launcher = Launcher::new(LONG_LEASE, 100);
+    let mut screen = Screen::shell();
     let (shell, standby) = standby(&launcher, &mut screen);
     kill(shell, Signal::SIGKILL).expect("killed");
     eventually("the end of the session", || !runs(shell.as_raw()));

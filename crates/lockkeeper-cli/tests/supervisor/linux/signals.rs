@@ -26,10 +26,8 @@ fn signals_are_forwarded() {
         launcher.await_file("ready");
         running.signal(signal);
         let output = running.end();
-        assert_eq!(
-            (text(&output.stdout), output.status.code()),
-            (format!("got-{name}\n"), Some(9))
-        );
+        assert_eq!(text(&output.stdout), format!("got-{name}\n"));
+        assert_eq!(output.status.code(), Some(9));
     }
 }
 

@@ -76,7 +76,8 @@ pub(crate) fn main(words: &[OsString]) -> Exit {
         return Exit::Usage;
     };
     let milliseconds = |word: &OsString| Duration::from_millis(word.to_str().expect("text").parse().expect("number"));
-    let (folder, renewed) = (PathBuf::from(folder), renewal == "renewed");
+    let folder = PathBuf::from(folder);
+    let renewed = renewal == "renewed";
     let mode = if folder.join("elect").exists() {
         Mode::Elect
     } else {
@@ -85,11 +86,14 @@ pub(crate) fn main(words: &[OsString]) -> Exit {
     let mut supervisor = Supervisor::prepare(mode).expect("prepared");
 
     let (promise, outcome) = supervisor.promise();
-    let (lease, margin, waker) = (milliseconds(lease), milliseconds(margin), supervisor.waker());
+    let lease = milliseconds(lease);
+    let margin = milliseconds(margin);
+    let waker = supervisor.waker();
     let pause = std::fs::read_to_string(folder.join("pause"))
         .ok()
         .map(|text| milliseconds(&text.into()));
-    let (pausing, asked_to_end) = (folder.join("pausing"), folder.join("asked-to-end"));
+    let pausing = folder.join("pausing");
+    let asked_to_end = folder.join("asked-to-end");
     thread::spawn(move || {
         acquire(&folder);
         let hold = SimulatedHold {

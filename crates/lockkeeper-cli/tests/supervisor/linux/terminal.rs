@@ -211,7 +211,8 @@ fn a_pager_can_read_the_terminal_while_the_command_runs() {
 
 #[test(timed)]
 fn a_nested_job_suspended_past_its_own_lease_is_killed() {
-    let (outer, inner) = (Launcher::new(LONG_LEASE, 100), Launcher::new(Lease::Renewed(500), 100));
+    let outer = Launcher::new(LONG_LEASE, 100);
+    let inner = Launcher::new(Lease::Renewed(500), 100);
     let mut screen = Screen::shell();
     screen.command(&line(&outer, &line(&inner, "echo $$ >ready; exec sleep 300")));
     let command = inner.await_processes("ready")[0];

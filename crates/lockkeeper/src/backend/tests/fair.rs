@@ -224,7 +224,8 @@ async fn a_head_that_gives_up_a_free_lock_wakes_the_next(side: Side) {
     assert!(!queue.is_granted(2).await);
     assert!(!queue.is_granted(3).await);
 
-    let (head, next) = (queue.listen(2).await, queue.listen(3).await);
+    let head = queue.listen(2).await;
+    let next = queue.listen(3).await;
     assert_eq!(queue.release(1).await, Released::Freed { receivers: 1 });
 
     let seen = next.channel().count();
@@ -284,7 +285,8 @@ async fn a_release_hands_off_to_the_head_alone(side: Side) {
     let Notice::Granted(to, grant) = wait_until("a hand-off", Duration::from_secs(10), arrived).await else {
         panic!("not a grant");
     };
-    assert_eq!((to, whole_milliseconds(grant.life)), (owner(100), HANDOFF_TTL));
+    assert_eq!(to, owner(100));
+    assert_eq!(whole_milliseconds(grant.life), HANDOFF_TTL);
     queue.assert_queue(&[(200, HANDOFF_TTL + GRACE), (300, 35_000)]).await;
     assert_eq!(waiters[1].channel().messages(), 0);
 

@@ -120,8 +120,10 @@ async fn one_replica_runs_the_job_if_each_reply_takes_a_second(store: Store) {
 async fn the_job_gets_done_wherever_a_replica_dies(store: Store) {
     for number in 1..12 {
         let fleet = Fleet::on(store, 1);
-        let (doomed, survivor) = (fleet.replica(), fleet.replica());
-        let (link, mut sent) = (doomed.link.clone(), 0);
+        let doomed = fleet.replica();
+        let survivor = fleet.replica();
+        let link = doomed.link.clone();
+        let mut sent = 0;
         fleet.network.choose(move |call| {
             sent += usize::from(call.link == link.number() && Matcher::requests().matches(call));
             if sent == number {

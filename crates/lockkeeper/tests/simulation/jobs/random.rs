@@ -143,7 +143,8 @@ async fn jobs_keep_their_promises_under_random_faults(store: Store) {
     let first = first_seed();
     for seed in (0..run_length("LOCKKEEPER_JOB_RUNS", repetitions(30))).map(|run| first.wrapping_add(run)) {
         note!("LOCKKEEPER_SEED={seed}");
-        let (fleet, began) = (Fleet::on(store, seed), Instant::now());
+        let fleet = Fleet::on(store, seed);
+        let began = Instant::now();
         let one_in = fastrand::u8(3..30);
         fleet.network.keep_log(false);
         fleet.network.choose(move |call| {

@@ -18,7 +18,8 @@ enum Leaving {
 async fn a_success_is_recorded_before_the_release_even_if_the_caller_leaves(store: Store) {
     for leaving in [Leaving::Cancelled, Leaving::CancelledAndClosed] {
         let fleet = Fleet::on(store, 1);
-        let (running, waiter) = (fleet.replica(), fleet.replica());
+        let running = fleet.replica();
+        let waiter = fleet.replica();
         let lost_write = running.link.on(mark_writes()).nth(1).inject(Fault::Lose);
         let run = working(&running.job, secs(1));
         sleep(ms(500)).await;
@@ -37,7 +38,8 @@ async fn a_success_is_recorded_before_the_release_even_if_the_caller_leaves(stor
 #[test(paused, model = STORES)]
 async fn a_cancelled_close_still_releases_the_other_locks(store: Store) {
     let fleet = Fleet::on(store, 1);
-    let (running, other) = (fleet.replica(), fleet.replica());
+    let running = fleet.replica();
+    let other = fleet.replica();
     let guard = running.keeper.mutex("other").lock().await.unwrap();
     let lost_writes = running.link.on(mark_writes()).inject(Fault::Lose);
     let _run = working(&running.job, secs(1));
@@ -90,7 +92,8 @@ async fn a_success_that_cannot_be_recorded_says_that_it_may_run_again(store: Sto
         let error = result.unwrap_err();
         assert!(matches!(error, Error::Unrecorded { .. }), "{error:?}");
         assert!(error.to_string().contains("has finished, but may run again"), "{error}");
-        assert_eq!((error.effect(), error.is_retryable()), (Effect::Possible, false));
+        assert_eq!(error.effect(), Effect::Possible);
+        assert!(!error.is_retryable());
         assert!(took <= longest, "{fault:?}: {took:?}");
         assert!(runs(&fleet.replica().job).await.unwrap());
     }
@@ -99,7 +102,8 @@ async fn a_success_that_cannot_be_recorded_says_that_it_may_run_again(store: Sto
 #[test(paused, model = STORES)]
 async fn a_mark_that_arrives_after_its_lock_was_lost_leaves_the_next_run_alone(store: Store) {
     let fleet = Fleet::on(store, 1);
-    let (first, second) = (fleet.replica(), fleet.replica());
+    let first = fleet.replica();
+    let second = fleet.replica();
     let _late = first.link.on(mark_writes()).inject(Fault::DelayRequest(secs(40)));
     assert!(matches!(runs(&first.job).await, Err(Error::Unrecorded { .. })));
     let outlasting = |_| succeeding(sleep(secs(60)));
@@ -152,7 +156,8 @@ async fn at_most_once_does_not_start_after_its_lock_was_lost(store: Store) {
 
 #[test(paused, model = STORES)]
 async fn at_most_once_warns_if_it_may_have_left_a_mark_without_a_run(store: Store) {
-    let (fleet, warnings) = (Fleet::on(store, 1), Warnings::collect());
+    let fleet = Fleet::on(store, 1);
+    let warnings = Warnings::collect();
     let replica = fleet.replica();
     let _write = replica.link.on(mark_writes()).hold_replies();
     runs(&replica.job.at_most_once().lease(Lease::fixed(secs(1))))
@@ -195,7 +200,8 @@ async fn a_late_write_does_not_lower_the_mark(store: Store) {
 #[test(paused, model = STORES)]
 async fn the_clean_up_after_a_late_write_keeps_a_higher_mark(store: Store) {
     let fleet = Fleet::on(store, 1);
-    let (slow, next) = (fleet.replica(), fleet.replica());
+    let slow = fleet.replica();
+    let next = fleet.replica();
     let late = slow.link.on(mark_writes()).nth(1).hold_requests();
     let slow_run = working(&slow.job, Duration::ZERO);
     late.fired().await;

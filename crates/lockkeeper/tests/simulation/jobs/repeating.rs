@@ -67,7 +67,8 @@ async fn stop((replica, repeating): (Replica, Loop)) {
 
 #[test(paused, model = STORES)]
 async fn each_time_runs_once_and_none_at_deployment(store: Store) {
-    let (service, warnings) = (Service::on(store), Warnings::collect());
+    let service = Service::on(store);
+    let warnings = Warnings::collect();
     let replicas = [(); 3].map(|()| service.deploy(EVERY_FIVE_MINUTES));
     assert_eq!(service.starts_within(59).await, "");
     assert_eq!(service.starts_within(541).await, "09:05 09:10");
@@ -98,7 +99,8 @@ async fn a_new_replica_finishes_what_the_old_ones_have_left(store: Store) {
 
 #[test(paused, model = STORES)]
 async fn a_time_is_tried_through_outages_until_the_next_arrives(store: Store) {
-    let (service, warnings) = (Service::on(store), Warnings::collect());
+    let service = Service::on(store);
+    let warnings = Warnings::collect();
     let (replica, _loop) = service.deploy(EVERY_FIVE_MINUTES);
     replica.link.partition_for(secs(100));
     assert_eq!(service.starts_within(115).await, "09:05");
@@ -116,7 +118,8 @@ async fn a_time_is_tried_through_outages_until_the_next_arrives(store: Store) {
 /// The first read of the mark is still unanswered when the gap ends.
 #[test(paused, model = STORES)]
 async fn a_start_just_before_a_scheduled_time_is_no_outage(store: Store) {
-    let (service, warnings) = (Service::on(store), Warnings::collect());
+    let service = Service::on(store);
+    let warnings = Warnings::collect();
     sleep(secs(60) - ms(10)).await;
     let (replica, _loop) = service.deploy(EVERY_FIVE_MINUTES);
     let slow = replica.link.on(Matcher::requests()).hold_requests();
@@ -129,7 +132,8 @@ async fn a_start_just_before_a_scheduled_time_is_no_outage(store: Store) {
 /// The gap ends before any call has given up on the server.
 #[test(paused, model = STORES)]
 async fn an_outage_that_costs_a_frequent_job_a_time_is_logged(store: Store) {
-    let (service, warnings) = (Service::on(store), Warnings::collect());
+    let service = Service::on(store);
+    let warnings = Warnings::collect();
     let replica = service.replica("*/5 * * * * *");
     service.repeat(replica.job, secs(1), Ok(()));
     sleep(secs(9)).await;
@@ -140,7 +144,8 @@ async fn an_outage_that_costs_a_frequent_job_a_time_is_logged(store: Store) {
 
 #[test(paused, model = STORES)]
 async fn a_hung_run_is_logged_once_and_its_standby_warns_only_of_an_outage(store: Store) {
-    let (service, warnings) = (Service::on(store), Warnings::collect());
+    let service = Service::on(store);
+    let warnings = Warnings::collect();
     service.repeat(service.replica(EVERY_FIVE_MINUTES).job, secs(9_000), Ok(()));
     assert_eq!(service.starts_within(70).await, "09:05");
     let (standby, _loop) = service.deploy(EVERY_FIVE_MINUTES);
@@ -157,7 +162,8 @@ async fn a_hung_run_is_logged_once_and_its_standby_warns_only_of_an_outage(store
 
 #[test(paused, model = STORES)]
 async fn a_panic_is_a_failed_run_whose_tasks_get_time_to_stop(store: Store) {
-    let (service, warnings) = (Service::on(store), Warnings::collect());
+    let service = Service::on(store);
+    let warnings = Warnings::collect();
     let [replica, standby] = [(); 2].map(|()| service.replica(EVERY_FIVE_MINUTES));
     let repeating = spawn(replica.job.clone().repeat(async |run| {
         stop_slowly(run.hold().clone(), ms(500));
@@ -173,7 +179,8 @@ async fn a_panic_is_a_failed_run_whose_tasks_get_time_to_stop(store: Store) {
 
 #[test(paused, model = STORES)]
 async fn the_tasks_of_a_cancelled_run_by_hand_get_the_margin_and_then_a_warning(store: Store) {
-    let (service, warnings) = (Service::on(store), Warnings::collect());
+    let service = Service::on(store);
+    let warnings = Warnings::collect();
     let [replica, standby] = [(); 2].map(|()| service.replica(EVERY_FIVE_MINUTES));
     let call = replica.job.run(async |run| {
         stop_slowly(run.hold().clone(), secs(60));
@@ -222,16 +229,15 @@ async fn a_long_run_is_not_cancelled_and_then_only_the_latest_time_counts(store:
 
 #[test(paused, model = STORES)]
 async fn each_replica_tries_failing_or_overlong_work_once(store: Store) {
-    let (service, warnings) = (Service::on(store), Warnings::collect());
+    let service = Service::on(store);
+    let warnings = Warnings::collect();
     let job = || service.replica(EVERY_FIVE_MINUTES).job;
     service.repeat(job(), secs(1), Err("the disk is full"));
     service.repeat(job().max_hold(secs(5)), secs(60), Ok(()));
     service.repeat(job().lease(Lease::fixed(secs(5))), secs(60), Ok(()));
     assert_eq!(service.starts_within(359).await, "09:05 09:05 09:05");
-    assert_eq!(
-        (warnings.count("does not retry"), warnings.count("the disk is full")),
-        (3, 1)
-    );
+    assert_eq!(warnings.count("does not retry"), 3);
+    assert_eq!(warnings.count("the disk is full"), 1);
     assert_eq!(service.starts_within(60).await, "09:10 09:10 09:10");
 }
 
@@ -265,7 +271,8 @@ async fn a_missing_permission_ends_only_a_loop_that_was_never_served(store: Stor
 
 #[test(paused, model = STORES)]
 async fn the_loop_follows_a_clock_that_steps_a_year_ahead_and_back(store: Store) {
-    let (service, warnings) = (Service::on(store), Warnings::collect());
+    let service = Service::on(store);
+    let warnings = Warnings::collect();
     let (replica, _loop) = service.deploy("0 3,4 * * *");
     assert_eq!(service.starts_within(1).await, "");
     service.clock.step_to(utc("2028-01-10 09:00:00"));
@@ -280,7 +287,8 @@ async fn the_loop_follows_a_clock_that_steps_a_year_ahead_and_back(store: Store)
 /// Such a mark does not show that the time before the start lacks a run.
 #[test(paused, model = STORES)]
 async fn a_replica_that_finds_a_mark_in_the_future_logs_it_and_does_not_catch_up(store: Store) {
-    let (service, warnings) = (Service::on(store), Warnings::collect());
+    let service = Service::on(store);
+    let warnings = Warnings::collect();
     let ahead = service.replica(EVERY_FIVE_MINUTES);
     assert!(runs(&ahead.job).await.unwrap());
     service.clock.step_to(utc("2027-01-09 09:04:00"));

@@ -25,7 +25,8 @@ fn nights() -> impl Iterator<Item = std::time::SystemTime> {
 
 #[test(paused, model = STORES)]
 async fn a_run_that_is_repeated_in_the_morning_does_not_take_the_next_night(store: Store) {
-    let (fleet, clock) = (Fleet::on(store, 1), WallClock::at("2027-03-01 00:00:00"));
+    let fleet = Fleet::on(store, 1);
+    let clock = WallClock::at("2027-03-01 00:00:00");
     let (_, job) = nightly(&fleet, &clock, "0 3 * * *");
     for night in nights() {
         clock.step_to(night);
@@ -40,7 +41,8 @@ async fn a_run_that_is_repeated_in_the_morning_does_not_take_the_next_night(stor
 
 #[test(paused, model = STORES)]
 async fn calls_with_a_random_delay_cause_one_run_each_night(store: Store) {
-    let (fleet, clock) = (Fleet::on(store, 1), WallClock::at("2027-03-01 00:00:00"));
+    let fleet = Fleet::on(store, 1);
+    let clock = WallClock::at("2027-03-01 00:00:00");
     let job = nightly(&fleet, &clock, "30 3 * * *").1.at_most_once();
     for night in nights() {
         for is_first in [true, false, false] {
@@ -52,7 +54,8 @@ async fn calls_with_a_random_delay_cause_one_run_each_night(store: Store) {
 
 #[test(paused, model = STORES)]
 async fn a_mark_from_a_wrong_clock_is_an_error_until_it_is_cleared(store: Store) {
-    let (fleet, clock) = (Fleet::on(store, 1), WallClock::at("2028-01-10 09:00:00"));
+    let fleet = Fleet::on(store, 1);
+    let clock = WallClock::at("2028-01-10 09:00:00");
     let (keeper, job) = nightly(&fleet, &clock, "0 3 * * *");
     assert!(runs(&job).await.unwrap());
     clock.step_to(utc("2027-01-10 09:00:00"));
@@ -72,7 +75,8 @@ async fn a_mark_from_a_wrong_clock_is_an_error_until_it_is_cleared(store: Store)
 
 #[test(paused, model = STORES)]
 async fn the_mark_and_the_wait_follow_uneven_gaps(store: Store) {
-    let (fleet, clock) = (Fleet::on(store, 1), WallClock::at("2027-01-10 09:01:00"));
+    let fleet = Fleet::on(store, 1);
+    let clock = WallClock::at("2027-01-10 09:01:00");
     let (keeper, job) = nightly(&fleet, &clock, "0,2,3,15 * * * *");
     let job = job.due(clock.wall_time());
     let guard = keeper.mutex("job").lock().await.unwrap();

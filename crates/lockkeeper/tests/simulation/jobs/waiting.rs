@@ -8,7 +8,8 @@ use crate::fixture::{hour, timed};
 #[test(paused, model = STORES)]
 async fn a_waiting_replica_takes_over_from_a_dead_one(store: Store) {
     let fleet = Fleet::on(store, 1);
-    let (dead, waiter) = (fleet.replica(), fleet.replica());
+    let dead = fleet.replica();
+    let waiter = fleet.replica();
     let _cut_short = working(&dead.job, secs(600));
     sleep(secs(1)).await;
     dead.link.crash();
@@ -20,7 +21,8 @@ async fn a_waiting_replica_takes_over_from_a_dead_one(store: Store) {
 #[test(paused, model = STORES)]
 async fn a_call_waits_for_a_busy_job_for_one_period_or_its_timeout(store: Store) {
     let fleet = Fleet::on(store, 1);
-    let (running, waiter) = (fleet.replica(), fleet.replica());
+    let running = fleet.replica();
+    let waiter = fleet.replica();
     let _run = working(&running.job, secs(3_000));
     sleep(secs(1)).await;
     let job = waiter.keeper.job("job").once_per(secs(60)).due(hour(0));
@@ -88,7 +90,8 @@ async fn the_timeout_covers_both_reads_and_the_lock(store: Store) {
     for number in 1..8 {
         let fleet = Fleet::on(store, 1);
         let job = fleet.replica().job.max_wait(secs(3));
-        let (network, mut sent) = (fleet.network.clone(), 0);
+        let network = fleet.network.clone();
+        let mut sent = 0;
         fleet.network.set_latency(ms(100));
         fleet.network.choose(move |call| {
             sent += usize::from(Matcher::requests().matches(call));

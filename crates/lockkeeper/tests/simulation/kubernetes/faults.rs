@@ -25,7 +25,8 @@ async fn one_faulty_request_costs_no_term_and_leaves_no_holder(fault: Fault) {
     for number in 1.. {
         let cluster = Cluster::new();
         let rule = cluster.network.on(Matcher::requests()).nth(number).inject(fault);
-        let ((_, leader), (_, standby)) = (cluster.leader().await, cluster.standby().await);
+        let (_, leader) = cluster.leader().await;
+        let (_, standby) = cluster.standby().await;
         let term = leader.term();
         sleep(secs(35)).await;
         assert_eq!(leader.term(), term, "request {number}");
@@ -105,7 +106,8 @@ async fn a_write_with_an_unclear_reply_is_revoked(status: u16) {
 #[test(paused)]
 async fn a_restart_or_a_freeze_of_some_seconds_costs_no_term() {
     let cluster = Cluster::new();
-    let ((_, leader), (_, standby)) = (cluster.leader().await, cluster.standby().await);
+    let (_, leader) = cluster.leader().await;
+    let (_, standby) = cluster.standby().await;
     let term = leader.term();
     for round in 0..20 {
         match round % 2 {
@@ -115,7 +117,8 @@ async fn a_restart_or_a_freeze_of_some_seconds_costs_no_term() {
         sleep(secs(12)).await;
         cluster.network.heal_all();
         sleep(ms(5_700)).await;
-        assert_eq!((leader.term(), standby.term()), (term, None));
+        assert_eq!(leader.term(), term);
+        assert_eq!(standby.term(), None);
     }
     leader.resign().await.unwrap();
     assert!(takeover(&leader, &standby).await <= ms(10), "the watch is back");
@@ -124,7 +127,8 @@ async fn a_restart_or_a_freeze_of_some_seconds_costs_no_term() {
 #[test(paused, model = [Fault::Lose, Fault::LoseReply, Fault::RefuseConnection])]
 async fn a_leader_that_is_cut_off_steps_down_first(fault: Fault) {
     let cluster = Cluster::new();
-    let ((link, leader), (_, standby)) = (cluster.leader().await, cluster.standby().await);
+    let (link, leader) = cluster.leader().await;
+    let (_, standby) = cluster.standby().await;
     let outage = link.on(Matcher::any()).inject(fault);
     takeover(&leader, &standby).await;
     outage.remove();
@@ -270,7 +274,8 @@ async fn an_overtaken_reply_does_not_delay_the_takeover() {
 #[test(paused)]
 async fn an_election_goes_on_after_a_restore_has_lowered_the_versions() {
     let cluster = Cluster::new();
-    let ((link, leader), (_, standby)) = (cluster.leader().await, cluster.standby().await);
+    let (link, leader) = cluster.leader().await;
+    let (_, standby) = cluster.standby().await;
     let backup = cluster.model.back_up();
     sleep(10 * LEASE).await;
     link.crash();
@@ -282,9 +287,11 @@ async fn an_election_goes_on_after_a_restore_has_lowered_the_versions() {
 async fn a_standby_waits_out_the_holder_of_a_deleted_lease(may_watch: bool) {
     for is_cut_off in [false, true] {
         let cluster = Cluster::with_watch(may_watch);
-        let ((link, leader), (_, standby)) = (cluster.leader().await, cluster.standby().await);
+        let (link, leader) = cluster.leader().await;
+        let (_, standby) = cluster.standby().await;
         sleep(secs(9)).await;
-        let (term, hold) = (leader.term(), leader.hold().unwrap());
+        let term = leader.term();
+        let hold = leader.hold().unwrap();
         if is_cut_off {
             link.partition();
         }
@@ -300,7 +307,8 @@ async fn a_standby_waits_out_the_holder_of_a_deleted_lease(may_watch: bool) {
 #[test(paused, model = [true, false])]
 async fn a_standby_waits_out_the_holder_of_a_replaced_lease(may_watch: bool) {
     let cluster = Cluster::with_watch(may_watch);
-    let ((link, leader), (_, standby)) = (cluster.leader().await, cluster.standby().await);
+    let (link, leader) = cluster.leader().await;
+    let (_, standby) = cluster.standby().await;
     link.partition();
     cluster.model.edit(NAME, |lease| lease["spec"] = json!({}));
     assert!(takeover(&leader, &standby).await < LEASE + secs(2));

@@ -30,7 +30,8 @@ struct Cluster {
 
 impl Cluster {
     fn new() -> Self {
-        let (network, model) = (Network::new(), KubernetesModel::default());
+        let network = Network::new();
+        let model = KubernetesModel::default();
         Self { network, model }
     }
 

@@ -68,7 +68,8 @@ async fn run() -> u64 {
     let cluster = Cluster::with_watch(fastrand::bool());
     cluster.network.keep_log(false);
     cluster.network.choose(random_fault);
-    let (latest, terms) = (LatestTerm::default(), Arc::new(Mutex::new(0)));
+    let latest = LatestTerm::default();
+    let terms = Arc::new(Mutex::new(0));
     let start = || -> (Link, _) {
         let link = cluster.network.link();
         cluster.model.set_wall_clock_error(&link, fastrand::i64(-3_600..3_600));
@@ -105,7 +106,8 @@ async fn run() -> u64 {
 
 #[test]
 fn an_election_survives_random_faults() {
-    let (mut terms, mut next_seed) = (0, first_seed());
+    let mut terms = 0;
+    let mut next_seed = first_seed();
     // A term lasts for seconds and has many requests, so it counts as several holds.
     let wanted = run_length("LOCKKEEPER_HOLDS", repetitions(1_500)).div_ceil(5);
     while terms < wanted {

@@ -24,7 +24,8 @@ async fn a_foreign_leader_has_no_term_and_keeps_its_own_duration() {
     write_foreign_holder(&cluster, 100.into(), 0);
     let (_, election) = cluster.election();
     let leader = election.leader().await.unwrap().unwrap();
-    assert_eq!((leader.candidate.as_str(), leader.term), ("pod-7_go", None));
+    assert_eq!(leader.candidate.as_str(), "pod-7_go");
+    assert_eq!(leader.term, None);
 
     let mut standby = election.stand().unwrap();
     for renewal in 1..10 {
@@ -60,7 +61,8 @@ async fn a_holder_without_a_duration_stays_until_it_is_removed(duration: Value) 
 #[test(paused)]
 async fn edited_metadata_is_kept_and_neither_ends_nor_prolongs_a_term() {
     let cluster = Cluster::new();
-    let ((link, leader), (_, standby)) = (cluster.leader().await, cluster.standby().await);
+    let (link, leader) = cluster.leader().await;
+    let (_, standby) = cluster.standby().await;
     let term = leader.term();
     let edit_each_second = async |seconds: u32| {
         for second in 1..=seconds {
@@ -88,11 +90,13 @@ async fn edited_metadata_is_kept_and_neither_ends_nor_prolongs_a_term() {
 #[test(paused, model = [-86_400, 3_600])]
 async fn wall_clocks_do_not_matter(error_seconds: i64) {
     let cluster = Cluster::new();
-    let ((link, leader), (_, standby)) = (cluster.leader().await, cluster.standby().await);
+    let (link, leader) = cluster.leader().await;
+    let (_, standby) = cluster.standby().await;
     let term = leader.term();
     cluster.model.set_wall_clock_error(&link, error_seconds);
     sleep(3 * LEASE).await;
-    assert_eq!((leader.term(), standby.term()), (term, None));
+    assert_eq!(leader.term(), term);
+    assert_eq!(standby.term(), None);
     link.crash();
     assert!(takeover(&leader, &standby).await <= LEASE);
 }
@@ -124,7 +128,8 @@ async fn the_holder_names_the_host_unless_that_is_turned_off(is_recorded: bool) 
     let leadership = keeper.election(NAME).campaign().await.unwrap();
     let holder = keeper.inspect(NAME).await.unwrap().holders.remove(0);
     let host = holder.process.map(|process| process.host + "_");
-    assert_eq!((host.is_some(), &*holder.owner), (is_recorded, leadership.owner()));
+    assert_eq!(host.is_some(), is_recorded);
+    assert_eq!(&*holder.owner, leadership.owner());
     assert_eq!(
         cluster.spec()["holderIdentity"],
         host.unwrap_or_default() + &holder.owner

@@ -19,7 +19,8 @@ const DELAYS: [Fault; 4] = [
 #[test(paused, model = DELAYS)]
 async fn a_leader_keeps_its_term_and_is_replaced_after_a_crash(delay: Fault) {
     let cluster = Cluster::new();
-    let ((link, leader), (_, standby)) = (cluster.leader().await, cluster.standby().await);
+    let (link, leader) = cluster.leader().await;
+    let (_, standby) = cluster.standby().await;
     let term = leader.term();
     cluster.network.on(writes()).inject(delay);
     sleep(10 * LEASE).await;

@@ -11,7 +11,8 @@ use crate::fixture::{ms, secs, timed};
 async fn a_standby_follows_a_resignation(may_watch: bool) {
     for phase in 0..10 {
         let cluster = Cluster::with_watch(may_watch);
-        let ((_, leader), (_, standby)) = (cluster.leader().await, cluster.standby().await);
+        let (_, leader) = cluster.leader().await;
+        let (_, standby) = cluster.standby().await;
         sleep(ms(3_170) * phase).await;
         let term = leader.term();
         leader.resign().await.unwrap();
@@ -25,7 +26,8 @@ async fn a_standby_follows_a_resignation(may_watch: bool) {
 async fn a_standby_takes_over_one_lease_after_the_last_renewal(may_watch: bool) {
     for phase in 0..10 {
         let cluster = Cluster::with_watch(may_watch);
-        let ((link, leader), (_, standby)) = (cluster.leader().await, cluster.standby().await);
+        let (link, leader) = cluster.leader().await;
+        let (_, standby) = cluster.standby().await;
         sleep(secs(10) + ms(7_130) * phase).await;
         link.crash();
         takeover(&leader, &standby).await;
@@ -39,10 +41,12 @@ async fn a_standby_takes_over_one_lease_after_the_last_renewal(may_watch: bool) 
 async fn a_quiet_election_needs_few_requests(may_watch: bool) {
     const MINUTES: usize = 20;
     let cluster = Cluster::with_watch(may_watch);
-    let ((leader, _leading), (standby, _waiting)) = (cluster.leader().await, cluster.standby().await);
+    let (leader, _leading) = cluster.leader().await;
+    let (standby, _waiting) = cluster.standby().await;
     cluster.network.clear_log();
     sleep(secs(60 * MINUTES as u64)).await;
-    assert_eq!([leader.count(&writes()), leader.count(&reads())], [6 * MINUTES, 0]);
+    assert_eq!(leader.count(&writes()), 6 * MINUTES);
+    assert_eq!(leader.count(&reads()), 0);
     let counts = [writes(), reads(), Matcher::kind(CallKind::Watch)].map(|calls| standby.count(&calls));
     let most = if may_watch {
         [0, 3 * MINUTES, 4]
@@ -58,7 +62,8 @@ async fn a_quiet_election_needs_few_requests(may_watch: bool) {
 #[test(paused)]
 async fn a_standby_whose_watch_is_silent_takes_over_within_two_leases() {
     let cluster = Cluster::new();
-    let ((link, leader), (_, standby)) = (cluster.leader().await, cluster.standby().await);
+    let (link, leader) = cluster.leader().await;
+    let (_, standby) = cluster.standby().await;
     cluster.network.on(Matcher::signals()).black_hole();
     sleep(secs(100)).await;
     link.crash();

@@ -24,7 +24,8 @@ fn connecting(redis: &SimulatedRedis) -> Client {
 #[test(paused, model = QUORUMS)]
 async fn a_request_still_unsent_at_the_decision_is_never_sent(nodes: Nodes) {
     let redis = nodes.redis();
-    let (first, second) = (redis.client(), connecting(&redis));
+    let first = redis.client();
+    let second = connecting(&redis);
     let guard = first.mutex("a").lease(LONG).lock().await.unwrap();
     let away = second.link.on(on(0..1, Matcher::any())).hold_requests();
     let busy = second.mutex("a").lease(LONG).try_lock().await;
@@ -60,7 +61,8 @@ async fn a_release_that_depends_on_a_silent_node_holds_up_nobody(nodes: Nodes) {
     redis.network.isolate(0);
     // Only the silent node could prove that the lock was held until the release. It gets a quarter of a second.
     let (result, took) = timed(guard.unlock()).await;
-    assert_eq!((result.unwrap(), took), (Unlocked::Ended, ROUND_TRIP + ms(250)));
+    assert_eq!(result.unwrap(), Unlocked::Ended);
+    assert_eq!(took, ROUND_TRIP + ms(250));
     let (again, took) = timed(mutex.lock()).await;
     assert_eq!(took, TWO_ROUNDS);
     assert_eq!(again.unwrap().unlock().await.unwrap(), Unlocked::Freed);

@@ -47,7 +47,8 @@ async fn take_a_turn(redis: &SimulatedRedis, client: &Client, last: &Mutex<Optio
         .await
         .unwrap_or_else(|error| panic!("{plan:?}: {error}"));
     sleep(ms(10)).await;
-    assert_eq!((guard.state(), has_majority()), (HoldState::Held, true), "{plan:?}");
+    assert_eq!(guard.state(), HoldState::Held, "{plan:?}");
+    assert!(has_majority(), "{plan:?}");
     drop(last);
     let unlocked = guard.unlock().await;
     assert!(unlocked.is_ok(), "{plan:?}: {unlocked:?}");
@@ -57,10 +58,14 @@ async fn take_a_turn(redis: &SimulatedRedis, client: &Client, last: &Mutex<Optio
 async fn run(plan: Plan) -> Option<CallKind> {
     let redis = plan.nodes.redis();
     (0..plan.stopped).for_each(|node| redis.network.stop(node));
-    let (client, rival, last) = (redis.client(), redis.client(), Mutex::new(None));
+    let client = redis.client();
+    let rival = redis.client();
+    let last = Mutex::new(None);
     let running = super::on(plan.stopped..plan.nodes.0, Matcher::requests());
-    let (requests, mut sent) = (running.on_link(client.link.number()), 0..);
-    let (chosen, failing) = (requests.clone(), plan.first..plan.first + plan.count);
+    let requests = running.on_link(client.link.number());
+    let mut sent = 0..;
+    let chosen = requests.clone();
+    let failing = plan.first..plan.first + plan.count;
     redis.network.choose(move |call| {
         let fails = chosen.matches(call) && sent.next().is_some_and(|number| failing.contains(&number));
         fails.then_some(plan.fault)

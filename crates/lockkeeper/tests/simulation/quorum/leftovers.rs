@@ -48,7 +48,8 @@ async fn leftovers_on_a_silent_node_do_not_delay_the_release_of_a_dropped_guard(
 async fn a_queued_clean_up_ends_when_its_leftover_has_expired() {
     let redis = THREE.redis();
     redis.network.on(on(THREE.minority(), Matcher::requests())).black_hole();
-    let (response_timeout, lease) = (ms(500), ms(500));
+    let response_timeout = ms(500);
+    let lease = ms(500);
     let client = redis.client_within(response_timeout);
     take_many_turns(&client, Lease::fixed(lease)).await;
     sleep(response_timeout + lease + ms(100)).await;

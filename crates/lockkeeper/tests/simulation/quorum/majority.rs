@@ -22,7 +22,8 @@ fn time_left_of(error: &Error) -> Option<Duration> {
 #[test(paused, model = QUORUMS)]
 async fn a_hold_takes_two_rounds_and_its_release_one(nodes: Nodes) {
     let redis = nodes.redis();
-    let (first, second) = (redis.client(), redis.client());
+    let first = redis.client();
+    let second = redis.client();
     let (guard, took) = timed(first.mutex("a").lock()).await;
     let guard = guard.unwrap();
     assert_eq!(took, TWO_ROUNDS);
@@ -30,7 +31,8 @@ async fn a_hold_takes_two_rounds_and_its_release_one(nodes: Nodes) {
     let failed = second.mutex("a").try_lock().await.unwrap_err();
     assert_eq!(time_left_of(&failed), Some(secs(30) - TWO_ROUNDS));
     let (result, took) = timed(guard.unlock()).await;
-    assert_eq!((result.unwrap(), took), (Unlocked::Freed, ROUND_TRIP));
+    assert_eq!(result.unwrap(), Unlocked::Freed);
+    assert_eq!(took, ROUND_TRIP);
     redis.assert_nothing_left().await;
     assert_eq!(first.traffic("a"), [nodes.0, 0, nodes.0]);
 }
@@ -39,7 +41,8 @@ async fn a_hold_takes_two_rounds_and_its_release_one(nodes: Nodes) {
 #[test(paused, model = QUORUMS)]
 async fn a_release_wakes_a_waiter_whichever_node_loses_its_signal(nodes: Nodes) {
     let redis = nodes.redis();
-    let (first, second) = (redis.client(), redis.client());
+    let first = redis.client();
+    let second = redis.client();
     for silent in 0..=nodes.0 {
         let guard = first.mutex("a").lock().await.unwrap();
         let waiting = locking(&second.mutex("a"));
@@ -177,7 +180,8 @@ async fn each_node_reports_its_own_outcome() {
 #[test(paused, model = QUORUMS)]
 async fn a_release_of_an_expired_hold_reports_it_at_once(nodes: Nodes) {
     let redis = nodes.redis();
-    let (first, second) = (redis.client(), redis.client());
+    let first = redis.client();
+    let second = redis.client();
     for is_taken in [false, true] {
         let guard = first.mutex("a").lease(Lease::fixed(ms(300))).lock().await.unwrap();
         // Drift and margin take 35 ms.
@@ -213,7 +217,8 @@ async fn a_release_of_an_expired_hold_reports_it_at_once(nodes: Nodes) {
 #[test(paused, model = QUORUMS)]
 async fn a_forced_unlock_frees_all_nodes_and_the_holder_learns_of_it(nodes: Nodes) {
     let redis = nodes.redis();
-    let (first, second) = (redis.client(), redis.client());
+    let first = redis.client();
+    let second = redis.client();
     let guard = first.mutex("a").lease(Lease::renewed(ms(900))).lock().await.unwrap();
     assert!(second.force_unlock("a").await.unwrap());
     assert_eq!(redis.count("a"), 0);
@@ -231,10 +236,8 @@ async fn inspection_reports_what_a_majority_has_and_what_each_node_has(nodes: No
     let peer = redis.node(0).holder("a").unwrap();
     let guard = client.mutex("a").lock().await.unwrap();
     let found = client.inspect("a").await.unwrap();
-    assert_eq!(
-        (found.kind, found.layout),
-        (Some(ObjectKind::Mutex), Some(redis.layout))
-    );
+    assert_eq!(found.kind, Some(ObjectKind::Mutex));
+    assert_eq!(found.layout, Some(redis.layout));
     assert_eq!(
         Vec::from_iter(found.holders.iter().map(|one| &*one.owner)),
         [guard.owner()]
@@ -259,7 +262,8 @@ async fn inspection_reports_what_a_majority_has_and_what_each_node_has(nodes: No
 #[test(paused)]
 async fn a_lock_that_is_split_between_owners_is_not_taken_for_data() {
     let redis = THREE.redis();
-    let (first, second) = (redis.client(), redis.client());
+    let first = redis.client();
+    let second = redis.client();
     let _first = first.mutex("a").lock().await.unwrap();
     redis.node(1).remove("a");
     redis.node(2).remove("a");
@@ -277,7 +281,8 @@ async fn closing_the_keeper_frees_all_nodes(nodes: Nodes) {
     let client = redis.client();
     let _guard = client.mutex("a").lock().await.unwrap();
     let report = client.close().await;
-    assert_eq!((report.freed, report.unconfirmed), (vec!["a".to_owned()], vec![]));
+    assert_eq!(report.freed, ["a"]);
+    assert_eq!(report.unconfirmed, [""; 0]);
     assert_eq!(redis.count("a"), 0);
 }
 
@@ -286,7 +291,8 @@ async fn a_wait_of_zero_is_one_full_attempt(nodes: Nodes) {
     let redis = nodes.redis();
     redis.network.on(acquires("a")).delay_requests(secs(1));
     let (guard, took) = timed(redis.client().mutex("a").max_wait(Duration::ZERO).lock()).await;
-    assert_eq!((guard.unwrap().state(), took), (HoldState::Held, secs(1) + TWO_ROUNDS));
+    assert_eq!(guard.unwrap().state(), HoldState::Held);
+    assert_eq!(took, secs(1) + TWO_ROUNDS);
 }
 
 #[test(paused, model = QUORUMS)]
@@ -305,10 +311,8 @@ async fn another_kind_of_key_on_a_majority_is_reported(nodes: Nodes) {
     nodes.majority().skip(1).for_each(|node| redis.node(node).remove("a"));
     let guard = client.mutex("a").lock().await.unwrap();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
-    assert_eq!(
-        (redis.count("a"), redis.node(0).members("a")),
-        (1, vec!["x".to_owned()])
-    );
+    assert_eq!(redis.count("a"), 1);
+    assert_eq!(redis.node(0).members("a"), vec!["x".to_owned()]);
 }
 
 #[test(paused)]

@@ -16,7 +16,8 @@ async fn assert_turns_take_no_longer(client: &Client) {
         result.unwrap();
         assert_eq!(took, ROUND_TRIP);
         let (result, took) = timed(guard.unlock()).await;
-        assert_eq!((result.unwrap(), took), (Unlocked::Freed, ROUND_TRIP));
+        assert_eq!(result.unwrap(), Unlocked::Freed);
+        assert_eq!(took, ROUND_TRIP);
     }
 }
 

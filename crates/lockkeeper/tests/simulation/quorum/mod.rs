@@ -80,7 +80,8 @@ async fn assert_late_grant_is_revoked(redis: &SimulatedRedis, late: Rule) {
     sleep(ROUND_TRIP).await;
     late.release();
     sleep(ROUND_TRIP).await;
-    assert_eq!((redis.count("a"), redis.node(0).exists("a")), (1, true));
+    assert_eq!(redis.count("a"), 1);
+    assert!(redis.node(0).exists("a"));
     retries.release();
     redis.assert_nothing_left().await;
 }

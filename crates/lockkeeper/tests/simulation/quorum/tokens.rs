@@ -63,7 +63,8 @@ async fn a_minority_can_neither_stop_names_nor_spread_its_token(nodes: Nodes) {
     {
         let redis = nodes.redis();
         nodes.minority().for_each(|node| fault(redis.node(first + node)));
-        let (client, mut last) = (redis.client(), 0);
+        let client = redis.client();
+        let mut last = 0;
         for name in ["a", "b", "a", "b", "a"] {
             let token = lock_once(&client, name).await;
             assert!(last < token && token < token_in(&redis, ms(1)), "{token} after {last}");
@@ -76,17 +77,20 @@ async fn a_minority_can_neither_stop_names_nor_spread_its_token(nodes: Nodes) {
 #[test(paused, model = QUORUMS)]
 async fn tokens_rise_while_nodes_move_ahead_in_steps(nodes: Nodes) {
     for seed in 0..3 {
-        let (redis, mut random) = (nodes.redis(), fastrand::Rng::with_seed(seed));
+        let redis = nodes.redis();
+        let mut random = fastrand::Rng::with_seed(seed);
         let mut last = [0; 2];
         for _ in 0..40 {
-            let (node, name) = (redis.node(random.usize(..nodes.0)), random.usize(..2));
+            let node = redis.node(random.usize(..nodes.0));
+            let name = random.usize(..2);
             let step = secs([0, 1, 3_599, 3_601][random.usize(..4)]);
             let ahead = last[name] + u64::try_from(step.as_micros()).unwrap();
             match random.bool() {
                 true => node.step_clock_forward(step),
                 false => node.set_text(&format!("redisson_lock_token:{{{name}}}"), &ahead.to_string(), None),
             }
-            let (client, is_whole) = (redis.client(), random.bool());
+            let client = redis.client();
+            let is_whole = random.bool();
             for _ in nodes.minority().filter(|_| !is_whole) {
                 client.link.partition_from(random.usize(..nodes.0));
             }

@@ -17,7 +17,8 @@ use crate::fixture::{ms, secs, timed};
 async fn outcome(flavour: Flavour, wait: Option<Duration>, progress: &[u64]) -> (Result<Unlocked, Error>, Duration) {
     let store = SimulatedSessionStore::on(flavour);
     let process = store.process_for(secs(600)).await;
-    let (began, mutex) = (Instant::now(), process.mutex("last"));
+    let began = Instant::now();
+    let mutex = process.mutex("last");
     let mutex = wait.into_iter().fold(mutex, lockkeeper::Mutex::max_wait);
     let held_back = process.link.on(commits("last")).hold_requests();
     let others = async {
@@ -35,7 +36,8 @@ async fn outcome(flavour: Flavour, wait: Option<Duration>, progress: &[u64]) -> 
 #[test(paused, model = [Etcd, ZooKeeper, Postgres])]
 async fn a_wait_without_a_timeout_outlasts_a_backlog(flavour: Flavour) {
     let (ended, took) = outcome(flavour, None, &[1, 9, 17, 25, 33]).await;
-    assert_eq!((ended.unwrap(), took.as_secs()), (Unlocked::Freed, 40));
+    assert_eq!(ended.unwrap(), Unlocked::Freed);
+    assert_eq!(took.as_secs(), 40);
 }
 
 #[test(paused, model = [Etcd, ZooKeeper, Postgres])]
@@ -70,7 +72,8 @@ async fn a_backlog_ends_an_earlier_silence(flavour: Flavour) {
 #[test(paused)]
 async fn a_busy_attempt_that_outlasts_a_response_timeout_is_reported_as_busy() {
     let store = SimulatedSessionStore::on(ZooKeeper);
-    let (holder, process) = (store.process_for(secs(600)).await, store.process_for(secs(600)).await);
+    let holder = store.process_for(secs(600)).await;
+    let process = store.process_for(secs(600)).await;
     let _held = holder.mutex("a").lock().await.unwrap();
     process.mutex("first").lock().await.unwrap().unlock().await.unwrap();
     process.link.on(Matcher::requests()).delay_replies(ms(1_500));

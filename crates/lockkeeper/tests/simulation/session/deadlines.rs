@@ -9,7 +9,8 @@ use crate::fixture::{ROUND_TRIP, ms, secs, soon, timed};
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_long_lease_is_doubtful_after_half_of_the_session_and_lost_with_it(flavour: Flavour) {
-    let (store, timeout) = (SimulatedSessionStore::on(flavour), secs(6));
+    let store = SimulatedSessionStore::on(flavour);
+    let timeout = secs(6);
     let holder = store.process_for(timeout).await;
     let guard = holder.mutex("a").lease(Lease::fixed(secs(600))).lock().await.unwrap();
     holder.link.partition();
@@ -37,7 +38,8 @@ async fn a_fixed_lease_that_ends_first_does_not_blame_the_heartbeats(flavour: Fl
 #[test(paused, model = Flavour::ALL)]
 async fn an_extension_does_not_rely_on_the_watch(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
-    let (holder, operator) = (store.process().await, store.process().await);
+    let holder = store.process().await;
+    let operator = store.process().await;
     let guard = holder.mutex("a").lock().await.unwrap();
     // The hold has its watch then.
     sleep(secs(2)).await;
@@ -51,7 +53,8 @@ async fn an_extension_does_not_rely_on_the_watch(flavour: Flavour) {
 async fn a_renewal_does_not_wait_for_a_read(flavour: Flavour) {
     for lease in [2, 3, 5].map(secs) {
         let store = SimulatedSessionStore::on(flavour);
-        let (holder, other) = (store.process().await, store.process().await);
+        let holder = store.process().await;
+        let other = store.process().await;
         let guard = holder.mutex("a").lease(Lease::renewed(lease)).lock().await.unwrap();
         let reads = holder.link.on(Matcher::kind(CallKind::Read)).black_hole();
         for _ in 0..200 {
@@ -68,8 +71,10 @@ async fn a_renewal_does_not_wait_for_a_read(flavour: Flavour) {
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_failed_heartbeat_is_retried_within_a_quarter_of_its_interval(flavour: Flavour) {
-    let (store, heartbeats) = (SimulatedSessionStore::on(flavour), Matcher::kind(CallKind::Heartbeat));
-    let (holder, interval) = (store.process_for(secs(3)).await, ms(500));
+    let store = SimulatedSessionStore::on(flavour);
+    let heartbeats = Matcher::kind(CallKind::Heartbeat);
+    let holder = store.process_for(secs(3)).await;
+    let interval = ms(500);
     let guard = holder.mutex("a").lock().await.unwrap();
     let outage = holder.link.on(heartbeats.clone()).refuse_connections();
     sleep(guard.remaining() - interval).await;

@@ -18,7 +18,9 @@ fn fresh(store: &SimulatedSessionStore) -> Process {
 #[test(paused, model = Flavour::ALL)]
 async fn reading_writes_nothing_and_needs_no_session(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
-    let (writer, leader, reader) = (store.process().await, store.process().await, fresh(&store));
+    let writer = store.process().await;
+    let leader = store.process().await;
+    let reader = fresh(&store);
     writer
         .semaphore("expired")
         .try_set_permits_for(3, secs(1))
@@ -95,11 +97,9 @@ async fn holders_and_waiters_keep_their_session_and_send_little_else(flavour: Fl
     let [holder, locker, runner, searcher, latched] = store.processes().await;
     let _held = holder.multi_lock(["a", "b"]).lock().await.unwrap();
     locker.latch("latch").try_set_count(1).await.unwrap();
-    let (job, any, latch) = (
-        hourly(&runner, "a"),
-        searcher.any_mutex(["a", "b"]),
-        latched.latch("latch"),
-    );
+    let job = hourly(&runner, "a");
+    let any = searcher.any_mutex(["a", "b"]);
+    let latch = latched.latch("latch");
     locking(&locker.mutex("a"));
     spawn(async move { drop(runs(&job).await) });
     spawn(async move { drop(any.lock().await) });

@@ -115,7 +115,8 @@ async fn an_extended_hold_outlasts_the_timeout_of_its_session(flavour: Flavour) 
     assert!(guard.remaining() < secs(3));
     let rival = other.mutex("a");
     let ((reason, held), (next, waited)) = tokio::join!(timed(guard.lost()), timed(rival.lock()));
-    assert_eq!((reason, held.as_secs()), (LossReason::DeadlinePassed, 97));
+    assert_eq!(reason, LossReason::DeadlinePassed);
+    assert_eq!(held.as_secs(), 97);
     assert!(next.is_ok() && held < waited, "two holders");
 }
 

@@ -50,7 +50,8 @@ async fn one_entry_serves_a_block_of_callers_and_then_another_process(flavour: F
     let mutex = keeper.mutex(NAME);
     let block = if flavour == Postgres { 1_024 } else { 64 };
     let (mut guard, mut queue) = begin_run(&mutex, usize::try_from(block).unwrap()).await;
-    let (outsider, first) = (store.enqueue(&other, NAME).await, guard.token().get());
+    let outsider = store.enqueue(&other, NAME).await;
+    let first = guard.token().get();
     assert!(first % 64 == 0 || flavour == Postgres);
     for turn in 1..block {
         assert_eq!(guard.unlock().await.unwrap(), Unlocked::HandedOff);
@@ -87,7 +88,8 @@ async fn each_local_holder_has_its_whole_fixed_lease_after_a_slow_grant(flavour:
     let (keeper, clock) = stopped_keeper(&store).await;
     let mutex = keeper.mutex(NAME).lease(Lease::fixed(secs(5)));
     let direct = mutex.lock().await.unwrap();
-    let (whole, mut queue) = (direct.remaining(), queued(&mutex, 3));
+    let whole = direct.remaining();
+    let mut queue = queued(&mutex, 3);
     let request = keeper.link.on(commits(NAME)).nth(1).hold_requests();
     direct.unlock().await.unwrap();
     soon("the request", request.fired()).await;
@@ -109,7 +111,8 @@ async fn a_forced_unlock_ends_the_run(flavour: Flavour) {
     let ((keeper, _clock), operator) = tokio::join!(stopped_keeper(&store), store.process());
     let mutex = keeper.mutex(NAME);
     let (first, mut queue) = begin_run(&mutex, 1).await;
-    let (outsider, token) = (store.enqueue(&operator, NAME).await, first.token());
+    let outsider = store.enqueue(&operator, NAME).await;
+    let token = first.token();
     assert!(operator.force_unlock(NAME).await.unwrap());
     let (outsider, _) = soon("the other process", outsider).await.unwrap().unwrap();
     assert!(
@@ -130,7 +133,8 @@ async fn later_callers_do_not_cost_a_waiter_its_position(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
     let (keeper, other) = tokio::join!(store.process(), store.process());
     let held = other.fair_mutex(NAME).lock().await.unwrap();
-    let (early, late) = (store.enqueue(&keeper, NAME).await, store.enqueue(&other, NAME).await);
+    let early = store.enqueue(&keeper, NAME).await;
+    let late = store.enqueue(&other, NAME).await;
     let mutex = keeper.mutex(NAME);
     let _behind = queued(&mutex, 2);
     held.unlock().await.unwrap();

@@ -56,7 +56,8 @@ async fn a_killed_waiter_delays_others_by_at_most_the_default_lease(flavour: Fla
 #[test(paused, model = [Etcd, Postgres])]
 async fn a_holder_that_had_to_wait_outlasts_an_outage_of_minutes(flavour: Flavour) {
     for kind in 0..5 {
-        let (store, name) = (SimulatedSessionStore::on(flavour), kind.to_string());
+        let store = SimulatedSessionStore::on(flavour);
+        let name = kind.to_string();
         let [holder, waiting_process, next] = store.processes().await;
         let held = rivals(&holder)[kind].lock().await.unwrap();
         let waiter = enqueue(&store, kinds(&waiting_process)[kind].clone().lease(LONG), &name).await;
@@ -101,7 +102,8 @@ async fn a_waiter_keeps_its_turn_through_a_fault_of_its_move(flavour: Flavour) {
         held.unlock().await.unwrap();
         let guard = soon("the grant", waiter).await.unwrap();
         sleep(secs(120)).await;
-        assert_eq!((rule.times_fired(), guard.state()), (1, HoldState::Held), "{fault:?}");
+        assert_eq!(rule.times_fired(), 1, "{fault:?}");
+        assert_eq!(guard.state(), HoldState::Held, "{fault:?}");
         assert!(!behind.is_finished(), "two holders after {fault:?}");
         drop(guard);
         drop(soon("the next grant", behind).await);

@@ -32,7 +32,8 @@ async fn a_longer_queue_costs_no_more_polls(flavour: Flavour) {
     let mut polls = Vec::new();
     for count in [20, 200] {
         let store = SimulatedSessionStore::on(flavour);
-        let (holder, other) = (store.process().await, store.process().await);
+        let holder = store.process().await;
+        let other = store.process().await;
         let _held = holder.fair_mutex("a").lock().await.unwrap();
         let _waiters = fair_waiters(&other, count).await;
         let reads = || other.link.count(&Matcher::kind(CallKind::Read));
@@ -46,7 +47,8 @@ async fn a_longer_queue_costs_no_more_polls(flavour: Flavour) {
 #[test(paused, model = Flavour::ALL)]
 async fn a_long_queue_is_served_without_any_event(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
-    let (holder, other) = (store.process().await, without_events(&store).await);
+    let holder = store.process().await;
+    let other = without_events(&store).await;
     let held = holder.fair_mutex("a").lock().await.unwrap();
     let mut waiters = fair_waiters(&other, 60).await;
     waiters.drain(..20).for_each(|waiter| waiter.abort());
@@ -78,7 +80,8 @@ async fn waiters_that_enqueue_again_in_another_order_are_served_without_any_even
 #[test(paused, model = Flavour::ALL)]
 async fn all_waiters_of_a_long_queue_learn_of_an_outage(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
-    let (holder, other) = (store.process().await, store.process().await);
+    let holder = store.process().await;
+    let other = store.process().await;
     let _held = holder.fair_mutex("a").lock().await.unwrap();
     let waiters = fair_waiters(&other, 100).await;
     other.link.partition();
@@ -90,8 +93,10 @@ async fn all_waiters_of_a_long_queue_learn_of_an_outage(flavour: Flavour) {
 #[test(paused, model = Flavour::ALL)]
 async fn one_poll_makes_up_for_a_lost_event_of_many_readers(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
-    let (holder, other) = (store.process().await, without_events(&store).await);
-    let (held, lock) = (holder.rwlock("a").write().await.unwrap(), other.rwlock("a"));
+    let holder = store.process().await;
+    let other = without_events(&store).await;
+    let held = holder.rwlock("a").write().await.unwrap();
+    let lock = other.rwlock("a");
     let mut readers = join_all((0..100).map(|_| lock.read()));
     timeout(secs(1), &mut readers).await.unwrap_err();
     drop(held);
@@ -101,8 +106,10 @@ async fn one_poll_makes_up_for_a_lost_event_of_many_readers(flavour: Flavour) {
 #[test(paused, model = Flavour::ALL)]
 async fn a_waiter_behind_callers_that_are_not_polled_still_polls(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
-    let (holder, other) = (store.process().await, store.process().await);
-    let (_held, mutex) = (holder.fair_mutex("a").lock().await.unwrap(), other.fair_mutex("a"));
+    let holder = store.process().await;
+    let other = store.process().await;
+    let _held = holder.fair_mutex("a").lock().await.unwrap();
+    let mutex = other.fair_mutex("a");
     let mut forgotten = join_all((0..20).map(|_| mutex.lock()));
     assert!(poll_immediate(&mut forgotten).await.is_none());
     sleep(secs(1)).await;

@@ -10,15 +10,19 @@ use crate::fixture::{ROUND_TRIP, ms, secs, soon, spawn, timed, wait_until};
 #[test(paused, model = [Etcd, ZooKeeper, Postgres])]
 async fn a_lock_takes_one_request_and_reaches_the_next_waiter_by_its_watch(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
-    let (holder, other) = (store.process().await, store.process().await);
+    let holder = store.process().await;
+    let other = store.process().await;
     let (held, took) = timed(holder.mutex("a").lock()).await;
     assert_eq!(took, ROUND_TRIP);
-    let (held, waiter) = (held.unwrap(), store.enqueue(&other, "a").await);
-    let (token, released) = (held.token(), Instant::now());
+    let held = held.unwrap();
+    let waiter = store.enqueue(&other, "a").await;
+    let token = held.token();
+    let released = Instant::now();
     held.unlock().await.unwrap();
     let (guard, granted) = waiter.await.unwrap().unwrap();
     assert!(guard.token() > token);
-    assert_eq!((granted - released, other.link.count(&commits("a"))), (ROUND_TRIP, 1));
+    assert_eq!(granted - released, ROUND_TRIP);
+    assert_eq!(other.link.count(&commits("a")), 1);
     drop(guard);
     store.wait_for_cleanup("a").await;
 }
@@ -26,11 +30,10 @@ async fn a_lock_takes_one_request_and_reaches_the_next_waiter_by_its_watch(flavo
 #[test(paused, model = [Etcd, ZooKeeper, Postgres])]
 async fn a_silent_holder_knows_of_its_loss_before_its_session_expires(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
-    let (holder, other) = (store.process_for(secs(6)).await, store.process().await);
-    let (held, waiter) = (
-        holder.mutex("a").lock().await.unwrap(),
-        store.enqueue(&other, "a").await,
-    );
+    let holder = store.process_for(secs(6)).await;
+    let other = store.process().await;
+    let held = holder.mutex("a").lock().await.unwrap();
+    let waiter = store.enqueue(&other, "a").await;
     sleep(ms(2_500)).await;
     holder.link.partition();
     let left = store.model.session_time_left(&holder.link).unwrap();
@@ -71,11 +74,10 @@ async fn only_postgres_loses_a_release_in_a_crash_and_its_keeper_retries_it(flav
 #[test(paused, model = [Etcd, ZooKeeper, Postgres])]
 async fn a_waiter_survives_a_broken_watch_and_a_lost_event(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
-    let (holder, other) = (store.process().await, store.process().await);
-    let (held, waiter) = (
-        holder.mutex("a").lock().await.unwrap(),
-        store.enqueue(&other, "a").await,
-    );
+    let holder = store.process().await;
+    let other = store.process().await;
+    let held = holder.mutex("a").lock().await.unwrap();
+    let waiter = store.enqueue(&other, "a").await;
     store.model.break_watches();
     sleep(ms(200)).await;
     assert_eq!(other.link.count(&Matcher::kind(CallKind::Watch)), 2);
@@ -118,7 +120,8 @@ async fn a_holder_does_not_believe_a_deposed_primary_that_lacks_its_entry() {
     sleep(secs(2)).await;
     let reads = process.link.calls(&Matcher::kind(CallKind::Read));
     assert_eq!(Vec::from_iter(reads.iter().map(|read| &read.detail)), ["", "durable"]);
-    assert_eq!((held.state(), store.roles("a")), (HoldState::Held, vec!["mutex"]));
+    assert_eq!(held.state(), HoldState::Held);
+    assert_eq!(store.roles("a"), vec!["mutex"]);
 }
 
 #[test(paused, model = Flavour::ALL)]

@@ -15,7 +15,8 @@ const LONG: Duration = secs(3_600);
 #[test(paused, model = Flavour::ALL)]
 async fn a_forced_unlock_reaches_the_holder_without_a_renewal(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
-    let (keeper, operator) = (store.process_for(LONG).await, store.process().await);
+    let keeper = store.process_for(LONG).await;
+    let operator = store.process().await;
     let lease = Lease::renewed(LONG);
     let spared = keeper.mutex("spared").lease(lease).lock().await.unwrap();
     let renewed = keeper.mutex("renewed").lease(lease).lock().await.unwrap();
@@ -53,8 +54,10 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(flavour: Flavour) 
 #[test(paused, model = Flavour::ALL)]
 async fn a_hold_gets_its_watch_after_a_second_or_with_an_extension(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
-    let (keeper, operator) = (store.process().await, store.process().await);
-    let (young, granted) = (keeper.mutex("young").lock().await.unwrap(), Instant::now());
+    let keeper = store.process().await;
+    let operator = store.process().await;
+    let young = keeper.mutex("young").lock().await.unwrap();
+    let granted = Instant::now();
     let extended = keeper.mutex("extended").lock().await.unwrap();
     extended.extend(LONG).await.unwrap();
     for name in ["young", "extended"] {
@@ -71,7 +74,8 @@ async fn a_hold_gets_its_watch_after_a_second_or_with_an_extension(flavour: Flav
 #[test(paused, model = Flavour::ALL)]
 async fn a_forced_unlock_needs_the_right_name(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
-    let (keeper, other) = (store.process().await, store.process().await);
+    let keeper = store.process().await;
+    let other = store.process().await;
     let guard = keeper.mutex("a").lock().await.unwrap();
     assert!(!keeper.force_unlock_holder("b", guard.owner()).await.unwrap());
     assert!(matches!(other.mutex("a").try_lock().await, Err(Error::Busy { .. })));
@@ -81,11 +85,13 @@ async fn a_forced_unlock_needs_the_right_name(flavour: Flavour) {
 #[test(paused, model = Flavour::ALL)]
 async fn a_restored_backup_revives_no_released_entry(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
-    let (keeper, opened) = (store.process().await, Instant::now());
+    let keeper = store.process().await;
+    let opened = Instant::now();
     let semaphore = keeper.semaphore("permits").permits(3);
     // The waiter uses another kind of mutex, so it waits in the store and not in the process.
     let kept = keeper.fair_mutex("kept").lock().await.unwrap();
-    let (kept_permit, waiter) = (semaphore.acquire().await.unwrap(), store.enqueue(&keeper, "kept").await);
+    let kept_permit = semaphore.acquire().await.unwrap();
+    let waiter = store.enqueue(&keeper, "kept").await;
     assert!(runs(&hourly(&keeper, "job")).await.unwrap());
     let mutex = keeper.mutex("mutex").lock().await.unwrap();
     let writer = keeper.rwlock("writer").write().await.unwrap();
@@ -111,7 +117,8 @@ async fn a_restored_backup_revives_no_released_entry(flavour: Flavour) {
 #[test(paused, model = Flavour::ALL)]
 async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
-    let (earlier, holder) = (store.process().await, store.process_for(LONG).await);
+    let earlier = store.process().await;
+    let holder = store.process_for(LONG).await;
     let guard = holder.mutex("held").lock().await.unwrap();
     earlier.semaphore("declared").try_set_permits(1).await.unwrap();
     assert!(runs(&hourly(&earlier, "recent")).await.unwrap());
@@ -137,9 +144,7 @@ async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(flavour: Flavour)
         names,
         ["declared", "held", "lasting", "latch", "recent:lockkeeper_mark"]
     );
-    assert_eq!(
-        (store.roles("recent:lockkeeper_mark"), guard.state()),
-        (vec!["mark"], HoldState::Held)
-    );
+    assert_eq!(store.roles("recent:lockkeeper_mark"), vec!["mark"]);
+    assert_eq!(guard.state(), HoldState::Held);
     assert_eq!(holder.link.count(&Matcher::kind(CallKind::List)), 0);
 }

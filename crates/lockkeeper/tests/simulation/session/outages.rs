@@ -12,11 +12,10 @@ use crate::fixture::{ROUND_TRIP, SteeredClock, locking, ms, secs, soon, succeedi
 #[test(paused, model = Flavour::ALL)]
 async fn a_waiter_does_not_rely_on_its_entry_in_a_lost_session(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
-    let (holder, other) = (store.process().await, store.process_for(secs(5)).await);
-    let (held, waiter) = (
-        holder.mutex("a").lock().await.unwrap(),
-        store.enqueue(&other, "a").await,
-    );
+    let holder = store.process().await;
+    let other = store.process_for(secs(5)).await;
+    let held = holder.mutex("a").lock().await.unwrap();
+    let waiter = store.enqueue(&other, "a").await;
     let heartbeats = other.link.on(Matcher::kind(CallKind::Heartbeat)).lose_replies();
     other.link.on(Matcher::kind(CallKind::Close)).black_hole().fired().await;
     heartbeats.remove();
@@ -42,7 +41,8 @@ async fn a_waiter_does_not_rely_on_its_entry_in_a_lost_session(flavour: Flavour)
 /// good.
 #[test(paused, model = Flavour::ALL)]
 async fn a_late_heartbeat_does_not_revive_a_session_that_was_given_up(flavour: Flavour) {
-    let (store, clock) = (SimulatedSessionStore::on(flavour), SteeredClock::running());
+    let store = SimulatedSessionStore::on(flavour);
+    let clock = SteeredClock::running();
     let holder = store.process().await;
     let builder = Keeper::builder().clock(clock.clone());
     let options = SessionOptions {
@@ -90,8 +90,10 @@ async fn an_unlock_during_an_outage_reports_no_loss(flavour: Flavour) {
 #[test(paused, model = Flavour::ALL)]
 async fn an_unanswered_request_does_not_shorten_a_later_grant(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
-    let (holder, other) = (store.process().await, store.process_for(secs(300)).await);
-    let (held, lease) = (holder.mutex("a").lock().await.unwrap(), Lease::fixed(secs(120)));
+    let holder = store.process().await;
+    let other = store.process_for(secs(300)).await;
+    let held = holder.mutex("a").lock().await.unwrap();
+    let lease = Lease::fixed(secs(120));
     let replies = other.link.on(Matcher::any()).hold_replies();
     let waiter = locking(&other.mutex("a").lease(lease));
     sleep(ms(3_500)).await;
@@ -100,7 +102,8 @@ async fn an_unanswered_request_does_not_shorten_a_later_grant(flavour: Flavour) 
     sleep(ROUND_TRIP).await;
     held.unlock().await.unwrap();
     let (guard, granted) = waiter.await.unwrap().unwrap();
-    let (drift, margin) = (ms(1_202), secs(1));
+    let drift = ms(1_202);
+    let margin = secs(1);
     assert_eq!(guard.remaining() + granted.elapsed(), secs(120) - drift - margin);
 }
 
@@ -108,7 +111,8 @@ async fn an_unanswered_request_does_not_shorten_a_later_grant(flavour: Flavour) 
 async fn a_broken_watch_is_an_outage_and_no_busy_lock(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
     // No heartbeat falls into the wait.
-    let (holder, other) = (store.process().await, store.process_for(secs(300)).await);
+    let holder = store.process().await;
+    let other = store.process_for(secs(300)).await;
     let _held = holder.mutex("a").lock().await.unwrap();
     let mutex = other.mutex("a").max_wait(secs(14));
     let ((result, took), ()) = tokio::join!(timed(mutex.lock()), async {
@@ -122,8 +126,10 @@ async fn a_broken_watch_is_an_outage_and_no_busy_lock(flavour: Flavour) {
 #[test(paused, model = Flavour::ALL)]
 async fn a_waiter_that_is_no_longer_polled_leaves_the_queue_if_its_watch_breaks(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
-    let (holder, other) = (store.process().await, store.process_for(secs(4)).await);
-    let (_held, mutex) = (holder.mutex("a").lock().await.unwrap(), other.mutex("a"));
+    let holder = store.process().await;
+    let other = store.process_for(secs(4)).await;
+    let _held = holder.mutex("a").lock().await.unwrap();
+    let mutex = other.mutex("a");
     let mut stalled = Box::pin(mutex.lock());
     assert!(poll_immediate(&mut stalled).await.is_none());
     sleep(secs(10)).await;

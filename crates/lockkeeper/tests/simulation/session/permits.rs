@@ -39,7 +39,8 @@ async fn queued(semaphore: &Semaphore, count: usize) -> Vec<Acquiring<'_>> {
 #[test(paused, model = Flavour::ALL)]
 async fn waiters_share_their_requests_and_keep_their_order(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
-    let (keeper, other) = (store.process().await, store.process().await);
+    let keeper = store.process().await;
+    let other = store.process().await;
     let all = other.semaphore(NAME).permits(100).acquire_many(100).await.unwrap();
     let semaphore = keeper.semaphore(NAME);
     let mut queue = queued(&semaphore, 150).await;
@@ -51,10 +52,8 @@ async fn waiters_share_their_requests_and_keep_their_order(flavour: Flavour) {
     assert_eq!(keeper.round_trips() - before, 17);
     sleep(FEW_REQUESTS).await;
     assert!(queue.iter_mut().all(|acquiring| acquiring.now_or_never().is_none()));
-    assert_eq!(
-        (stored(&store), semaphore.acquired_permits().await.unwrap()),
-        ([100, 1], 100)
-    );
+    assert_eq!(stored(&store), [100, 1]);
+    assert_eq!(semaphore.acquired_permits().await.unwrap(), 100);
 }
 
 #[test(paused, model = Flavour::ALL)]
@@ -65,7 +64,8 @@ async fn concurrent_tries_take_exactly_the_free_permits(flavour: Flavour) {
     let tries = semaphores.iter().cycle().take(200).map(Semaphore::try_acquire);
     let (granted, busy): (Vec<_>, Vec<_>) = join_all(tries).await.into_iter().partition(Result::is_ok);
     assert!(busy.iter().all(|result| matches!(result, Err(Error::Busy { .. }))));
-    assert_eq!((granted.len(), stored(&store)), (130, [130, 0]));
+    assert_eq!(granted.len(), 130);
+    assert_eq!(stored(&store), [130, 0]);
     assert_eq!(semaphores[0].acquired_permits().await.unwrap(), 130);
 }
 
@@ -73,7 +73,8 @@ async fn concurrent_tries_take_exactly_the_free_permits(flavour: Flavour) {
 #[test(paused, model = Flavour::ALL)]
 async fn competing_processes_never_exceed_the_total(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
-    let (keepers, inside) = (store.processes::<6>().await, Cell::new(0));
+    let keepers = store.processes::<6>().await;
+    let inside = Cell::new(0);
     let callers = keepers.iter().zip(0..).map(async |(keeper, number)| {
         let semaphore = keeper.semaphore(NAME).permits(3);
         for round in 0..10 {
@@ -120,7 +121,8 @@ async fn permits_go_to_processes_in_arrival_order(flavour: Flavour) {
 #[test(paused, model = Flavour::ALL)]
 async fn followers_leave_permits_to_an_earlier_waiter(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
-    let (keeper, other) = (store.process().await, store.process().await);
+    let keeper = store.process().await;
+    let other = store.process().await;
     let semaphore = keeper.semaphore(NAME).permits(20);
     let held = join_all((0..20).map(|_| semaphore.acquire())).await;
     let large = other.semaphore(NAME);
@@ -170,7 +172,8 @@ async fn a_shared_request_whose_reply_is_lost_leaks_no_permit(flavour: Flavour) 
 #[test(paused, model = Flavour::ALL)]
 async fn a_cancelled_acquire_whose_reply_is_lost_leaves_no_permit(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
-    let (keeper, other) = (store.process().await, store.process().await);
+    let keeper = store.process().await;
+    let other = store.process().await;
     let semaphore = keeper.semaphore(NAME).permits(3);
     keeper.link.on(commits(NAME)).nth(1).lose_replies();
     tokio::select! {
@@ -187,7 +190,8 @@ async fn a_cancelled_acquire_whose_reply_is_lost_leaves_no_permit(flavour: Flavo
 #[test(paused, model = Flavour::ALL)]
 async fn a_permit_that_is_gone_fails_no_other_release(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
-    let (keeper, operator) = (store.process().await, store.process().await);
+    let keeper = store.process().await;
+    let operator = store.process().await;
     let semaphore = keeper.semaphore(NAME).permits(20);
     let held = join_all((0..20).map(|_| semaphore.acquire().map(Result::unwrap))).await;
     let id = held[10].ids().next().unwrap();

@@ -16,7 +16,8 @@ const RECEIPTS: &str = "lockkeeper_result";
 async fn a_count_down_whose_reply_is_lost_counts_once(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
     let keeper = store.process().await;
-    let (latch, other) = (keeper.latch("l"), store.process().await.latch("l"));
+    let latch = keeper.latch("l");
+    let other = store.process().await.latch("l");
     other.try_set_count(2).await.unwrap();
     keeper.link.on(commits("l")).nth(1).inject(Fault::DelayReply(secs(5)));
     let (left, ()) = tokio::join!(latch.count_down(), async {
@@ -24,7 +25,8 @@ async fn a_count_down_whose_reply_is_lost_counts_once(flavour: Flavour) {
         assert_eq!(other.count_down().await.unwrap(), 0);
         assert!(other.try_set_count(2).await.unwrap());
     });
-    assert_eq!((left.unwrap(), other.count().await.unwrap()), (1, 2));
+    assert_eq!(left.unwrap(), 1);
+    assert_eq!(other.count().await.unwrap(), 2);
     assert_eq!(keeper.link.count(&commits("l")), 1);
     store.wait_for_cleanup(RECEIPTS).await;
 }
@@ -33,7 +35,8 @@ async fn a_count_down_whose_reply_is_lost_counts_once(flavour: Flavour) {
 async fn a_count_down_is_not_retried_in_a_new_session(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
     let keeper = store.process_for(secs(3)).await;
-    let (latch, other) = (keeper.latch("l"), store.process().await.latch("l"));
+    let latch = keeper.latch("l");
+    let other = store.process().await.latch("l");
     other.try_set_count(5).await.unwrap();
     let write = keeper.link.on(commits("l")).nth(1).lose_replies();
     let (left, ()) = tokio::join!(latch.count_down(), async {
@@ -45,7 +48,8 @@ async fn a_count_down_is_not_retried_in_a_new_session(flavour: Flavour) {
         keeper.link.heal();
     });
     assert_eq!(left.unwrap_err().effect(), Effect::Possible);
-    assert_eq!((latch.count().await.unwrap(), keeper.link.count(&commits("l"))), (4, 1));
+    assert_eq!(latch.count().await.unwrap(), 4);
+    assert_eq!(keeper.link.count(&commits("l")), 1);
     assert_eq!(keeper.link.count(&Matcher::kind(CallKind::Open)), 2);
 }
 
@@ -54,32 +58,24 @@ async fn a_count_down_is_not_retried_in_a_new_session(flavour: Flavour) {
 async fn a_change_that_arrives_after_its_retry_has_no_effect(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
     let keeper = store.process().await;
-    let (semaphore, late) = (
-        keeper.semaphore("s"),
-        keeper.link.on(commits("s")).nth(1).hold_requests(),
-    );
+    let semaphore = keeper.semaphore("s");
+    let late = keeper.link.on(commits("s")).nth(1).hold_requests();
     semaphore.add_permits(3).await.unwrap();
-    assert_eq!(
-        (
-            semaphore.total_permits().await.unwrap(),
-            keeper.link.count(&commits("s"))
-        ),
-        (3, 2)
-    );
+    assert_eq!(semaphore.total_permits().await.unwrap(), 3);
+    assert_eq!(keeper.link.count(&commits("s")), 2);
     assert!(semaphore.remove().await.unwrap());
     late.release();
     store.network.wait_until_idle().await;
-    assert_eq!(
-        (store.model.record("s"), semaphore.total_permits().await.unwrap()),
-        (None, 0)
-    );
+    assert_eq!(store.model.record("s"), None);
+    assert_eq!(semaphore.total_permits().await.unwrap(), 0);
 }
 
 #[test(paused, model = Flavour::ALL)]
 async fn an_arrival_whose_reply_is_lost_takes_one_seat(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
     let keeper = store.process().await;
-    let (barrier, other) = (keeper.barrier("b", 2), store.process().await.barrier("b", 2));
+    let barrier = keeper.barrier("b", 2);
+    let other = store.process().await.barrier("b", 2);
     // Without a record, the first write would only create that.
     other.reset().await.unwrap();
     for index in [0, 1] {
@@ -89,11 +85,10 @@ async fn an_arrival_whose_reply_is_lost_takes_one_seat(flavour: Flavour) {
             soon("the round", barrier.wait()).await.unwrap()
         };
         let (unanswered, answered) = tokio::join!(arrive(&barrier, index), arrive(&other, 1 - index));
-        assert_eq!((unanswered.round, unanswered.index), (answered.round, index));
-        assert_eq!(
-            (other.waiting().await.unwrap(), other.is_broken().await.unwrap()),
-            (0, false)
-        );
+        assert_eq!(unanswered.round, answered.round);
+        assert_eq!(unanswered.index, index);
+        assert_eq!(other.waiting().await.unwrap(), 0);
+        assert!(!other.is_broken().await.unwrap());
         assert_eq!(arrival.times_fired(), 1);
     }
 }
@@ -102,7 +97,8 @@ async fn an_arrival_whose_reply_is_lost_takes_one_seat(flavour: Flavour) {
 async fn a_participant_that_times_out_before_its_arrival_breaks_the_barrier(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
     let keeper = store.process().await;
-    let (barrier, requests) = (keeper.barrier("b", 2), keeper.link.on(Matcher::any()).hold_requests());
+    let barrier = keeper.barrier("b", 2);
+    let requests = keeper.link.on(Matcher::any()).hold_requests();
     assert!(barrier.clone().max_wait(ms(200)).wait().await.is_err());
     assert_eq!(store.model.record("b"), None);
     requests.release();
@@ -123,7 +119,8 @@ async fn competing_count_downs_all_succeed_and_leave_nothing(flavour: Flavour) {
     let (end, counts) = tokio::join!(soon("the latch", latch.wait()), join_all(callers));
     let mut counts = counts.concat();
     counts.sort_unstable();
-    assert_eq!((end.unwrap(), counts), (LatchEnd::Open, (0..1_200).collect()));
+    assert_eq!(end.unwrap(), LatchEnd::Open);
+    assert_eq!(counts, (0..1_200).collect::<Vec<_>>());
     store.wait_for_cleanup("done").await;
     store.wait_for_cleanup(RECEIPTS).await;
 }
@@ -132,7 +129,8 @@ async fn competing_count_downs_all_succeed_and_leave_nothing(flavour: Flavour) {
 async fn a_permit_is_either_drained_or_granted(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
     let keeper = store.process().await;
-    let (semaphore, other) = (keeper.semaphore("s"), store.process().await.semaphore("s"));
+    let semaphore = keeper.semaphore("s");
+    let other = store.process().await.semaphore("s");
     other.set_permits(5).await.unwrap();
     let drain = keeper.link.on(commits("s").containing("total=0")).hold_requests();
     let (drained, _permit) = tokio::join!(semaphore.drain_permits(), async {
@@ -141,7 +139,8 @@ async fn a_permit_is_either_drained_or_granted(flavour: Flavour) {
         drain.release();
         permit
     });
-    assert_eq!((drained.unwrap(), other.total_permits().await.unwrap()), (3, 2));
+    assert_eq!(drained.unwrap(), 3);
+    assert_eq!(other.total_permits().await.unwrap(), 2);
 }
 
 #[test(paused, model = Flavour::ALL)]
@@ -171,18 +170,18 @@ async fn a_cancelled_wait_leaves_the_latch_at_the_next_clean_up(flavour: Flavour
 #[test(paused, model = Flavour::ALL)]
 async fn a_dead_process_breaks_its_round_and_returns_its_permits(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
-    let (dying, keeper) = (store.process_for(secs(3)).await, store.process().await);
+    let dying = store.process_for(secs(3)).await;
+    let keeper = store.process().await;
     let _permit = dying.semaphore("s").permits(1).acquire().await.unwrap();
-    let (barrier, other) = (dying.barrier("b", 3), keeper.barrier("b", 3).max_wait(secs(60)));
+    let barrier = dying.barrier("b", 3);
+    let other = keeper.barrier("b", 3).max_wait(secs(60));
     let mut wait = Box::pin(barrier.wait());
     assert!(poll_immediate(&mut wait).await.is_none());
     sleep(ms(20)).await;
     assert_eq!(store.roles("b"), ["participant"]);
     dying.link.crash();
-    let (left, semaphore) = (
-        store.model.session_time_left(&dying.link).unwrap(),
-        keeper.semaphore("s"),
-    );
+    let left = store.model.session_time_left(&dying.link).unwrap();
+    let semaphore = keeper.semaphore("s");
     let ((met, broke), (permit, granted)) = tokio::join!(timed(other.wait()), timed(semaphore.acquire()));
     assert!(matches!(met, Err(Error::BarrierBroken { .. })), "{met:?}");
     assert_eq!(permit.unwrap().num_permits(), 1);
@@ -196,7 +195,8 @@ async fn a_dead_process_breaks_its_round_and_returns_its_permits(flavour: Flavou
 #[test(paused, model = Flavour::ALL)]
 async fn an_expired_semaphore_frees_its_name_without_its_creator(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
-    let (creator, keeper) = (store.process().await, store.process().await);
+    let creator = store.process().await;
+    let keeper = store.process().await;
     for name in ["listed", "reused"] {
         assert!(creator.semaphore(name).try_set_permits_for(1, ms(500)).await.unwrap());
     }

@@ -26,7 +26,8 @@ pub(super) struct Process {
 
 impl SimulatedSessionStore {
     pub(super) fn on(flavour: Flavour) -> Self {
-        let (_seeded, network) = (seed(1), Network::new());
+        let _seeded = seed(1);
+        let network = Network::new();
         let model = SessionModel::new(&network, flavour);
         model.steady();
         Self {
@@ -72,7 +73,8 @@ impl SimulatedSessionStore {
         keeper: &Keeper,
         name: &str,
     ) -> JoinHandle<Result<(MutexGuard, Instant), Error>> {
-        let (before, waiter) = (self.roles(name).len(), locking(&keeper.mutex(name)));
+        let before = self.roles(name).len();
+        let waiter = locking(&keeper.mutex(name));
         wait_until("a new waiter", || self.roles(name).len() > before).await;
         sleep(ROUND_TRIP * 2).await;
         waiter

@@ -69,7 +69,8 @@ async fn an_arrival_is_retried_if_its_lost_write_only_created_the_barrier(flavou
 async fn a_first_participant_that_is_told_of_a_break_has_broken_the_barrier(flavour: Flavour) {
     for other_is_later_by in [Duration::ZERO, RECOVERY * 2] {
         let store = SimulatedSessionStore::on(flavour);
-        let (first, other) = (store.process_for(SESSION_TIMEOUT).await, store.process().await);
+        let first = store.process_for(SESSION_TIMEOUT).await;
+        let other = store.process().await;
         let arrival = first.link.on(commits("start")).nth(2);
         arrival.inject(Fault::Partition(PARTITION));
         let first = spawn(async move { first.barrier("start", 2).wait().await });
@@ -88,8 +89,10 @@ async fn a_first_participant_that_is_told_of_a_break_has_broken_the_barrier(flav
 async fn a_participant_that_misses_the_opening_breaks_the_next_round_unless_it_has_left(flavour: Flavour) {
     for has_left in [false, true] {
         let store = SimulatedSessionStore::on(flavour);
-        let (early, last) = (store.process().await, store.process_for(SESSION_TIMEOUT).await);
-        let (early, barrier) = (early.barrier("start", 2), last.barrier("start", 2));
+        let early = store.process().await;
+        let last = store.process_for(SESSION_TIMEOUT).await;
+        let early = early.barrier("start", 2);
+        let barrier = last.barrier("start", 2);
         let early = spawn(async move {
             early.wait().await.unwrap();
             timeout(PARTITION + RECOVERY, early.wait()).await
@@ -104,7 +107,8 @@ async fn a_participant_that_misses_the_opening_breaks_the_next_round_unless_it_h
             waiting.abort();
             assert!(early.await.unwrap().is_err(), "the next round has ended");
         } else {
-            let (last, early) = (waiting.await.unwrap(), early.await.unwrap());
+            let last = waiting.await.unwrap();
+            let early = early.await.unwrap();
             assert!(matches!(last, Err(Error::BarrierBroken { .. })), "{last:?}");
             assert!(matches!(early, Ok(Err(Error::BarrierBroken { .. }))), "{early:?}");
         }
@@ -152,7 +156,8 @@ async fn the_entry_of_a_waiter_is_removed_again_after_a_restore(flavour: Flavour
         backup
     };
     let (end, count, backup) = tokio::join!(latch.wait(), opening, backing_up);
-    assert_eq!((end.unwrap(), count.unwrap()), (LatchEnd::Open, 0));
+    assert_eq!(end.unwrap(), LatchEnd::Open);
+    assert_eq!(count.unwrap(), 0);
 
     store.model.restore(backup);
     assert_eq!(store.roles("gate"), ["participant"]);

@@ -39,7 +39,9 @@ struct Gathering {
 
 pub(crate) async fn play(world: &Rc<World>) -> Result<(), Finding> {
     let parties = fastrand::u32(2..=4);
-    let (mut name, mut drop_outs, mut last_round) = (world.first_name(), 0, None);
+    let mut name = world.first_name();
+    let mut drop_outs = 0;
+    let mut last_round = None;
     while world.needs_another_round().await {
         let gathering = Rc::new(Gathering {
             world: Rc::clone(world),
@@ -102,7 +104,8 @@ impl Gathering {
         let is_cancelled = fastrand::bool();
         let call = self.world.call("waiting", async |keeper| {
             let mut barrier = keeper.barrier(&self.name, self.parties).lease(Lease::renewed(LEASE));
-            let (max_wait, called) = (gives_up_after.filter(|_| !is_cancelled), self.world.now());
+            let max_wait = gives_up_after.filter(|_| !is_cancelled);
+            let called = self.world.now();
             if let Some(wait_timeout) = max_wait {
                 barrier = barrier.max_wait(wait_timeout);
             }
@@ -140,7 +143,8 @@ impl Gathering {
 
     fn pass(&self, round: BarrierRound) -> Result<(), Finding> {
         self.world.count_hold();
-        let (arrivals, actions) = (self.arrivals.get(), self.finished_actions.get());
+        let arrivals = self.arrivals.get();
+        let actions = self.finished_actions.get();
         // A drop-out of an earlier round may arrive last, without an action.
         let lacks_action = self.has_action && actions == 0 && self.drop_outs.get() == 0;
         if arrivals < self.parties || lacks_action {

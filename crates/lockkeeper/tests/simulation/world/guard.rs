@@ -82,7 +82,8 @@ fn mixed_set(keeper: &Keeper, store: Store, turn: &Turn) -> (MultiLock, Vec<Shar
         ("b", _) => (set.write(keeper.rwlock(name)), Share::Exclusive),
         _ => (set.permit(keeper.semaphore(name).permits(PERMITS)), Share::Permits(1)),
     };
-    let (mut set, mut shares) = (MultiLock::new(), Vec::new());
+    let mut set = MultiLock::new();
+    let mut shares = Vec::new();
     for name in some_names() {
         let share;
         (set, share) = add(set, name);
@@ -111,7 +112,8 @@ impl Guard {
     }
 
     pub(crate) async fn acquire(keeper: &Keeper, store: Store, object: Object, turn: &Turn) -> Result<Self, Error> {
-        let (name, permits) = (NAMES[0], one_of([1, 1, 2]));
+        let name = NAMES[0];
+        let permits = one_of([1, 1, 2]);
         let layout = if object == Object::PlainMutex {
             Layout::Plain
         } else {

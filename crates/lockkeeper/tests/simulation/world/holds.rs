@@ -49,7 +49,8 @@ async fn take_turns(world: Rc<World>, caller: usize, served: Rc<RefCell<Vec<Opti
         if !turn.pause.is_zero() {
             sleep(turn.pause).await;
         }
-        let (client, began) = (world.client(caller % clients), world.now());
+        let client = world.client(caller % clients);
+        let began = world.now();
         match client.until_crash(take_turn(&world, &client, &turn)).await {
             Some(Ok(true)) if number + 1 >= MIN_TURNS && turn.wait.is_unbounded() => {
                 served.borrow_mut()[caller] = Some(began);
@@ -117,7 +118,8 @@ async fn take_turn(world: &World, client: &Client, turn: &Turn) -> Result<bool, 
 
 /// Returns `None` if the call was cancelled.
 async fn acquire(world: &World, client: &Client, turn: &Turn) -> Option<Result<Guard, Error>> {
-    let (store, object) = (world.scenario.store, world.scenario.object);
+    let store = world.scenario.store;
+    let object = world.scenario.object;
     let mut call = pin!(Guard::acquire(&client.keeper, store, object, turn));
     match turn.wait {
         Wait::Cancelled(after) => return timeout(after, call).await.ok(),
@@ -141,7 +143,8 @@ async fn work(
     turn: &Turn,
     judge: impl Fn(Result<(), Error>) -> Result<(), Finding>,
 ) -> Result<(), Finding> {
-    let (names, view) = (guard.names(), guard.view());
+    let names = guard.names();
+    let view = guard.view();
     world.note(client, format_args!("holds {names:?}"));
     let reliance = world.checker.granted(&client.link, names, view.clone())?;
     if turn.work >= LEASE / 3 {

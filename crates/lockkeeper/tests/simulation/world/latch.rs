@@ -90,7 +90,8 @@ impl LatchRound {
     }
 
     async fn wait(&self) -> Result<(), Finding> {
-        let (world, called) = (&self.world, self.world.now());
+        let world = &self.world;
+        let called = self.world.now();
         let call = world.call("waiting", async |keeper| keeper.latch(&self.name).wait().await);
         let end = match one_of([None, None, None, Some(ms(fastrand::u64(..20)))]) {
             Some(after) => timeout(after, call).await.unwrap_or(Ok(None))?,

@@ -77,7 +77,8 @@ fn a_seed_replays_a_run_exactly((store, extent): (Store, Extent)) {
     for (_, object) in extent.of(seed, subjects().filter(|subject| subject.0 == store)) {
         let trace = move || run(seed, true, || Scenario::random(store, object)).trace;
         // Another thread has other addresses, and its own state of every random generator.
-        let (first, second) = (trace(), std::thread::spawn(trace).join().unwrap());
+        let first = trace();
+        let second = std::thread::spawn(trace).join().unwrap();
         assert!(first.len() > 50, "{object:?} has hardly a trace: {first:?}");
         let difference = first.iter().zip(&second).find(|(one, other)| one != other);
         assert_eq!(difference, None, "{object:?} with LOCKKEEPER_SEED={seed}");
@@ -108,7 +109,8 @@ fn every_object_that_is_left_out_is_unsupported(store: Store) {
             false,
             || Scenario::new(store, Object::Mutex),
             async |world| {
-                let (keeper, turn) = (&world.observer, Turn::working(std::time::Duration::ZERO));
+                let keeper = &world.observer;
+                let turn = Turn::working(std::time::Duration::ZERO);
                 let error = match object {
                     Object::Latch => keeper.latch("a").count().await.err(),
                     Object::Barrier => keeper.barrier("a", 1).wait().await.err(),

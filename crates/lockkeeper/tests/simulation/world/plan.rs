@@ -148,7 +148,8 @@ impl Plan {
     /// One to three waves of mishaps. A later wave may strike while the clients recover from an earlier one.
     pub(crate) fn random(store: Store, object: Object) -> Self {
         let of_a_machine = Mishap::of_a_machine(store, object);
-        let (mut plan, mut not_before) = (VecDeque::new(), Duration::ZERO);
+        let mut plan = VecDeque::new();
+        let mut not_before = Duration::ZERO;
         // A counting semaphore is not crash safe.
         let mut crashes_left = if object == Object::CountingSemaphore {
             0

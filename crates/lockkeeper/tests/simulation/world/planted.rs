@@ -47,10 +47,8 @@ fn late_requests() -> impl Iterator<Item = Plan> {
 
 #[test]
 fn a_deadline_that_counts_from_the_answer_is_found() {
-    let (plans, defect) = (
-        partitions_after_slow_replies(MAX_CALLS),
-        RedisDefect::CountsFromTheAnswer,
-    );
+    let plans = partitions_after_slow_replies(MAX_CALLS);
+    let defect = RedisDefect::CountsFromTheAnswer;
     assert!(is_found_by(
         plans,
         Violation::TwoHolders,

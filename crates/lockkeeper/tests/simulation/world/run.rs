@@ -67,9 +67,11 @@ pub(crate) fn run_with(
     scenario: impl FnOnce() -> Scenario,
     play: impl AsyncFnOnce(&Rc<World>) -> Result<(), Finding>,
 ) -> Outcome {
-    let (_seeded, panics_before) = (simulation::seed(seed), panics());
+    let _seeded = simulation::seed(seed);
+    let panics_before = panics();
     in_virtual_time(async {
-        let (world, mut calls) = (Rc::new(World::new(scenario(), is_traced)), 0);
+        let world = Rc::new(World::new(scenario(), is_traced));
+        let mut calls = 0;
         let played = async {
             play(&world).await?;
             calls = world.faults().calls;

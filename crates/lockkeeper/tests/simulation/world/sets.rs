@@ -45,7 +45,8 @@ fn serve(store: Store, latency: Duration, rivals: Vec<Rival>, set: impl Fn(&Keep
         latencies: vec![latency],
         ..Scenario::new(store, Object::MultiMutex)
     };
-    let (mut waited, mut remaining) = (Duration::ZERO, Duration::MAX);
+    let mut waited = Duration::ZERO;
+    let mut remaining = Duration::MAX;
     let outcome = run_with(
         0,
         false,
@@ -69,7 +70,8 @@ fn serve(store: Store, latency: Duration, rivals: Vec<Rival>, set: impl Fn(&Keep
             let client = world.client(0);
             for _ in 0..3 {
                 sleep(ms(2_000)).await;
-                let (set, called) = (set(&client.keeper), world.now());
+                let set = set(&client.keeper);
+                let called = world.now();
                 let guard = world
                     .within_bound(&client, "acquiring the set", set.lock())
                     .await?
@@ -190,11 +192,10 @@ fn ten_free_names_take_as_many_round_trips_as_one(store: Store) {
     let outcome = run_with(0, false, scenario, async |world| {
         let keeper = world.client(0).keeper;
         let times = async |count: usize| {
-            let (set, began) = (
-                keeper.multi_lock((0..count).map(|name| format!("{count}:{name}"))),
-                world.now(),
-            );
-            let (guard, locked) = (set.lock().await.unwrap(), world.now());
+            let set = keeper.multi_lock((0..count).map(|name| format!("{count}:{name}")));
+            let began = world.now();
+            let guard = set.lock().await.unwrap();
+            let locked = world.now();
             guard.unlock().await.unwrap();
             // Rounding down hides the network's jitter.
             [locked - began, world.now() - locked].map(|time| time.as_millis() / 40)

@@ -32,7 +32,8 @@ const TRACE_TAIL: usize = 60;
 
 /// Runs a scenario. After a violation, it runs it again to print the end of its trace.
 pub(crate) fn survive(seed: u64, scenario: impl Fn() -> Scenario) -> Outcome {
-    let (folder, thread) = (std::env::var_os("LOCKKEEPER_SAVE_TRACES"), std::thread::current());
+    let folder = std::env::var_os("LOCKKEEPER_SAVE_TRACES");
+    let thread = std::thread::current();
     let outcome = run(seed, folder.is_some(), &scenario);
     if let Some(folder) = folder {
         let file = format!("{}-{seed}", thread.name().unwrap_or_default().replace("::", "-"));
@@ -55,8 +56,12 @@ pub(crate) fn survive(seed: u64, scenario: impl Fn() -> Scenario) -> Outcome {
 
 /// Runs random scenarios until they have had this many holds, or as many as `LOCKKEEPER_HOLDS` says.
 pub(crate) fn soak(holds: u64, scenario: impl Fn() -> Scenario) {
-    let (wanted, first) = (run_length("LOCKKEEPER_HOLDS", holds), first_seed());
-    let (mut runs, mut holds, mut faults, mut longest_wait) = (0, 0, 0, Duration::ZERO);
+    let wanted = run_length("LOCKKEEPER_HOLDS", holds);
+    let first = first_seed();
+    let mut runs = 0;
+    let mut holds = 0;
+    let mut faults = 0;
+    let mut longest_wait = Duration::ZERO;
     while holds < wanted && runs < wanted {
         let outcome = survive(first.wrapping_add(runs), &scenario);
         (runs, holds, faults) = (runs + 1, holds + outcome.holds, faults + outcome.faults);

@@ -192,7 +192,8 @@ impl World {
 
     /// Lets the plan strike the clients' calls, until the faults are stopped.
     pub(crate) async fn inject_faults(&self) {
-        let (faults, (sender, mut mishaps)) = (Arc::clone(&self.faults), mpsc::unbounded_channel());
+        let faults = Arc::clone(&self.faults);
+        let (sender, mut mishaps) = mpsc::unbounded_channel();
         let max_jitter_ms = self.scenario.max_jitter_ms;
         let has_jitter = self.scenario.script.is_none() || max_jitter_ms > 1;
         self.network.choose(move |call| {
@@ -260,7 +261,9 @@ impl World {
 
     /// Whether a fault is about to strike, or has just struck.
     pub(crate) fn is_stormy(&self) -> bool {
-        let (faults, now, margin) = (self.faults(), self.now(), ms(50));
+        let faults = self.faults();
+        let now = self.now();
+        let margin = ms(50);
         faults.plan.next_at().is_some_and(|next| next <= now + margin)
             || faults.last_struck.is_some_and(|last| now <= last + margin)
     }
@@ -336,7 +339,8 @@ impl World {
         doing: &str,
         call: impl AsyncFnOnce(&Keeper) -> Result<T, Error>,
     ) -> Result<Option<T>, Finding> {
-        let (client, called) = (self.client(fastrand::usize(..self.scenario.clients)), self.now());
+        let client = self.client(fastrand::usize(..self.scenario.clients));
+        let called = self.now();
         self.note(&client, format_args!("begins {doing}"));
         let bounded = self.within_bound(&client, doing, call(&client.keeper));
         let result = client.until_crash(bounded).await.transpose()?;

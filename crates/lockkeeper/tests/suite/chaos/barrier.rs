@@ -24,7 +24,8 @@ async fn participants_die_at_every_point() {
     let mut tasks = JoinSet::new();
     for number in 0..8_u64 {
         let barrier = keeper(&server).await.barrier("meet", PARTIES);
-        let (stop, met) = (Arc::clone(&stop), Arc::clone(&met));
+        let stop = Arc::clone(&stop);
+        let met = Arc::clone(&met);
         tasks.spawn(async move {
             let mut turn = number;
             while !stop.load(Ordering::Acquire) {

@@ -142,7 +142,8 @@ impl Caller {
             return Ok(());
         };
 
-        let (hold, mut records) = (&held.view, Vec::new());
+        let hold = &held.view;
+        let mut records = Vec::new();
         for (name, attempt) in names.iter().zip(attempts) {
             let token = hold.token_of(name).map(lockkeeper::Token::get);
             records.push(attempt.granted(format!("{work:?}"), token, Some(deadline(hold))));
@@ -167,10 +168,12 @@ impl Caller {
             Some((one_in, length)) if self.random.u32(0..one_in) == 0 => length,
             _ => job.hold.mul_f64(self.random.f64()),
         };
-        let (end, mut last_held) = (Instant::now() + length, boot_time_ns());
+        let end = Instant::now() + length;
+        let mut last_held = boot_time_ns();
         loop {
             sleep(end.saturating_duration_since(Instant::now()).min(ms(20))).await;
-            let (now, deadline) = (boot_time_ns(), deadline(hold));
+            let now = boot_time_ns();
+            let deadline = deadline(hold);
             if is_lost(hold) {
                 // Otherwise the hold counts until its last deadline, so that a server which ended it earlier is found.
                 if job.may_vanish {

@@ -27,7 +27,8 @@ async fn every_overlap_is_explained_by_a_master_that_was_lost() {
     for shard in 0..3 {
         names.push(name_on(&cluster, shard).await);
     }
-    let (mut run, mut failovers) = (run_on(&names), Vec::new());
+    let mut run = run_on(&names);
+    let mut failovers = Vec::new();
     for _ in 0..3 {
         run.add(&keeper(&cluster).await, 1);
     }
@@ -45,7 +46,8 @@ async fn every_overlap_is_explained_by_a_master_that_was_lost() {
         let began = boot_time_ns();
         match fault {
             Fault::MoveSlot { from, to } => {
-                let (from, to) = (cluster.master(from), cluster.master(to));
+                let from = cluster.master(from);
+                let to = cluster.master(to);
                 cluster.begin_move(slot, from, to).await;
                 cluster.end_move(slot, from, to).await;
             }

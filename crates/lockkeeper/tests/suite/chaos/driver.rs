@@ -35,7 +35,8 @@ impl Run {
     pub(super) fn new(jobs: Vec<Job>, recovery: Duration) -> Self {
         let seed = lockkeeper_testkit::first_seed();
         note!("seed {seed}");
-        let (folder, registers) = (TempDir::new().unwrap(), [(); 2].map(|()| RegisterServer::start()));
+        let folder = TempDir::new().unwrap();
+        let registers = [(); 2].map(|()| RegisterServer::start());
         let addresses = registers.each_ref().map(RegisterServer::address);
         Self {
             random: Rng::with_seed(seed),

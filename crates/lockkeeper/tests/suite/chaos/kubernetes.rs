@@ -58,14 +58,13 @@ async fn disturb(relay: &Relay, kind: u8) {
 
 #[test(long, multi_thread)]
 async fn leaders_change_under_faults() {
-    let (changes, seed) = (run_length("LOCKKEEPER_CHANGES", 25), first_seed());
+    let changes = run_length("LOCKKEEPER_CHANGES", 25);
+    let seed = first_seed();
     note!("LOCKKEEPER_SEED={seed}");
     let mut random = fastrand::Rng::with_seed(seed);
     let cluster = KubernetesCluster::start(2).await;
-    let (address, namespace) = (
-        cluster.balancer(Ipv4Addr::LOCALHOST.into()).unwrap(),
-        cluster.fresh_namespace(),
-    );
+    let address = cluster.balancer(Ipv4Addr::LOCALHOST.into()).unwrap();
+    let namespace = cluster.fresh_namespace();
     let relays = [(); CANDIDATES].map(|()| Relay::start(address));
     let elections: [Election; CANDIDATES] = relays.each_ref().map(|relay| {
         let url = cluster.url_of(relay.address(), &namespace, KubernetesCluster::ADMIN_TOKEN);
@@ -90,7 +89,8 @@ async fn leaders_change_under_faults() {
         candidacies.lock().unwrap()[leader] = elections[leader].stand().unwrap();
     };
 
-    let (mut latest, mut counts) = (None, std::collections::BTreeMap::new());
+    let mut latest = None;
+    let mut counts = std::collections::BTreeMap::new();
     for change in 0..changes {
         let (leader, term) = leader_after(latest).await;
         latest = Some(term);
@@ -126,7 +126,8 @@ async fn leaders_change_under_faults() {
                 "label edited"
             }
             _ => {
-                let (victim, kind) = (&relays[random.usize(..CANDIDATES)], random.u8(..3));
+                let victim = &relays[random.usize(..CANDIDATES)];
+                let kind = random.u8(..3);
                 tokio::join!(disturb(victim, kind), resign(leader));
                 ["connection cut", "reply lost", "request late"][usize::from(kind)]
             }

@@ -34,7 +34,8 @@ impl Clients {
         let complete = |url| format!("{url}?connect-timeout=10s");
         let keepers = Vec::from_iter(urls.iter().map(|url| Keeper::connect_lazy(&complete(url)).unwrap()));
         keepers.iter().for_each(|keeper| run.add(keeper, 1));
-        let (worker_url, mut workers) = (complete(&urls[0]), Vec::new());
+        let worker_url = complete(&urls[0]);
+        let mut workers = Vec::new();
         for _ in 0..2 {
             workers.push(start_worker(run, &worker_url, "redisson").await);
         }
@@ -82,7 +83,8 @@ impl Clients {
 #[test(long, multi_thread)]
 async fn no_holds_overlap_when_the_server_behind_a_pooler_crashes() {
     let server = PostgresServer::start().await;
-    let (pooler, mut run) = (PgBouncer::start(&server, 8).await, Run::new(jobs(), LONG_TIMEOUT));
+    let pooler = PgBouncer::start(&server, 8).await;
+    let mut run = Run::new(jobs(), LONG_TIMEOUT);
     let mut clients = Clients::start(&mut run, &[server.url(), pooler.url(), pooler.url()]).await;
     let faults = [Fault::CrashServer, Fault::FreezeServer, Fault::CrashServer];
     let inject = async |run: &mut Run, fault| clients.inject(run, &server, fault).await;
@@ -95,7 +97,9 @@ async fn no_holds_overlap_when_the_server_behind_a_pooler_crashes() {
 async fn no_holds_overlap_in_a_failover_to_a_synchronous_standby() {
     let primary = PostgresServer::start().await;
     let standby = primary.start_standby(Replication::Synchronous).await;
-    let (one, two, mut run) = (primary.address(), standby.address(), Run::new(jobs(), LONG_TIMEOUT));
+    let one = primary.address();
+    let two = standby.address();
+    let mut run = Run::new(jobs(), LONG_TIMEOUT);
     let urls = [&[one, two][..], &[two, one], &[one]].map(PostgresServer::url_of);
     let mut clients = Clients::start(&mut run, &urls).await;
     let faults = [Fault::KillWorker, Fault::CrashServer, Fault::FreezeWorker];

@@ -121,9 +121,11 @@ pub(crate) async fn work(arguments: &[&str]) {
 
 async fn run(mix: &str) {
     let server = RedisServer::builder().append_only().config("appendfsync", "always");
-    let (server, mut run) = (server.start(), Run::new(Vec::new(), SOON));
+    let server = server.start();
+    let mut run = Run::new(Vec::new(), SOON);
     let url = format!("{}?response-timeout=500ms", server.url());
-    let (mut workers, mut healed) = (Vec::new(), Vec::new());
+    let mut workers = Vec::new();
+    let mut healed = Vec::new();
     for _ in 0..4 {
         workers.push(start_worker(&mut run, &url, mix).await);
     }
@@ -142,7 +144,8 @@ async fn run(mix: &str) {
                 run.killed.push((name, boot_time_ns()));
             }
             Fault::FreezeWorkers => {
-                let (long, short) = (1, 2);
+                let long = 1;
+                let short = 2;
                 workers[long].1.freeze();
                 workers[short].1.freeze();
                 sleep(LEASE / 4).await;

@@ -71,7 +71,8 @@ async fn inject(run: &mut Run, redis: &ProxiedRedis, fault: Fault) {
     tokio::time::sleep(ms(run.random.u64(100..400))).await;
     let nodes = redis.servers.len();
     let node = run.random.usize(..nodes);
-    let (server, proxy) = (&redis.servers[node], &redis.proxies[node]);
+    let server = &redis.servers[node];
+    let proxy = &redis.proxies[node];
     match fault {
         Fault::Restart => server.restart_empty(),
         Fault::Freeze => {

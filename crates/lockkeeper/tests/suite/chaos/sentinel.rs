@@ -54,7 +54,8 @@ async fn run(parameters: &str, promise: fn(Vec<Range<u64>>) -> Promise) {
     let group = ReplicatedGroup::builder().failover_timeout(ms(3_000)).start().await;
     // A frozen server must not cost more time than a failover does.
     let url = format!("{}?connect-timeout=1s&response-timeout=1s{parameters}", group.url());
-    let (mut run, mut failovers) = (run_on(&[HOT, "warm"]), Vec::new());
+    let mut run = run_on(&[HOT, "warm"]);
+    let mut failovers = Vec::new();
     for _ in 0..3 {
         run.add(&Keeper::connect(&url).await.unwrap(), 1);
     }
@@ -65,7 +66,8 @@ async fn run(parameters: &str, promise: fn(Vec<Range<u64>>) -> Promise) {
             group.named_master().await.ok_or("none")
         })
         .await;
-        let (node, began) = (&group.nodes()[master], boot_time_ns());
+        let node = &group.nodes()[master];
+        let began = boot_time_ns();
         match fault {
             Fault::Force => _ = group.fail_over().await,
             Fault::Kill => {

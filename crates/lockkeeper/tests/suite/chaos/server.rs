@@ -80,7 +80,8 @@ pub(super) fn jobs() -> Vec<Job> {
 #[test(multi_thread, long = [Fault::CutConnections, Fault::FlushScripts, Fault::FlushData, Fault::Freeze, Fault::RestartEmpty, Fault::RunOutOfMemory, Fault::BecomeReplica])]
 async fn no_holds_overlap_under_a_repeated_fault(fault: Fault) {
     let loses_data = matches!(fault, Fault::FlushData | Fault::RestartEmpty);
-    let (server, mut run) = (RedisServer::start(), Run::new(jobs(), SOON));
+    let server = RedisServer::start();
+    let mut run = Run::new(jobs(), SOON);
     let keepers = [keeper(&server).await, keeper(&server).await];
     let semaphore = keepers[0].semaphore(SEMAPHORE);
     semaphore.set_permits(PERMITS).await.unwrap();

@@ -64,7 +64,8 @@ pub(super) fn jobs() -> Vec<Job> {
 }
 
 async fn run(store: Store, faults: &[Fault]) {
-    let (ensemble, mut run) = (quick_to_elect(store).await, Run::new(jobs(), LONG_TIMEOUT));
+    let ensemble = quick_to_elect(store).await;
+    let mut run = Run::new(jobs(), LONG_TIMEOUT);
     // A keeper that knows only one member cannot move, so it loses its holds with that member.
     let keepers = [(0, 1), (1, 1), (2, 1), (0, 3), (1, 3)].map(|(first, count)| {
         let url = url_from(&ensemble, first, count);

@@ -141,7 +141,8 @@ async fn the_only_free_one_of_1024_is_found_at_once(store: StoreUnderTest) {
 
 #[test(on = STORES.core())]
 async fn a_release_of_any_name_wakes_a_waiter(store: StoreUnderTest) {
-    let (keeper, other) = (store.keeper().await, store.keeper().await);
+    let keeper = store.keeper().await;
+    let other = store.keeper().await;
     let names = numbered(6);
     let mut held = try_join_all(names.iter().map(async |name| other.mutex(name).lock().await))
         .await
@@ -207,7 +208,8 @@ async fn waiters_share_their_reads_and_are_quiet(store: StoreUnderTest) {
 async fn a_waiter_for_many_names_is_woken(store: StoreUnderTest) {
     // On sessions each name has a watch, which is slow in a build without optimization.
     let names = numbered(if store.has_sessions() { 128 } else { 1_024 });
-    let (keeper, other) = (store.keeper().await, store.keeper().await);
+    let keeper = store.keeper().await;
+    let other = store.keeper().await;
     let _held = hold_all(&other, &names[1..]).await;
     let last = other.mutex("id:0").lock().await.unwrap();
     let waiting = quiet_waiter(&keeper, &names).await;
@@ -287,7 +289,8 @@ async fn a_standing_queue_starves_no_waiter(store: StoreUnderTest) {
 
 #[test(on = STORES)]
 async fn a_call_that_fails_leaves_nothing(store: StoreUnderTest) {
-    let (keeper, other) = (store.keeper().await, store.keeper().await);
+    let keeper = store.keeper().await;
+    let other = store.keeper().await;
     let _held = other.multi_lock(NAMES).lock().await.unwrap();
     assert_eq!(
         keeper.any_mutex(NAMES).try_lock().await.unwrap_err().to_string(),
@@ -306,7 +309,8 @@ async fn a_call_that_fails_leaves_nothing(store: StoreUnderTest) {
 
 #[test(on = STORES.in_virtual_time())]
 async fn a_wait_that_times_out_leaves_nothing(store: StoreUnderTest) {
-    let (keeper, other) = (store.keeper().await, store.keeper().await);
+    let keeper = store.keeper().await;
+    let other = store.keeper().await;
     let _held = other.multi_lock(NAMES).lock().await.unwrap();
     times_out(ms(200), keeper.any_mutex(NAMES).max_wait(ms(200)).lock()).await;
     no_waiter_is_left(&other).await;

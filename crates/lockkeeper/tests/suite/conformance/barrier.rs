@@ -124,17 +124,17 @@ async fn inspection_reports_waiters_and_broken_rounds(store: StoreUnderTest) {
     assert_eq!(found.kind, Some(ObjectKind::Barrier));
     assert_eq!(found.waiting.len(), 1);
     store.check_ttl(found.waiting[0].time_left, lease.duration() / 2..=lease.duration());
-    assert_eq!((found.parties(), found.is_broken()), (Some(3), false));
+    assert_eq!(found.parties(), Some(3));
+    assert!(!found.is_broken());
 
     let second = coming(&barriers[1]);
     becomes(&barriers[1], 2).await;
     cancel(second).await;
     is_broken(&soon("the first", first).await.unwrap(), "looked at");
     let found = keeper.inspect("looked at").await.unwrap();
-    assert_eq!(
-        (found.parties(), found.is_broken(), found.waiting),
-        (Some(3), true, Vec::new())
-    );
+    assert_eq!(found.parties(), Some(3));
+    assert!(found.is_broken());
+    assert_eq!(found.waiting, Vec::new());
 }
 
 #[test(on = STORES)]
@@ -152,10 +152,9 @@ async fn no_participant_continues_before_all_have_arrived(store: StoreUnderTest)
     assert!(last.is_leader());
     for (position, waiting) in [first, second].into_iter().enumerate() {
         let round = soon("the others", waiting).await.unwrap().unwrap();
-        assert_eq!(
-            (round.round, round.index as usize, round.is_leader()),
-            (last.round, position, false)
-        );
+        assert_eq!(round.round, last.round);
+        assert_eq!(round.index as usize, position);
+        assert!(!round.is_leader());
     }
 }
 
@@ -280,7 +279,8 @@ async fn a_zero_timeout_is_one_attempt(store: StoreUnderTest) {
 #[test(on = STORES)]
 async fn another_number_of_participants_is_reported(store: StoreUnderTest) {
     let keepers = [store.keeper().await, store.keeper().await];
-    let (two, three) = (keepers[0].barrier("parties", 2), keepers[1].barrier("parties", 3));
+    let two = keepers[0].barrier("parties", 2);
+    let three = keepers[1].barrier("parties", 3);
     let waiting = coming(&two);
     becomes(&two, 1).await;
 
@@ -312,10 +312,9 @@ async fn a_name_of_another_kind_is_reported(store: StoreUnderTest) {
             Err(Error::WrongKind {
                 name, wanted, found, ..
             }) => {
-                assert_eq!(
-                    (&*name, wanted, found),
-                    ("lock", ObjectKind::Barrier, store.kind_of_mutex())
-                );
+                assert_eq!(&*name, "lock");
+                assert_eq!(wanted, ObjectKind::Barrier);
+                assert_eq!(found, store.kind_of_mutex());
             }
             other => panic!("{other:?}"),
         }

@@ -82,7 +82,8 @@ async fn a_wait_that_times_out_breaks_the_barrier_for_all(store: StoreUnderTest)
 #[test(on = STORES.core())]
 async fn a_dropped_wait_breaks_the_barrier_for_all(store: StoreUnderTest) {
     let barriers = seen_by(&store, 2, "dropped", 3).await;
-    let (stays, goes) = (coming(&barriers[0]), coming(&barriers[1]));
+    let stays = coming(&barriers[0]);
+    let goes = coming(&barriers[1]);
     becomes(&barriers[0], 2).await;
     goes.abort();
     is_broken(&soon("the one that stays", stays).await.unwrap(), "dropped");
@@ -195,7 +196,8 @@ async fn a_reset_of_an_idle_barrier_breaks_nothing(store: StoreUnderTest) {
 
 #[test(on = STORES)]
 async fn closing_the_keeper_breaks_the_round_at_once(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let stays = coming(&second.barrier("closing", 3));
     let barrier = first.barrier("closing", 3);
     let goes = coming(&barrier);

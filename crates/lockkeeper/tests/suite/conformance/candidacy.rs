@@ -27,12 +27,14 @@ async fn standing(keeper: &Keeper) -> Candidacy {
 
 #[test(on = STORES.core())]
 async fn a_standby_takes_over_when_the_leader_resigns(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let mut leader = first.election("jobs").candidate("one").stand().unwrap();
     let term = elected(&mut leader).await;
     let mut standby = standing(&second).await;
     let seen = second.election("jobs").leader().await.unwrap().unwrap();
-    assert_eq!((seen.candidate.as_str(), seen.term), ("one", leader.term()));
+    assert_eq!(seen.candidate.as_str(), "one");
+    assert_eq!(seen.term, leader.term());
     assert!(leader.is_leader() && !standby.is_leader(), "two holders");
 
     let lost = leader.hold().unwrap().lost();
@@ -50,13 +52,15 @@ async fn a_standby_takes_over_when_the_leader_resigns(store: StoreUnderTest) {
 
 #[test(on = STORES)]
 async fn the_last_clone_resigns_when_it_is_dropped(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let mut leader = standing(&first).await;
     let term = elected(&mut leader).await;
     let clone = leader.clone();
     drop((leader, first));
     let mut standby = standing(&second).await;
-    assert_eq!((clone.term(), standby.term()), (Some(term), None));
+    assert_eq!(clone.term(), Some(term));
+    assert_eq!(standby.term(), None);
 
     drop(clone);
     assert!(elected(&mut standby).await > term, "a token has fallen");
@@ -64,7 +68,8 @@ async fn the_last_clone_resigns_when_it_is_dropped(store: StoreUnderTest) {
 
 #[test(on = STORES)]
 async fn a_standby_that_has_withdrawn_is_not_elected(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let leadership = first.election("jobs").campaign().await.unwrap();
     drop(standing(&second).await);
     let mut resigned = standing(&second).await;
@@ -103,7 +108,8 @@ async fn a_loop_that_ignores_the_end_does_not_spin(store: StoreUnderTest) {
 
 #[test(on = STORES.core())]
 async fn a_leader_whose_work_returns_resigns_and_campaigns_again(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let (on_term, mut terms) = tokio::sync::mpsc::unbounded_channel();
     let observer = second.election("jobs");
     let leading = tokio::spawn(first.election("jobs").lead(async move |hold| {
@@ -127,7 +133,8 @@ async fn a_leader_whose_work_returns_resigns_and_campaigns_again(store: StoreUnd
 
 #[test(on = STORES.in_virtual_time())]
 async fn a_deposed_leader_campaigns_again(store: StoreUnderTest) {
-    let (keeper, operator) = (store.keeper().await, store.keeper().await);
+    let keeper = store.keeper().await;
+    let operator = store.keeper().await;
     let mut leader = standing(&keeper).await;
     let term = elected(&mut leader).await;
     let hold = leader.hold().unwrap();
@@ -143,7 +150,8 @@ async fn a_deposed_leader_campaigns_again(store: StoreUnderTest) {
 
 #[test(on = STORES.in_virtual_time())]
 async fn the_next_term_begins_only_after_the_margin(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let mut leader = first
         .election("jobs")
         .max_hold(ms(5_000))
@@ -161,7 +169,8 @@ async fn the_next_term_begins_only_after_the_margin(store: StoreUnderTest) {
 
 #[test(on = STORES.in_virtual_time())]
 async fn a_resignation_waits_for_the_work_within_the_margin(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     for (is_lost, time_to_stop) in [(false, ms(300)), (false, LEASE), (true, ms(300))] {
         let election = first.election("jobs").max_hold(ms(5_000)).margin(ms(800));
         let mut leader = election.stand().unwrap();

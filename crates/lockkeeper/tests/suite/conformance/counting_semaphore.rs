@@ -113,7 +113,8 @@ async fn adding_may_go_below_zero(store: StoreUnderTest) {
 
 #[test(on = STORES)]
 async fn several_releases_satisfy_a_waiter_for_several_permits(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     for other in [first.counting_semaphore("many"), second.counting_semaphore("many")] {
         let here = first.counting_semaphore("many");
         here.add_permits(2).await.unwrap();
@@ -130,7 +131,8 @@ async fn several_releases_satisfy_a_waiter_for_several_permits(store: StoreUnder
 
 #[test(on = STORES)]
 async fn adding_permits_satisfies_a_waiter_for_several(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let here = first.counting_semaphore("addition");
     here.try_set_permits(2).await.unwrap();
     here.acquire().await.unwrap();
@@ -146,7 +148,8 @@ async fn adding_permits_satisfies_a_waiter_for_several(store: StoreUnderTest) {
 
 #[test(on = STORES.in_virtual_time())]
 async fn a_timed_wait_ends_with_the_permits_or_on_time(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let here = first.counting_semaphore("timed");
     here.try_set_permits(2).await.unwrap();
 
@@ -262,7 +265,8 @@ async fn the_largest_numbers_do_not_overflow(store: StoreUnderTest) {
 /// Acquired permits have no owner. Dropping the handle or closing the keeper does not release them.
 #[test(on = STORES)]
 async fn taken_permits_stay_taken(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let there = second.counting_semaphore("taken");
     there.try_set_permits(3).await.unwrap();
     first.counting_semaphore("taken").acquire_many(2).await.unwrap();
@@ -274,7 +278,8 @@ async fn taken_permits_stay_taken(store: StoreUnderTest) {
 /// From hexcowboy/rslock#30.
 #[test(on = STORES)]
 async fn dropped_waits_take_nothing(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let here = first.counting_semaphore("dropped");
     here.try_set_permits(1).await.unwrap();
 
@@ -338,9 +343,7 @@ async fn inspection_reports_what_is_available(store: StoreUnderTest) {
     semaphore.acquire_many(2).await.unwrap();
 
     let found = keeper.inspect("told").await.unwrap();
-    assert_eq!(
-        (found.kind, found.is_held()),
-        (Some(ObjectKind::CountingSemaphore), false)
-    );
+    assert_eq!(found.kind, Some(ObjectKind::CountingSemaphore));
+    assert!(!found.is_held());
     assert_eq!(found.available_permits(), Some(3));
 }

@@ -48,7 +48,8 @@ async fn a_new_handle_costs_no_extra_request() {
 async fn a_lower_total_takes_no_permit_from_its_holder(store: StoreUnderTest) {
     let old = store.keeper().await.semaphore("shrinks").permits(5);
     let new = store.keeper().await.semaphore("shrinks").permits(2);
-    let (one, two) = (old.acquire().await.unwrap(), old.acquire_many(2).await.unwrap());
+    let one = old.acquire().await.unwrap();
+    let two = old.acquire_many(2).await.unwrap();
 
     for (permit, available) in [(one, -1), (two, 0)] {
         assert!(matches!(new.try_acquire().await, Err(Error::Busy { .. })));
@@ -64,7 +65,8 @@ async fn a_lower_total_takes_no_permit_from_its_holder(store: StoreUnderTest) {
 
 #[test(on = STORES)]
 async fn a_higher_total_wakes_the_waiters(store: StoreUnderTest) {
-    let (keeper, other) = (store.keeper().await, store.keeper().await);
+    let keeper = store.keeper().await;
+    let other = store.keeper().await;
     let _first = keeper.semaphore("grows").permits(1).acquire().await.unwrap();
     let undeclared = other.semaphore("grows");
     let waiter = blocked(&other, async move { undeclared.acquire().await }).await;

@@ -16,7 +16,8 @@ const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::Election]).a
 
 #[test(on = STORES.core())]
 async fn one_candidate_leads_and_the_next_follows(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let leadership = first.election("jobs").candidate("one").campaign().await.unwrap();
     assert_eq!(leadership.state(), HoldState::Held);
     for keeper in [&first, &second] {
@@ -29,12 +30,14 @@ async fn one_candidate_leads_and_the_next_follows(store: StoreUnderTest) {
     assert_eq!(leadership.unlock().await.unwrap(), Unlocked::Freed);
     let next = soon("the next leader", campaigning).await.unwrap().unwrap();
     let leader = first.election("jobs").leader().await.unwrap().unwrap();
-    assert_eq!((leader.candidate.as_str(), leader.term), ("two", Some(next.token())));
+    assert_eq!(leader.candidate.as_str(), "two");
+    assert_eq!(leader.term, Some(next.token()));
 }
 
 #[test(on = STORES.in_virtual_time())]
 async fn a_campaign_ends_on_time(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let _leadership = first.election("jobs").campaign().await.unwrap();
     for keeper in [first, second] {
         times_out(ms(50), keeper.election("jobs").max_wait(ms(50)).campaign()).await;
@@ -77,7 +80,8 @@ async fn candidates_take_turns_and_terms_rise(store: StoreUnderTest) {
 
 #[test(on = STORES)]
 async fn any_client_can_read_the_leader(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     assert_eq!(second.election("known").leader().await.unwrap(), None);
 
     let lease = Lease::fixed(Duration::from_secs(60));
@@ -85,18 +89,15 @@ async fn any_client_can_read_the_leader(store: StoreUnderTest) {
     let leadership = election.try_campaign().await.unwrap();
 
     let leader = second.election("known").leader().await.unwrap().unwrap();
-    assert_eq!(
-        (leader.candidate.as_str(), leader.term),
-        ("node-7", Some(leadership.token()))
-    );
+    assert_eq!(leader.candidate.as_str(), "node-7");
+    assert_eq!(leader.term, Some(leadership.token()));
     store.check_ttl(leader.time_left, lease.duration() / 2..=lease.duration());
 
     let found = second.inspect("known").await.unwrap();
-    assert_eq!(
-        (found.kind, found.candidate.as_deref()),
-        (Some(ObjectKind::Election), Some("node-7"))
-    );
-    assert_eq!((found.layout, found.token), (None, Some(leadership.token())));
+    assert_eq!(found.kind, Some(ObjectKind::Election));
+    assert_eq!(found.candidate.as_deref(), Some("node-7"));
+    assert_eq!(found.layout, None);
+    assert_eq!(found.token, Some(leadership.token()));
     assert_eq!(found.holders.len(), 1);
     assert_eq!(found.holders[0].owner, leadership.owner());
 
@@ -106,7 +107,8 @@ async fn any_client_can_read_the_leader(store: StoreUnderTest) {
 
 #[test(on = STORES.core())]
 async fn an_observation_reports_each_change(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let mut observation = second.election("observed").observe();
     assert_eq!(soon("the present", observation.changed()).await.unwrap(), None);
 
@@ -114,10 +116,8 @@ async fn an_observation_reports_each_change(store: StoreUnderTest) {
     for _ in 0..3 {
         let leadership = election.campaign().await.unwrap();
         let leader = soon("a leader", observation.changed()).await.unwrap().unwrap();
-        assert_eq!(
-            (leader.candidate.as_str(), leader.term),
-            ("one", Some(leadership.token()))
-        );
+        assert_eq!(leader.candidate.as_str(), "one");
+        assert_eq!(leader.term, Some(leadership.token()));
 
         // Nothing has changed yet. Cancelling this wait must not lose a later change.
         tokio::select! {
@@ -150,7 +150,8 @@ async fn an_observation_reports_each_change(store: StoreUnderTest) {
 
 #[test(on = STORES.in_virtual_time())]
 async fn an_observation_sees_a_leader_that_died(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let lease = ms(3_000);
     let before = Instant::now();
     let election = first.election("died").lease(Lease::fixed(lease));
@@ -182,7 +183,8 @@ async fn an_observation_sees_a_leader_that_died(store: StoreUnderTest) {
 
 #[test(on = STORES)]
 async fn a_cancelled_campaign_leaves_nothing(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let leadership = first.election("cancelled").campaign().await.unwrap();
     for keeper in [&first, &second] {
         let election = keeper.election("cancelled");
@@ -198,7 +200,8 @@ async fn a_cancelled_campaign_leaves_nothing(store: StoreUnderTest) {
 
 #[test(on = STORES.in_virtual_time())]
 async fn a_leader_learns_that_it_was_deposed(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let lease = Lease::renewed(ms(3_000));
     let leadership = first.election("deposed").lease(lease).campaign().await.unwrap();
 
@@ -213,7 +216,8 @@ async fn a_leader_learns_that_it_was_deposed(store: StoreUnderTest) {
 
 #[test(on = STORES)]
 async fn a_deposed_leader_leaves_its_successor_alone(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let leadership = first.election("deposed").campaign().await.unwrap();
     assert!(second.force_unlock("deposed").await.unwrap());
     assert!(!second.force_unlock("deposed").await.unwrap());
@@ -301,7 +305,8 @@ async fn candidate_values_are_arbitrary_within_limits(store: StoreUnderTest) {
 
 #[test(on = STORES)]
 async fn a_closing_keeper_ends_its_terms_and_observations(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let leadership = first.election("closed").campaign().await.unwrap();
     let mut observation = first.election("closed").observe();
     assert!(observation.changed().await.unwrap().is_some());

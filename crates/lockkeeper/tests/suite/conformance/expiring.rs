@@ -31,7 +31,8 @@ async fn the_lock_is_busy_for_all_and_outlasts_close_unless_it_has_a_session(sto
 
     assert_eq!(keeper.close().await.freed, [""; 0]);
     assert_eq!(other.is_locked().await.unwrap(), !store.has_sessions());
-    assert_eq!((keeper.stats().held, keeper.stats().lost), (0, 0));
+    assert_eq!(keeper.stats().held, 0);
+    assert_eq!(keeper.stats().lost, 0);
 }
 
 #[test(on = STORES)]

@@ -33,7 +33,8 @@ fn locking(keeper: &Keeper, name: &str) -> JoinHandle<Result<MutexGuard, Error>>
 
 #[test(on = STORES)]
 async fn a_fair_lock_excludes_and_frees(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let guard = first.fair_mutex("order:1").lock().await.unwrap();
     assert!(matches!(
         second.fair_mutex("order:1").try_lock().await,
@@ -80,7 +81,8 @@ async fn callers_of_all_processes_are_served_in_arrival_order(store: StoreUnderT
 
 #[test(on = STORES)]
 async fn a_try_overtakes_nobody(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let guard = first.fair_mutex("try").lock().await.unwrap();
     let waiting = locking(&second, "try");
     queued(&first, "try", 1).await;
@@ -110,7 +112,8 @@ async fn a_try_overtakes_nobody(store: StoreUnderTest) {
 
 #[test(on = STORES.in_virtual_time())]
 async fn a_wait_that_ends_leaves_the_queue(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let guard = first.fair_mutex("timed").lock().await.unwrap();
     times_out(ms(200), second.fair_mutex("timed").max_wait(ms(200)).lock()).await;
     queued(&first, "timed", 0).await;
@@ -122,7 +125,8 @@ async fn a_wait_that_ends_leaves_the_queue(store: StoreUnderTest) {
 
 #[test(on = STORES)]
 async fn a_dropped_wait_leaves_the_queue(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let guard = first.fair_mutex("dropped").lock().await.unwrap();
     let head = locking(&second, "dropped");
     queued(&first, "dropped", 1).await;
@@ -147,7 +151,8 @@ async fn a_dropped_wait_leaves_the_queue(store: StoreUnderTest) {
 /// From redisson/redisson#3730.
 #[test(on = STORES.in_virtual_time())]
 async fn a_holder_whose_lease_ends_needs_no_message(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let lease = ms(400);
     let started = Instant::now();
     let guard = first
@@ -169,7 +174,8 @@ async fn a_holder_whose_lease_ends_needs_no_message(store: StoreUnderTest) {
 
 #[test(on = STORES)]
 async fn a_zero_wait_is_one_attempt_and_does_not_enqueue(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let mutex = second.fair_mutex("zero").max_wait(Duration::ZERO);
     let guard = mutex.lock().await.unwrap();
     assert!(matches!(
@@ -185,7 +191,8 @@ async fn a_zero_wait_is_one_attempt_and_does_not_enqueue(store: StoreUnderTest) 
 async fn queue_entries_last_as_long_as_the_wait(store: StoreUnderTest) {
     let grace = Duration::from_secs(2);
     let keeper = || store.keeper_from(Keeper::builder().fair_grace(grace));
-    let (first, second) = (keeper().await, keeper().await);
+    let first = keeper().await;
+    let second = keeper().await;
     let lease = Lease::renewed(ms(600));
     let guard = first.fair_mutex("long").lease(lease).lock().await.unwrap();
 
@@ -213,7 +220,8 @@ async fn queue_entries_last_as_long_as_the_wait(store: StoreUnderTest) {
 /// From redisson/redisson#1104.
 #[test(on = STORES.in_virtual_time())]
 async fn short_waits_do_not_postpone_other_entries(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let _guard = first.fair_mutex("drift").lock().await.unwrap();
     let _waiting = locking(&second, "drift");
     queued(&first, "drift", 1).await;
@@ -308,7 +316,8 @@ async fn a_counter_under_a_fair_lock_loses_no_update(store: StoreUnderTest) {
 
 #[test(on = STORES)]
 async fn a_forced_unlock_wakes_the_next(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let _guard = first.fair_mutex("forced").lock().await.unwrap();
     let waiting = locking(&second, "forced");
     queued(&first, "forced", 1).await;
@@ -322,17 +331,16 @@ async fn a_forced_unlock_wakes_the_next(store: StoreUnderTest) {
 
 #[test(on = STORES)]
 async fn closing_the_keeper_frees_the_lock_and_leaves_the_queue(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let _held = first.fair_mutex("held").lock().await.unwrap();
     let held = second.fair_mutex("waited").lock().await.unwrap();
     let waiting = locking(&first, "waited");
     queued(&second, "waited", 1).await;
 
     let report = soon("the end", first.close()).await;
-    assert_eq!(
-        (&*report.freed, &*report.unconfirmed),
-        (&["held".to_owned()][..], &[][..])
-    );
+    assert_eq!(report.freed, ["held"]);
+    assert_eq!(report.unconfirmed, [""; 0]);
     assert!(matches!(soon("the waiter", waiting).await.unwrap(), Err(Error::Closed)));
     queued(&second, "waited", 0).await;
     drop(second.fair_mutex("held").try_lock().await.unwrap());

@@ -9,7 +9,8 @@ const STORES: StoreSet = StoreSet::ONE_LAYOUT;
 
 #[test(on = STORES.needing(&[Capability::RedissonFencedMutex]).core())]
 async fn fenced_locks_exclude_and_their_tokens_rise(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let mut last = None;
     for round in 0..10 {
         let keeper = if round % 2 == 0 { &first } else { &second };
@@ -28,10 +29,12 @@ async fn fenced_locks_exclude_and_their_tokens_rise(store: StoreUnderTest) {
 
 #[test(on = STORES.needing(&[Capability::RedissonFencedMutex]))]
 async fn a_plain_mutex_and_a_fenced_one_of_a_name_share_the_lock_and_the_order_of_tokens(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let mut last = None;
     for round in 0..10 {
-        let (mutex, other) = (first.mutex("both"), second.redisson_fenced_mutex("both"));
+        let mutex = first.mutex("both");
+        let other = second.redisson_fenced_mutex("both");
         let (mutex, other) = if round % 2 == 0 { (mutex, other) } else { (other, mutex) };
         let guard = mutex.lock().await.unwrap();
         assert!(matches!(other.try_lock().await, Err(Error::Busy { .. })));
@@ -49,7 +52,8 @@ async fn the_plain_layout_has_no_fenced_mutex(store: StoreUnderTest) {
 
 #[test(on = STORES)]
 async fn a_spin_mutex_excludes_and_waits_by_asking(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let guard = first.spin_mutex("spin").lock().await.unwrap();
     assert!(matches!(
         second.spin_mutex("spin").try_lock().await,

@@ -11,10 +11,12 @@ const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects
 
 #[test(on = STORES.core())]
 async fn one_permit_is_released_by_its_id(store: StoreUnderTest) {
-    let (keeper, other) = (store.keeper().await, store.keeper().await);
+    let keeper = store.keeper().await;
+    let other = store.keeper().await;
     let semaphore = keeper.semaphore("one");
     semaphore.set_permits(2).await.unwrap();
-    let (stuck, kept) = (semaphore.acquire().await.unwrap(), semaphore.acquire().await.unwrap());
+    let stuck = semaphore.acquire().await.unwrap();
+    let kept = semaphore.acquire().await.unwrap();
     let waiting = {
         let semaphore = other.semaphore("one");
         spawn(async move { semaphore.acquire().await })
@@ -34,7 +36,8 @@ async fn one_permit_is_released_by_its_id(store: StoreUnderTest) {
 
 #[test(on = STORES)]
 async fn all_permits_are_released(store: StoreUnderTest) {
-    let (keeper, operator) = (store.keeper().await, store.keeper().await);
+    let keeper = store.keeper().await;
+    let operator = store.keeper().await;
     let semaphore = keeper.semaphore("all");
     semaphore.set_permits(130).await.unwrap();
     let many = semaphore.acquire_many(123).await.unwrap();
@@ -56,16 +59,19 @@ async fn all_permits_are_released(store: StoreUnderTest) {
 
 #[test(on = STORES.in_virtual_time())]
 async fn the_holders_of_released_permits_learn_of_it(store: StoreUnderTest) {
-    let (keeper, operator) = (store.keeper().await, store.keeper().await);
+    let keeper = store.keeper().await;
+    let operator = store.keeper().await;
     let semaphore = keeper.semaphore("told").lease(Lease::renewed(ms(1_000)));
     semaphore.set_permits(130).await.unwrap();
     let many = semaphore.acquire_many(123).await.unwrap();
-    let (stuck, kept) = (semaphore.acquire().await.unwrap(), semaphore.acquire().await.unwrap());
+    let stuck = semaphore.acquire().await.unwrap();
+    let kept = semaphore.acquire().await.unwrap();
 
     let id = stuck.ids().next().unwrap();
     assert!(operator.force_unlock_holder("told", id).await.unwrap());
     assert_eq!(soon("the loss", stuck.lost()).await, LossReason::GoneOnServer);
-    assert_eq!([many.state(), kept.state()], [HoldState::Held, HoldState::Held]);
+    assert_eq!(many.state(), HoldState::Held);
+    assert_eq!(kept.state(), HoldState::Held);
 
     assert!(operator.force_unlock("told").await.unwrap());
     for lost in [many.lost(), kept.lost()] {

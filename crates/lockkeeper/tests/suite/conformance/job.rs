@@ -15,7 +15,8 @@ const STORES: StoreSet = StoreSet::BOTH_LAYOUTS.needing(&[Capability::OtherObjec
 
 /// The job "job" as two processes see it.
 async fn two_replicas(store: &StoreUnderTest) -> (Keeper, Job, Job) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let [one, other] = [&first, &second].map(|keeper| hourly(keeper, "job").layout(store.layout()));
     (first, one.lease(Lease::renewed(HOUR)), other)
 }
@@ -100,7 +101,8 @@ async fn a_job_runs_once_in_each_period(store: StoreUnderTest) {
     );
 
     let found = keeper.inspect("job").await.unwrap();
-    assert_eq!((found.kind, found.mark), (Some(ObjectKind::Job), Some(hour(2))));
+    assert_eq!(found.kind, Some(ObjectKind::Job));
+    assert_eq!(found.mark, Some(hour(2)));
     assert!(!found.is_held() && !found.is_foreign());
     drop(
         store
@@ -133,10 +135,9 @@ async fn a_run_excludes_mutexes_and_the_runs_of_other_periods(store: StoreUnderT
     let run = Run::start(&one.due(hour(1))).await;
 
     let found = keeper.inspect("job").await.unwrap();
-    assert_eq!(
-        (found.kind, found.holders.len(), found.mark),
-        (Some(ObjectKind::Mutex), 1, Some(hour(0)))
-    );
+    assert_eq!(found.kind, Some(ObjectKind::Mutex));
+    assert_eq!(found.holders.len(), 1);
+    assert_eq!(found.mark, Some(hour(0)));
 
     let locked = store.mutex(&keeper, "job").try_lock().await;
     assert!(matches!(locked, Err(Error::Busy { .. })), "{locked:?}");
@@ -210,7 +211,8 @@ async fn a_forced_unlock_ends_the_hold_and_never_clears_the_mark(store: StoreUnd
 
 #[test(on = STORES.core())]
 async fn a_scan_finds_a_job_by_its_mark_after_its_keeper_has_closed(store: StoreUnderTest) {
-    let (keeper, observer) = (store.keeper().await, store.keeper().await);
+    let keeper = store.keeper().await;
+    let observer = store.keeper().await;
 
     // Some deployments have a prefix of five bytes.
     let longest = format!("job:{}", "x".repeat(503));
@@ -222,7 +224,8 @@ async fn a_scan_finds_a_job_by_its_mark_after_its_keeper_has_closed(store: Store
     let mut scan = observer.scan("job:*").unwrap();
     let mut found = Vec::new();
     while let Some(job) = scan.next().await.unwrap() {
-        assert_eq!((job.kind, job.mark), (Some(ObjectKind::Job), Some(hour(0))));
+        assert_eq!(job.kind, Some(ObjectKind::Job));
+        assert_eq!(job.mark, Some(hour(0)));
         found.push(job.name);
     }
     found.sort();
@@ -241,13 +244,8 @@ async fn the_extreme_periods_and_times_work_and_others_are_invalid(store: StoreU
         (longest, hour(0)),
         (second + ms(1), hour(25_000_000)),
     ] {
-        assert_eq!(
-            (
-                runs(&job(period, due)).await.unwrap(),
-                runs(&job(period, due)).await.unwrap()
-            ),
-            (true, false)
-        );
+        assert!(runs(&job(period, due)).await.unwrap());
+        assert!(!runs(&job(period, due)).await.unwrap());
     }
 
     for (period, due) in [
@@ -291,5 +289,6 @@ async fn the_rarest_cron_schedule_keeps_its_mark(store: StoreUnderTest) {
         .job("job")
         .cron("0 0 * 2 MON#5", "UTC")
         .layout(store.layout());
-    assert_eq!((runs(&job).await.unwrap(), runs(&job).await.unwrap()), (true, false));
+    assert!(runs(&job).await.unwrap());
+    assert!(!runs(&job).await.unwrap());
 }

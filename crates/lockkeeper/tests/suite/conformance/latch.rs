@@ -57,14 +57,10 @@ async fn it_counts_down_to_zero_and_no_further(store: StoreUnderTest) {
     assert_eq!(latch.wait().await.unwrap(), LatchEnd::Open);
 
     assert!(latch.try_set_count(2).await.unwrap());
-    assert_eq!(
-        (latch.count_down().await.unwrap(), latch.count().await.unwrap()),
-        (1, 1)
-    );
-    assert_eq!(
-        (latch.count_down().await.unwrap(), latch.count().await.unwrap()),
-        (0, 0)
-    );
+    assert_eq!(latch.count_down().await.unwrap(), 1);
+    assert_eq!(latch.count().await.unwrap(), 1);
+    assert_eq!(latch.count_down().await.unwrap(), 0);
+    assert_eq!(latch.count().await.unwrap(), 0);
 
     assert_eq!(latch.count_down().await.unwrap(), 0);
     for _ in 0..3 {
@@ -74,8 +70,10 @@ async fn it_counts_down_to_zero_and_no_further(store: StoreUnderTest) {
 
 #[test(on = STORES)]
 async fn the_count_is_set_once_and_a_removed_latch_is_none(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
-    let (latch, other) = (first.latch("once"), second.latch("once"));
+    let first = store.keeper().await;
+    let second = store.keeper().await;
+    let latch = first.latch("once");
+    let other = second.latch("once");
     assert!(!latch.try_set_count(0).await.unwrap(), "zero is open already");
     assert!(!latch.remove().await.unwrap());
 
@@ -92,15 +90,18 @@ async fn the_count_is_set_once_and_a_removed_latch_is_none(store: StoreUnderTest
 /// Five async waiters and two blocking ones, in one process. From redisson/redisson#5349.
 #[test(on = STORES.needing(&[Capability::RealTime]))]
 async fn every_local_waiter_continues_with_the_last_count_down(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
-    let (latch, other) = (first.latch("all"), second.latch("all"));
+    let first = store.keeper().await;
+    let second = store.keeper().await;
+    let latch = first.latch("all");
+    let other = second.latch("all");
     set(&latch, 5).await;
 
     let before = first.round_trips();
     let waits: Vec<_> = (0..5).map(|_| waiting(&latch)).collect();
     let threads: Vec<_> = (0..2)
         .map(|_| {
-            let (keeper, latch) = (first.clone(), latch.clone());
+            let keeper = first.clone();
+            let latch = latch.clone();
             tokio::task::spawn_blocking(move || keeper.block_on(latch.wait()))
         })
         .collect();
@@ -118,7 +119,8 @@ async fn every_local_waiter_continues_with_the_last_count_down(store: StoreUnder
 #[test(on = STORES.core())]
 async fn as_many_count_downs_as_waiters_open_it_for_all(store: StoreUnderTest) {
     const MANY: u32 = 40;
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let latch = first.latch("many");
     latch.try_set_count(MANY).await.unwrap();
 
@@ -147,7 +149,8 @@ async fn as_many_count_downs_as_waiters_open_it_for_all(store: StoreUnderTest) {
 
 #[test(on = STORES.in_virtual_time())]
 async fn a_timed_wait_ends_with_the_latch_or_on_time(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let latch = first.latch("timed");
     set(&latch, 1).await;
     times_out(ms(200), latch.clone().max_wait(ms(200)).wait()).await;
@@ -181,7 +184,8 @@ async fn a_zero_wait_is_one_check(store: StoreUnderTest) {
 
 #[test(on = STORES)]
 async fn a_removed_latch_ends_waits_with_a_result_of_its_own(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let latch = first.latch("removed");
     set(&latch, 3).await;
     let before = first.round_trips();
@@ -200,8 +204,10 @@ async fn a_removed_latch_ends_waits_with_a_result_of_its_own(store: StoreUnderTe
 /// The wait ends with its own latch, even if a new latch has the same name when the waiter checks.
 #[test(on = STORES)]
 async fn a_wait_outlives_a_latch_that_is_set_again(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
-    let (latch, other) = (first.latch("again"), second.latch("again"));
+    let first = store.keeper().await;
+    let second = store.keeper().await;
+    let latch = first.latch("again");
+    let other = second.latch("again");
 
     // Opens the connection and loads the script. Those requests would otherwise count as checks of the waiter.
     assert_eq!(latch.wait().await.unwrap(), LatchEnd::Open);
@@ -292,7 +298,8 @@ async fn inspection_reports_the_count(store: StoreUnderTest) {
     keeper.latch("told").count_down().await.unwrap();
     let found = keeper.inspect("told").await.unwrap();
     assert_eq!(found.kind, Some(ObjectKind::Latch));
-    assert_eq!((found.latch_count(), found.number()), (Some(3), None));
+    assert_eq!(found.latch_count(), Some(3));
+    assert_eq!(found.number(), None);
     assert!(found.holders.is_empty() && found.layout.is_none());
     keeper.latch("told").remove().await.unwrap();
     assert_eq!(keeper.inspect("told").await.unwrap().kind, None);

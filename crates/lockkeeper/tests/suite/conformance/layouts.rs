@@ -41,7 +41,8 @@ async fn a_keepers_layout_applies_to_jobs_but_not_to_fair_mutexes(store: StoreUn
 
 #[test(on = STORES)]
 async fn the_error_beside_a_plain_lock_names_that_layout(store: StoreUnderTest) {
-    let (old, new) = (store.keeper().await, store.keeper().await);
+    let old = store.keeper().await;
+    let new = store.keeper().await;
     let _guard = old.mutex("a").layout(Layout::Plain).lock().await.unwrap();
     let error = new.mutex("a").try_lock().await.unwrap_err();
     assert!(error.to_string().contains("Layout::Plain"), "{error}");

@@ -15,7 +15,8 @@ async fn each_hold_has_its_own_lease_and_all_count_together(store: StoreUnderTes
     let keeper = store.keeper().await;
     let leases = [Lease::renewed(SHORTER), Lease::renewed(LONGER)];
     let [short, long] = leases.map(|lease| keeper.semaphore("permits").permits(2).lease(lease));
-    let (first, second) = (short.acquire().await.unwrap(), long.acquire().await.unwrap());
+    let first = short.acquire().await.unwrap();
+    let second = long.acquire().await.unwrap();
     assert!(first.remaining() < SHORTER && second.remaining() > SHORTER);
     assert!(
         matches!(long.try_acquire().await, Err(Error::Busy { .. })),
@@ -25,7 +26,8 @@ async fn each_hold_has_its_own_lease_and_all_count_together(store: StoreUnderTes
     drop(long.try_acquire().await.unwrap());
 
     let [short, long] = leases.map(|lease| keeper.rwlock("rwlock").lease(lease));
-    let (first, second) = (short.read().await.unwrap(), long.read().await.unwrap());
+    let first = short.read().await.unwrap();
+    let second = long.read().await.unwrap();
     assert!(first.try_upgrade().await.is_err(), "two holders");
     drop(second);
     let writer = long.write().await.unwrap();

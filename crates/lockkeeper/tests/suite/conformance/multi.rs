@@ -36,7 +36,8 @@ pub(super) async fn waiting(
 
 #[test(on = STORES.core())]
 async fn all_names_are_locked_and_freed(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let several = first.multi_lock(NAMES).lease(Lease::fixed(Duration::from_secs(60)));
     let guard = soon("all of them", several.lock()).await.unwrap();
     assert_eq!(guard.state(), HoldState::Held);
@@ -44,7 +45,8 @@ async fn all_names_are_locked_and_freed(store: StoreUnderTest) {
 
     for (name, owner) in guard.names().zip(guard.owners()) {
         let found = second.inspect(name).await.unwrap();
-        assert_eq!((found.kind, found.holders.len()), (Some(ObjectKind::Mutex), 1));
+        assert_eq!(found.kind, Some(ObjectKind::Mutex));
+        assert_eq!(found.holders.len(), 1);
         assert_eq!(found.holders[0].owner, owner);
         assert_eq!(found.token, store.stored_token(guard.token_of(name).unwrap()));
         for keeper in [&first, &second] {
@@ -91,7 +93,8 @@ async fn of_many_callers_one_gets_all_and_the_others_nothing(store: StoreUnderTe
 
 #[test(on = STORES)]
 async fn a_busy_name_keeps_the_others_free_and_is_reported(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     for busy in NAMES {
         let guard = first.mutex(busy).lock().await.unwrap();
         match second.multi_lock(NAMES).try_lock().await {
@@ -134,7 +137,8 @@ async fn a_waiter_is_woken_by_whichever_name_frees_last(store: StoreUnderTest) {
 
 #[test(on = STORES)]
 async fn a_single_lock_waits_for_the_set_that_has_it(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let guard = first.multi_lock(NAMES).lock().await.unwrap();
     let mut waiters = JoinSet::new();
     for name in NAMES {
@@ -246,7 +250,8 @@ pub(crate) async fn overlap(keepers: [Keeper; 3]) {
 
 #[test(on = STORES)]
 async fn tokens_of_each_name_rise_across_holders(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let mut last: [Option<Token>; 3] = [None; 3];
     for round in 0..9 {
         if round % 3 == 0 {
@@ -260,7 +265,8 @@ async fn tokens_of_each_name_rise_across_holders(store: StoreUnderTest) {
         let keeper = if round % 2 == 0 { &first } else { &second };
         let guard = keeper.multi_lock(NAMES).lock().await.unwrap();
         for ((position, name), (reported, token)) in NAMES.iter().enumerate().zip(guard.tokens()) {
-            assert_eq!((reported, guard.token_of(name)), (*name, token));
+            assert_eq!(reported, *name);
+            assert_eq!(guard.token_of(name), token);
             assert!(
                 last[position] < token,
                 "token of {name}: {:?} then {token:?}",
@@ -277,7 +283,8 @@ async fn tokens_of_each_name_rise_across_holders(store: StoreUnderTest) {
 /// From redisson/redisson#4033.
 #[test(on = STORES)]
 async fn a_zero_wait_is_one_full_attempt(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let mutex = first.multi_lock(NAMES).max_wait(Duration::ZERO);
     let guard = mutex.lock().await.expect("all are free");
     let busy = second.multi_lock(NAMES).max_wait(Duration::ZERO).lock().await;
@@ -287,7 +294,8 @@ async fn a_zero_wait_is_one_full_attempt(store: StoreUnderTest) {
 
 #[test(on = STORES)]
 async fn a_dropped_wait_holds_nothing(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let guard = first.mutex("b").lock().await.unwrap();
     cancel(waiting(&second, &NAMES).await).await;
 
@@ -301,7 +309,8 @@ async fn a_dropped_wait_holds_nothing(store: StoreUnderTest) {
 
 #[test(on = STORES.in_virtual_time())]
 async fn a_wait_that_ends_holds_nothing(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let guard = first.mutex("b").lock().await.unwrap();
     let reported = times_out(ms(200), second.multi_lock(NAMES).max_wait(ms(200)).lock()).await;
     assert_eq!(reported, "b");
@@ -313,7 +322,8 @@ async fn a_wait_that_ends_holds_nothing(store: StoreUnderTest) {
 
 #[test(on = STORES)]
 async fn a_name_of_another_kind_is_reported_by_its_name(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let (_other, kind): (Box<dyn Send>, _) = if store.has_sessions() {
         (Box::new(first.rwlock("b").read().await.unwrap()), ObjectKind::RwLock)
     } else {
@@ -329,7 +339,9 @@ async fn a_name_of_another_kind_is_reported_by_its_name(store: StoreUnderTest) {
             Err(Error::WrongKind {
                 name, wanted, found, ..
             }) => {
-                assert_eq!((&*name, wanted, found), ("b", ObjectKind::Mutex, kind));
+                assert_eq!(&*name, "b");
+                assert_eq!(wanted, ObjectKind::Mutex);
+                assert_eq!(found, kind);
             }
             other => panic!("{other:?}"),
         }

@@ -138,7 +138,8 @@ async fn the_loss_of_one_member_cancels_carried_work(store: StoreUnderTest) {
 
 #[test(on = STORES.in_virtual_time())]
 async fn the_earliest_deadline_counts_and_all_are_extended(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let fixed = |seconds| Lease::fixed(Duration::from_secs(seconds));
     let both = MultiLock::new()
         .mutex(first.mutex("a").lease(fixed(12)))
@@ -215,7 +216,8 @@ async fn crowds_in_opposite_orders_all_finish(store: StoreUnderTest) {
 /// A fair mutex with a queue is busy for every attempt that does not wait.
 #[test(on = STORES.needing(&[Capability::OtherObjects]).in_virtual_time())]
 async fn a_set_gets_members_that_are_never_free(store: StoreUnderTest) {
-    let (keeper, other) = (store.keeper().await, store.keeper().await);
+    let keeper = store.keeper().await;
+    let other = store.keeper().await;
     let load = ["a", "a", "a", "b", "b", "b"].map(|name| {
         let mutex = other.fair_mutex(name);
         spawn(async move { while mutex.run(|_| succeeding(sleep(ms(40)))).await.is_ok() {} })
@@ -236,7 +238,8 @@ async fn a_set_gets_members_that_are_never_free(store: StoreUnderTest) {
 
 #[test(on = STORES)]
 async fn names_and_tokens_keep_the_order_in_which_they_were_added(store: StoreUnderTest) {
-    let (keeper, other) = (store.keeper().await, store.keeper().await);
+    let keeper = store.keeper().await;
+    let other = store.keeper().await;
     let all = keeper
         .multi_lock(["d", "b"])
         .mutex(other.mutex("c"))
@@ -254,7 +257,8 @@ async fn names_and_tokens_keep_the_order_in_which_they_were_added(store: StoreUn
 
 #[test(on = STORES)]
 async fn one_lock_through_two_keepers_is_an_error(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let twice = first.multi_lock(["a", "b"]).mutex(second.mutex("b"));
     assert_invalid(soon("an error", twice.lock()).await, "the same lock \"b\"");
     assert_invalid(twice.try_lock().await, "the same lock \"b\"");

@@ -12,7 +12,8 @@ const STORES: StoreSet = StoreSet::ONE_LAYOUT;
 
 #[test(on = STORES)]
 async fn a_dropped_guard_frees_all(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     drop(first.multi_lock(NAMES).lock().await.unwrap());
     let guard = soon("the dropped locks", second.multi_lock(NAMES).lock())
         .await
@@ -22,7 +23,8 @@ async fn a_dropped_guard_frees_all(store: StoreUnderTest) {
 
 #[test(on = STORES.in_virtual_time())]
 async fn a_renewed_lease_keeps_all_and_a_fixed_one_ends_for_all(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let lease = ms(1_000);
     let renewed = first
         .multi_lock(["a", "b"])
@@ -69,7 +71,8 @@ async fn extending_lengthens_all(store: StoreUnderTest) {
 
 #[test(on = STORES.in_virtual_time())]
 async fn one_name_lost_is_the_loss_of_all(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let lease = Lease::renewed(ms(900));
     let guard = first.multi_lock(NAMES).lease(lease).lock().await.unwrap();
 
@@ -83,7 +86,8 @@ async fn one_name_lost_is_the_loss_of_all(store: StoreUnderTest) {
 
 #[test(on = STORES)]
 async fn a_release_reports_missing_names_and_frees_the_others(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     for missing in NAMES {
         let guard = first.multi_lock(NAMES).lock().await.unwrap();
         assert!(second.force_unlock(missing).await.unwrap());
@@ -103,17 +107,16 @@ async fn a_release_reports_missing_names_and_frees_the_others(store: StoreUnderT
 
 #[test(on = STORES)]
 async fn closing_frees_all(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let guard = first.multi_lock(NAMES).lock().await.unwrap();
     let waiter = waiting(&first, &["c", "d"]).await;
 
     let mut report = first.close().await;
     // The waiter may have the other name just then.
     report.freed.retain(|name| name != "d");
-    assert_eq!(
-        (report.freed, report.unconfirmed),
-        (NAMES.map(String::from).to_vec(), Vec::new())
-    );
+    assert_eq!(report.freed, NAMES.map(String::from).to_vec());
+    assert_eq!(report.unconfirmed, [""; 0]);
 
     assert!(matches!(soon("the waiter", waiter).await.unwrap(), Err(Error::Closed)));
     assert_eq!(guard.state(), HoldState::Lost(LossReason::KeeperClosed));

@@ -163,8 +163,10 @@ async fn extending_keeps_a_fixed_lease(store: StoreUnderTest) {
 
 #[test(on = STORES.core())]
 async fn a_forced_unlock_frees_and_is_reported(store: StoreUnderTest) {
-    let (keeper, other) = (store.keeper().await, store.keeper().await);
-    let (first, second) = (store.mutex(&keeper, "forced"), store.mutex(&other, "forced"));
+    let keeper = store.keeper().await;
+    let other = store.keeper().await;
+    let first = store.mutex(&keeper, "forced");
+    let second = store.mutex(&other, "forced");
     assert!(!other.force_unlock("forced").await.unwrap());
 
     let guard = first.lock().await.unwrap();
@@ -194,7 +196,8 @@ async fn max_hold_ends_a_renewed_lease(store: StoreUnderTest) {
     let started = Instant::now();
     let guard = hung.lock().await.unwrap();
     let reason = soon("the end of the hold", guard.lost()).await;
-    assert_eq!((reason, started.elapsed()), (LossReason::MaxHoldReached, ms(700)));
+    assert_eq!(reason, LossReason::MaxHoldReached);
+    assert_eq!(started.elapsed(), ms(700));
     drop(soon("the lock after the hung work", second.lock()).await.unwrap());
 }
 
@@ -224,7 +227,8 @@ async fn inspection_reports_the_holder(store: StoreUnderTest) {
     let [holder] = held.holders.as_slice() else {
         panic!("{held:?}")
     };
-    assert_eq!((holder.owner.as_str(), holder.holds), (guard.owner(), 1));
+    assert_eq!(holder.owner.as_str(), guard.owner());
+    assert_eq!(holder.holds, 1);
     assert!(!format!("{held:?}").contains(guard.owner()), "the owner id is a secret");
     store.check_ttl(holder.time_left, SOON..=Duration::from_secs(30));
 

@@ -117,7 +117,8 @@ impl Number {
             let Err(Error::WrongKind { wanted, found, .. }) = &said else {
                 panic!("call {call} of a {self:?} where a {there:?} is: {said:?}");
             };
-            assert_eq!((*wanted, *found), (self.kind(), there.kind()));
+            assert_eq!(*wanted, self.kind());
+            assert_eq!(*found, there.kind());
         }
     }
 }
@@ -147,13 +148,8 @@ async fn held_permits_are_no_other_number(store: StoreUnderTest) {
     for other in offered(&store, [Counting, Latch]) {
         other.is_rejected(&keeper, "held", Semaphore).await;
     }
-    assert_eq!(
-        (
-            semaphore.total_permits().await.unwrap(),
-            semaphore.acquired_permits().await.unwrap()
-        ),
-        (2, 2)
-    );
+    assert_eq!(semaphore.total_permits().await.unwrap(), 2);
+    assert_eq!(semaphore.acquired_permits().await.unwrap(), 2);
     assert_eq!(permit.unlock().await.unwrap(), Unlocked::Freed);
 }
 

@@ -14,10 +14,8 @@ async fn is_locked_sees_the_holder_of_any_process(store: StoreUnderTest) {
     let (own, other) = store.two("seen").await;
     assert!(!other.is_locked().await.unwrap());
     let guard = own.lock().await.unwrap();
-    assert_eq!(
-        (own.is_locked().await.unwrap(), other.is_locked().await.unwrap()),
-        (true, true)
-    );
+    assert!(own.is_locked().await.unwrap());
+    assert!(other.is_locked().await.unwrap());
     drop(guard);
     assert!(!own.is_locked().await.unwrap());
 }
@@ -25,8 +23,10 @@ async fn is_locked_sees_the_holder_of_any_process(store: StoreUnderTest) {
 /// Two tasks of one thread are separate callers, and any task may release a guard.
 #[test(on = STORES.shared_layer())]
 async fn ownership_belongs_to_the_guard(store: StoreUnderTest) {
-    let (keeper, other) = (store.keeper().await, store.keeper().await);
-    let (first, second) = (store.mutex(&keeper, "owned"), store.mutex(&other, "owned"));
+    let keeper = store.keeper().await;
+    let other = store.keeper().await;
+    let first = store.mutex(&keeper, "owned");
+    let second = store.mutex(&other, "owned");
     let guard = first.lock().await.unwrap();
     let waiting = blocked(&keeper, async move { first.lock().await }).await;
     spawn(guard.unlock()).await.unwrap().unwrap();

@@ -86,7 +86,8 @@ async fn the_other_kinds_expire(store: StoreUnderTest) {
 
 #[test(on = OTHER_OBJECTS.timed())]
 async fn the_other_kinds_are_renewed_until_they_are_removed(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let all = every_kind(&first).lease(Lease::renewed(RENEWED));
     let guard = all.lock().await.unwrap();
     let barrier = first.barrier("barrier", 2).lease(Lease::renewed(RENEWED));

@@ -82,7 +82,8 @@ async fn all_waiting_readers_enter_together(store: StoreUnderTest) {
 #[test(on = STORES)]
 async fn a_writer_waits_for_the_last_reader(store: StoreUnderTest) {
     let (first, second) = two(&store, "last").await;
-    let (one, another) = (first.read().await.unwrap(), second.read().await.unwrap());
+    let one = first.read().await.unwrap();
+    let another = second.read().await.unwrap();
     let writing = spawn({
         let second = second.clone();
         async move { second.write().await }
@@ -208,7 +209,8 @@ async fn tokens_rise_from_writer_to_writer(store: StoreUnderTest) {
 /// A mutex and a read-write lock reject each other's key and leave it unchanged. From redisson/redisson#4023.
 #[test(on = STORES)]
 async fn other_kinds_are_rejected_and_kept(store: StoreUnderTest) {
-    let (keeper, other) = (store.keeper().await, store.keeper().await);
+    let keeper = store.keeper().await;
+    let other = store.keeper().await;
     let guard = keeper.mutex("one").lock().await.unwrap();
     let lock = other.rwlock("one");
 
@@ -245,7 +247,8 @@ async fn readers_and_writers_are_freed_by_force(store: StoreUnderTest) {
     assert!(!operator.force_unlock("force").await.unwrap());
 
     let first = first.lease(Lease::fixed(Duration::from_secs(60)));
-    let (one, other) = (first.read().await.unwrap(), first.read().await.unwrap());
+    let one = first.read().await.unwrap();
+    let other = first.read().await.unwrap();
     assert!(operator.force_unlock_holder("force", one.owner()).await.unwrap());
     assert!(!operator.force_unlock_holder("force", one.owner()).await.unwrap());
     assert_eq!(operator.inspect("force").await.unwrap().holders[0].owner, other.owner());
@@ -276,7 +279,8 @@ async fn readers_and_writers_are_freed_by_force(store: StoreUnderTest) {
 async fn an_extended_read_hold_keeps_writers_out_for_longer(store: StoreUnderTest) {
     let (first, second) = two(&store, "extended").await;
     let short = first.clone().lease(Lease::fixed(ms(300)));
-    let (one, another) = (short.read().await.unwrap(), short.read().await.unwrap());
+    let one = short.read().await.unwrap();
+    let another = short.read().await.unwrap();
 
     one.extend(Duration::from_secs(20)).await.unwrap();
     assert!(one.remaining() > Duration::from_secs(15));

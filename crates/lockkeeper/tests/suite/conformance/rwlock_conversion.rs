@@ -157,5 +157,6 @@ async fn a_converted_hold_keeps_its_max_hold(store: StoreUnderTest) {
     let reader = writer.downgrade().await.unwrap();
     assert_eq!(reader.remaining(), longest);
     let reason = soon("its longest time", reader.lost()).await;
-    assert_eq!((reason, started.elapsed()), (LossReason::MaxHoldReached, longest));
+    assert_eq!(reason, LossReason::MaxHoldReached);
+    assert_eq!(started.elapsed(), longest);
 }

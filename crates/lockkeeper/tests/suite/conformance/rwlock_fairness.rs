@@ -143,7 +143,8 @@ async fn writers_do_not_keep_a_reader_out(store: StoreUnderTest) {
 
 #[test(on = STORES)]
 async fn nobody_tries_past_a_writer_that_waits(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let lock = first.rwlock("past");
     let reader = lock.read().await.unwrap();
     let writing = spawn({
@@ -163,7 +164,8 @@ async fn nobody_tries_past_a_writer_that_waits(store: StoreUnderTest) {
 
 #[test(on = STORES.in_virtual_time())]
 async fn a_writer_that_gives_up_lets_readers_in(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let lock = first.rwlock("given up");
     let _reader = lock.read().await.unwrap();
     let writing = spawn({
@@ -181,7 +183,8 @@ async fn a_writer_that_gives_up_lets_readers_in(store: StoreUnderTest) {
 
 #[test(on = STORES)]
 async fn a_dropped_wait_of_a_writer_lets_readers_in(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let lock = first.rwlock("dropped");
     let _reader = lock.read().await.unwrap();
     let writing = spawn({
@@ -199,7 +202,9 @@ async fn a_dropped_wait_of_a_writer_lets_readers_in(store: StoreUnderTest) {
 /// A reader that polls takes its turn too.
 #[test(on = STORES.in_virtual_time())]
 async fn a_waiting_reader_enters_after_the_writer(store: StoreUnderTest) {
-    let (first, second, third) = (store.keeper().await, store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
+    let third = store.keeper().await;
     let writer = first.rwlock("between").write().await.unwrap();
     let order = Arc::new(std::sync::Mutex::new(Vec::new()));
 

@@ -17,7 +17,8 @@ const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects
 /// A writer may also read. From redisson/redisson#4796.
 #[test(on = STORES.shared_layer())]
 async fn a_scope_that_writes_may_read_and_write(store: StoreUnderTest) {
-    let (keeper, other) = (store.keeper().await, store.keeper().await);
+    let keeper = store.keeper().await;
+    let other = store.keeper().await;
     let lock = keeper.rwlock("inside");
     let scope = Scope::new();
     let outer = scope.write(&lock).await.unwrap();
@@ -26,7 +27,8 @@ async fn a_scope_that_writes_may_read_and_write(store: StoreUnderTest) {
     let reading = scope.read(&lock).await.unwrap();
     let writing = scope.write(&lock).await.unwrap();
     assert_eq!(keeper.round_trips(), before, "no round trip");
-    assert_eq!((reading.owner(), writing.token()), (outer.owner(), outer.token()));
+    assert_eq!(reading.owner(), outer.owner());
+    assert_eq!(writing.token(), outer.token());
 
     assert_eq!(writing.unlock().await.unwrap(), Unlocked::StillHeld);
     assert_eq!(outer.unlock().await.unwrap(), Unlocked::StillHeld);
@@ -58,7 +60,8 @@ async fn writing_in_a_scope_that_reads_reports_a_deadlock(store: StoreUnderTest)
 
 #[test(on = STORES.shared_layer())]
 async fn a_scope_that_reads_is_not_stopped_by_a_writer_that_waits(store: StoreUnderTest) {
-    let (keeper, other) = (store.keeper().await, store.keeper().await);
+    let keeper = store.keeper().await;
+    let other = store.keeper().await;
     let lock = keeper.rwlock("deep");
     let scope = Scope::new();
     let outer = scope.read(&lock).await.unwrap();
@@ -80,7 +83,8 @@ async fn shared_holds_are_not_converted(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let lock = keeper.rwlock("shared");
     let scope = Scope::new();
-    let (outer, inner) = (scope.read(&lock).await.unwrap(), scope.read(&lock).await.unwrap());
+    let outer = scope.read(&lock).await.unwrap();
+    let inner = scope.read(&lock).await.unwrap();
     let (inner, error) = inner.try_upgrade().await.unwrap_err().into_parts();
     assert_invalid(Err::<(), _>(&error), "other guards share the hold");
     assert_eq!(inner.state(), HoldState::Held);
@@ -89,7 +93,8 @@ async fn shared_holds_are_not_converted(store: StoreUnderTest) {
     let writer = inner.try_upgrade().await.unwrap();
     writer.unlock().await.unwrap();
 
-    let (outer, inner) = (scope.write(&lock).await.unwrap(), scope.read(&lock).await.unwrap());
+    let outer = scope.write(&lock).await.unwrap();
+    let inner = scope.read(&lock).await.unwrap();
     let rejected = outer.downgrade().await;
     assert_invalid(rejected, "other guards share the hold");
 
@@ -120,7 +125,8 @@ async fn another_scope_is_a_stranger(store: StoreUnderTest) {
 
 #[test(on = STORES.shared_layer())]
 fn threads_read_together_and_write_alone(pair: &Pair) {
-    let (first, second) = (pair.first.rwlock("threads"), pair.second.rwlock("threads"));
+    let first = pair.first.rwlock("threads");
+    let second = pair.second.rwlock("threads");
     let reader = first.blocking_read().unwrap();
     assert!(second.blocking_try_read().is_ok());
     assert!(is_busy(&second.blocking_try_write()));
@@ -136,9 +142,11 @@ fn threads_read_together_and_write_alone(pair: &Pair) {
 
 #[test(on = STORES.shared_layer())]
 fn a_thread_reenters(pair: &Pair) {
-    let (lock, other) = (pair.first.rwlock("again"), pair.second.rwlock("again"));
+    let lock = pair.first.rwlock("again");
+    let other = pair.second.rwlock("again");
     let writer = lock.blocking_write().unwrap();
-    let (reading, writing) = (lock.blocking_read().unwrap(), lock.blocking_try_write().unwrap());
+    let reading = lock.blocking_read().unwrap();
+    let writing = lock.blocking_try_write().unwrap();
     assert_eq!(reading.owner(), writer.owner());
     assert_eq!(writing.token(), writer.token());
     thread::scope(|scope| {
@@ -167,8 +175,10 @@ fn a_thread_reenters(pair: &Pair) {
 
 #[test(on = STORES.shared_layer())]
 fn a_thread_converts(pair: &Pair) {
-    let (lock, other) = (pair.first.rwlock("convert"), pair.second.rwlock("convert"));
-    let (reader, stranger) = (lock.blocking_read().unwrap(), other.blocking_read().unwrap());
+    let lock = pair.first.rwlock("convert");
+    let other = pair.second.rwlock("convert");
+    let reader = lock.blocking_read().unwrap();
+    let stranger = other.blocking_read().unwrap();
     let (reader, error) = reader.try_upgrade().unwrap_err().into_parts();
     assert!(matches!(error, Error::Busy { .. }), "{error:?}");
 
@@ -186,7 +196,8 @@ fn a_thread_converts(pair: &Pair) {
 
 #[test(on = STORES.shared_layer())]
 fn a_thread_waits_and_is_woken(pair: &Pair) {
-    let (first, second) = (pair.first.rwlock("woken"), pair.second.rwlock("woken"));
+    let first = pair.first.rwlock("woken");
+    let second = pair.second.rwlock("woken");
     for _ in 0..3 {
         let writer = first.blocking_write().unwrap();
         let waiting = {

@@ -30,7 +30,8 @@ fn kinds(found: &BTreeMap<String, Inspection>) -> Vec<(&str, String)> {
 
 #[test(on = STORES.core())]
 async fn every_kind_is_found_by_its_layout(store: StoreUnderTest) {
-    let (keeper, other) = (store.keeper().await, store.keeper().await);
+    let keeper = store.keeper().await;
+    let other = store.keeper().await;
     let mutex = keeper.mutex("all:mutex").lock().await.unwrap();
     let tagged = keeper.mutex("all:{tag}:mutex").lock().await.unwrap();
     let fair = keeper.fair_mutex("all:fair").lock().await.unwrap();
@@ -127,7 +128,8 @@ async fn plain_and_fenced_mutexes_and_counting_semaphores_are_found(store: Store
 
 #[test(on = STORES)]
 async fn waiters_are_named_by_their_process(store: StoreUnderTest) {
-    let (keeper, other) = (store.keeper().await, store.keeper().await);
+    let keeper = store.keeper().await;
+    let other = store.keeper().await;
     assert!(keeper.semaphore("permits").try_set_permits(2).await.unwrap());
     assert!(keeper.latch("latch").try_set_count(1).await.unwrap());
     let _guards = (

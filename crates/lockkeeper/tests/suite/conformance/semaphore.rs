@@ -70,7 +70,8 @@ async fn the_error_says_if_the_permits_were_never_set(store: StoreUnderTest) {
 
 #[test(on = STORES.core())]
 async fn a_release_wakes_a_waiter(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let here = with_permits(&first, "woken", 1).await;
     for keeper in [&first, &second] {
         let other = keeper.semaphore("woken");
@@ -94,7 +95,8 @@ async fn a_release_wakes_a_waiter(store: StoreUnderTest) {
 
 #[test(on = STORES)]
 async fn one_release_wakes_every_waiter_that_can_go(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let here = with_permits(&first, "herd", 6).await;
     let all = here.acquire_many(6).await.unwrap();
 
@@ -161,7 +163,8 @@ async fn a_waiter_for_many_permits_is_not_overtaken(store: StoreUnderTest) {
 
 #[test(on = STORES)]
 async fn concurrent_requests_for_several_permits_are_all_granted(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     drop(with_permits(&first, "wants", 2).await);
 
     let wants = [(&first, 2), (&second, 2), (&first, 1), (&second, 2), (&first, 1)];
@@ -207,7 +210,8 @@ async fn permits_that_end_are_available_again(store: StoreUnderTest) {
 
 #[test(on = STORES.in_virtual_time())]
 async fn a_waiter_needs_no_message_when_a_permit_ends(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let semaphore = with_permits(&first, "silent end", 1).await;
     let started = Instant::now();
     let ending = semaphore.clone().lease(Lease::fixed(ms(200))).acquire().await.unwrap();
@@ -260,7 +264,8 @@ async fn renewed_permits_outlive_their_lease_and_extended_ones_too(store: StoreU
     assert!(extended.remaining() > Duration::from_secs(50));
 
     tokio::time::sleep(lease * 3).await;
-    assert_eq!([renewed.state(), extended.state()], [HoldState::Held, HoldState::Held]);
+    assert_eq!(renewed.state(), HoldState::Held);
+    assert_eq!(extended.state(), HoldState::Held);
     assert_eq!(counts(&semaphore).await, (0, 3, 3));
     assert_eq!(renewed.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!(extended.unlock().await.unwrap(), Unlocked::Freed);
@@ -335,7 +340,8 @@ async fn one_permit_loses_no_update(store: StoreUnderTest) {
 /// From hexcowboy/rslock#30.
 #[test(on = STORES)]
 async fn a_dropped_wait_leaves_nothing(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let semaphore = with_permits(&first, "dropped", 1).await;
     let other = second.semaphore("dropped");
 
@@ -356,11 +362,13 @@ async fn a_dropped_wait_leaves_nothing(store: StoreUnderTest) {
 
 #[test(on = STORES)]
 async fn closing_releases_permits(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
+    let first = store.keeper().await;
+    let second = store.keeper().await;
     let semaphore = with_permits(&second, "closing", 3).await;
     let permit = first.semaphore("closing").acquire_many(2).await.unwrap();
     let report = first.close().await;
-    assert_eq!((report.freed.len(), report.unconfirmed.len()), (1, 0));
+    assert_eq!(report.freed.len(), 1);
+    assert_eq!(report.unconfirmed.len(), 0);
     assert!(matches!(permit.state(), HoldState::Lost(LossReason::KeeperClosed)));
     assert_eq!(counts(&semaphore).await, (3, 0, 3));
 }

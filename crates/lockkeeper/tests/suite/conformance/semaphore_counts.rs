@@ -16,7 +16,8 @@ const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects
 
 #[test(on = STORES)]
 async fn without_permits_there_are_none(store: StoreUnderTest) {
-    let (keeper, other) = (store.keeper().await, store.keeper().await);
+    let keeper = store.keeper().await;
+    let other = store.keeper().await;
     let semaphore = keeper.semaphore("unset");
     assert_eq!(counts(&semaphore).await, (0, 0, 0));
     assert!(matches!(
@@ -85,11 +86,15 @@ async fn lowering_below_the_held_count_makes_availability_negative(store: StoreU
 
 #[test(on = STORES)]
 async fn ids_are_redissons_and_counts_agree(store: StoreUnderTest) {
-    let (first, second) = (store.keeper().await, store.keeper().await);
-    let (here, there) = (with_permits(&first, "ids", 10).await, second.semaphore("ids"));
-    let (one, six) = (here.acquire().await.unwrap(), there.acquire_many(6).await.unwrap());
+    let first = store.keeper().await;
+    let second = store.keeper().await;
+    let here = with_permits(&first, "ids", 10).await;
+    let there = second.semaphore("ids");
+    let one = here.acquire().await.unwrap();
+    let six = there.acquire_many(6).await.unwrap();
 
-    assert_eq!((one.num_permits(), six.num_permits()), (1, 6));
+    assert_eq!(one.num_permits(), 1);
+    assert_eq!(six.num_permits(), 6);
     let ids: BTreeSet<_> = one.ids().chain(six.ids()).collect();
     assert_eq!(ids.len(), 7, "every permit has an id of its own");
     for id in ids {
@@ -266,15 +271,14 @@ async fn inspection_reports_permits_and_holders(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let semaphore = with_permits(&keeper, "told", 5).await;
     let found = keeper.inspect("told").await.unwrap();
-    assert_eq!((found.kind, found.is_held()), (Some(ObjectKind::Semaphore), false));
+    assert_eq!(found.kind, Some(ObjectKind::Semaphore));
+    assert!(!found.is_held());
 
     let permit = semaphore.acquire_many(2).await.unwrap();
     let found = keeper.inspect("told").await.unwrap();
     assert_eq!(found.kind, Some(ObjectKind::Semaphore));
-    assert_eq!(
-        (found.available_permits(), found.acquired_permits()),
-        (Some(3), Some(2))
-    );
+    assert_eq!(found.available_permits(), Some(3));
+    assert_eq!(found.acquired_permits(), Some(2));
 
     let holders: BTreeSet<_> = found.holders.iter().map(|holder| holder.owner.as_str()).collect();
     assert_eq!(holders, permit.ids().collect());

@@ -32,7 +32,8 @@ async fn closes_within_its_timeout(keeper: Keeper, other: Keeper, count: usize, 
     let began = Instant::now();
     let report = keeper.close_within(timeout).await;
     assert_in_time!(began.elapsed() < timeout + allowance, "{:?}", began.elapsed());
-    assert_eq!((report.freed.len(), report.unconfirmed.len()), (0, count));
+    assert_eq!(report.freed.len(), 0);
+    assert_eq!(report.unconfirmed.len(), count);
 
     relay.release();
     // If any release were left, the keeper would retry it for minutes after the server is gone.
@@ -53,7 +54,8 @@ async fn closing_keeps_its_timeout_on_the_embedded_engine() {
     let margin = guards[0].view().margin();
 
     let report = keeper.close_within(margin + Duration::from_secs(1)).await;
-    assert_eq!((report.freed.len(), report.unconfirmed.len()), (10_000, 0));
+    assert_eq!(report.freed.len(), 10_000);
+    assert_eq!(report.unconfirmed.len(), 0);
     // The margins run side by side, and `close` checks every 5 ms whether it is done.
     assert!((margin..=margin + Duration::from_millis(5)).contains(&began.elapsed()));
     assert_eq!(other.scan("order:*").unwrap().next().await.unwrap(), None);
@@ -71,9 +73,7 @@ async fn closing_keeps_its_timeout_on_redis() {
 #[test(multi_thread, long = [Store::Etcd.into(), Store::ZooKeeper.into(), SessionStore::Postgres])]
 async fn closing_keeps_its_timeout_on(store: SessionStore) {
     let namespace = RelayedNamespace::on(store).await;
-    let (keeper, other) = (
-        namespace.relayed(crate::fixture::LASTING).await,
-        namespace.keeper().await,
-    );
+    let keeper = namespace.relayed(crate::fixture::LASTING).await;
+    let other = namespace.keeper().await;
     closes_within_its_timeout(keeper, other, 600, &namespace.relay).await;
 }

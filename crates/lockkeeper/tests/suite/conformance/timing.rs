@@ -27,7 +27,8 @@ pub(super) async fn times_out<T: Debug>(timeout: Duration, call: impl Future<Out
     let began = Instant::now();
     match soon("a timeout", call).await {
         Err(Error::TimedOut { name, waited, .. }) => {
-            assert_eq!((waited, began.elapsed()), (timeout, timeout));
+            assert_eq!(waited, timeout);
+            assert_eq!(began.elapsed(), timeout);
             name
         }
         other => panic!("{other:?}"),

@@ -11,7 +11,8 @@ const STORES: StoreSet = StoreSet::BOTH_LAYOUTS;
 
 #[test(on = STORES.core())]
 async fn a_waiter_is_woken_by_the_release(store: StoreUnderTest) {
-    let (keeper, other) = (store.keeper().await, store.keeper().await);
+    let keeper = store.keeper().await;
+    let other = store.keeper().await;
     for _ in 0..5 {
         let guard = store.mutex(&keeper, "woken").lock().await.unwrap();
         let second = store.mutex(&other, "woken");
@@ -154,7 +155,8 @@ async fn dropping_futures_at_any_point_leaves_nothing(store: StoreUnderTest) {
             }
             drop(guard);
 
-            let (third, fourth) = (first.clone(), second.clone());
+            let third = first.clone();
+            let fourth = second.clone();
             soon("the lock after cancelled calls", third.lock())
                 .await
                 .unwrap()

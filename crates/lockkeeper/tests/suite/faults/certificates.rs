@@ -117,8 +117,11 @@ async fn a_certificate_with_only_a_common_name_gets_advice() {
 async fn the_advice_for_a_client_certificate_of_version_1_works() {
     needs!(Need::OpenSsl);
     needs!(Need::Tls);
-    let (issuer, authority, client) = (self_signed(NAME), Authority::new(), Identity::self_signed(&[]));
-    let (ca, ca_key) = (issuer.certificate().display(), issuer.key().display());
+    let issuer = self_signed(NAME);
+    let authority = Authority::new();
+    let client = Identity::self_signed(&[]);
+    let ca = issuer.certificate().display();
+    let ca_key = issuer.key().display();
     let sign = format!("openssl x509 -req -in request -CA {ca} -CAkey {ca_key} -set_serial 1 -text -out $CERT");
     let request = "openssl req -new -key $KEY -subj /CN=shop -out request";
     run_for(&client, &format!("{request}; {sign}"));

@@ -16,7 +16,8 @@ async fn connect(cluster: &KubernetesCluster, namespace: &str, token: &str) -> R
 
 /// An administrator's keeper in a new namespace, which it reaches through a relay.
 async fn relayed(cluster: &KubernetesCluster) -> (Keeper, Relay, String) {
-    let (relay, namespace) = (Relay::start(cluster.address()), cluster.fresh_namespace());
+    let relay = Relay::start(cluster.address());
+    let namespace = cluster.fresh_namespace();
     let url = cluster.url_of(relay.address(), &namespace, KubernetesCluster::ADMIN_TOKEN);
     (Keeper::connect(&url).await.unwrap(), relay, namespace)
 }
@@ -39,7 +40,8 @@ async fn a_role_for_one_name_suffices(may_watch: bool) {
     let second = connect(cluster, &namespace, &token).await.unwrap();
 
     let leadership = first.election("janitor").campaign().await.unwrap();
-    let (election, requests) = (second.election("janitor"), second.stats().round_trips);
+    let election = second.election("janitor");
+    let requests = second.stats().round_trips;
     let next = spawn(async move { election.campaign().await });
     wait_for("a read, a watch and another read", async || {
         second.stats().round_trips >= requests + 3
@@ -114,7 +116,8 @@ async fn a_replaced_lease_stays_busy() {
             .unwrap()
             .election("janitor")
     };
-    let (leader, standby) = (election().await, election().await);
+    let leader = election().await;
+    let standby = election().await;
     let _leadership = leader
         .lease(Lease::fixed(Duration::from_secs(300)))
         .campaign()
@@ -150,11 +153,13 @@ async fn a_scan_covers_several_pages_on_few_connections() {
     let cluster = KubernetesCluster::shared().await;
     let (keeper, relay, namespace) = relayed(cluster).await;
     for number in 0..LEASES {
-        let (name, holder) = (format!("job-{number}"), if number % 3 == 0 { "go" } else { "" });
+        let name = format!("job-{number}");
+        let holder = if number % 3 == 0 { "go" } else { "" };
         let lease = json!({ "metadata": { "name": name }, "spec": { "holderIdentity": holder } });
         cluster.request_lease("PUT", &namespace, &name, &lease);
     }
-    let (mut scan, mut found) = (keeper.scan("job-*").unwrap(), 0);
+    let mut scan = keeper.scan("job-*").unwrap();
+    let mut found = 0;
     while scan.next().await.unwrap().is_some() {
         found += 1;
     }
@@ -181,10 +186,8 @@ async fn a_term_survives_a_restart_and_a_frozen_etcd() {
     let namespace = cluster.fresh_namespace();
     let token = cluster.account(&namespace, "app", &ELECT, &[]).await;
     let url = cluster.url_of(cluster.address(), &namespace, &token);
-    let (first, second) = (
-        Keeper::connect(&url).await.unwrap(),
-        Keeper::connect(&url).await.unwrap(),
-    );
+    let first = Keeper::connect(&url).await.unwrap();
+    let second = Keeper::connect(&url).await.unwrap();
     // Only the extensions below write, so the test does not depend on how long the server takes to start.
     let lease = Duration::from_secs(300);
     let leadership = first

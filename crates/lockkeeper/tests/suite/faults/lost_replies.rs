@@ -54,7 +54,8 @@ impl Procedure {
                 guard.unlock().await?;
             }
             Self::Waiting => {
-                let (held, mutex) = (rival.lock().await?, keeper.fair_mutex(name).lease(LEASE));
+                let held = rival.lock().await?;
+                let mutex = keeper.fair_mutex(name).lease(LEASE);
                 let token = held.token();
                 let (guard, _) = tokio::try_join!(mutex.lock(), async {
                     let is_queued = async || other.inspect(name).await.is_ok_and(|found| !found.waiting.is_empty());
@@ -83,7 +84,8 @@ impl Procedure {
                 other.rwlock(name).write().await?.unlock().await?;
             }
             Self::Permits => {
-                let (semaphore, observed) = (keeper.semaphore(name).lease(LEASE), other.semaphore(name));
+                let semaphore = keeper.semaphore(name).lease(LEASE);
+                let observed = other.semaphore(name);
                 semaphore.add_permits(5).await?;
                 let permits = semaphore.acquire_many(2).await?;
                 assert_eq!(semaphore.drain_permits().await?, 3);
@@ -97,9 +99,11 @@ impl Procedure {
                 assert_eq!(other.inspect(name).await?.mark, Some(hour(0)));
             }
             Self::Latch => {
-                let (latch, observed) = (keeper.latch(name), other.latch(name));
+                let latch = keeper.latch(name);
+                let observed = other.latch(name);
                 assert!(latch.try_set_count(2).await?);
-                assert_eq!((latch.count_down().await?, observed.count().await?), (1, 1));
+                assert_eq!(latch.count_down().await?, 1);
+                assert_eq!(observed.count().await?, 1);
                 let (end, _) = tokio::try_join!(latch.wait(), observed.count_down())?;
                 assert_eq!(end, LatchEnd::Open);
             }
@@ -112,7 +116,9 @@ impl Procedure {
                     .await;
                     second.wait().await
                 })?;
-                assert_eq!((first.round, first.index, second.index), (second.round, 0, 1));
+                assert_eq!(first.round, second.round);
+                assert_eq!(first.index, 0);
+                assert_eq!(second.index, 1);
             }
         }
         if matches!(self, Self::Mutex | Self::Waiting) {
@@ -173,7 +179,8 @@ async fn run_losing(lost: u64, procedure: Procedure, (url, network): &(String, N
 
 /// Each route is a URL and the network that it leads through. The routes share the runs.
 async fn lose_each_reply(procedures: &[Procedure], routes: &[(String, Network)], direct_url: &str) {
-    let (other, mut runs) = (Keeper::connect(direct_url).await.unwrap(), Vec::new());
+    let other = Keeper::connect(direct_url).await.unwrap();
+    let mut runs = Vec::new();
     for &procedure in procedures {
         let replies = run_losing(0, procedure, &routes[0], &other).await;
         note!("{procedure:?}: {replies} replies");
@@ -220,7 +227,8 @@ async fn on_zookeeper() {
 
 #[test(long, multi_thread)]
 async fn on_postgres() {
-    let (server, schema) = (PostgresServer::shared().await, PostgresServer::fresh_schema());
+    let server = PostgresServer::shared().await;
+    let schema = PostgresServer::fresh_schema();
     let query = format!("?lockkeeper-schema={schema}&sslmode=disable&connect-timeout=20s");
     let routes = join_all((0..ROUTES / 3).map(async |_| {
         let relay = server.lossy_relay().await;

@@ -19,7 +19,8 @@ const DELAY: Duration = Duration::from_millis(2_650);
 /// Delays all requests of one connection once `delay` is set.
 async fn forward(mut client: TcpStream, server: SocketAddr, delay: Arc<OnceLock<Duration>>) -> std::io::Result<u64> {
     let mut server = TcpStream::connect(server).await?;
-    let ((mut from_client, mut to_client), (mut from_server, mut to_server)) = (client.split(), server.split());
+    let (mut from_client, mut to_client) = client.split();
+    let (mut from_server, mut to_server) = server.split();
     let (queue, mut queued) = mpsc::unbounded_channel();
     let reading = async move {
         let mut buffer = vec![0; 16 << 10];
@@ -41,15 +42,11 @@ async fn forward(mut client: TcpStream, server: SocketAddr, delay: Arc<OnceLock<
 }
 
 async fn holds_and_locks_behind(relay: &Relay, url_of: impl FnOnce(SocketAddr) -> String) {
-    let (listener, delay) = (
-        TcpListener::bind("127.0.0.1:0").await.unwrap(),
-        Arc::new(OnceLock::new()),
-    );
-    let (url, server, shared) = (
-        url_of(listener.local_addr().unwrap()),
-        relay.address(),
-        Arc::clone(&delay),
-    );
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let delay = Arc::new(OnceLock::new());
+    let url = url_of(listener.local_addr().unwrap());
+    let server = relay.address();
+    let shared = Arc::clone(&delay);
     spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
             spawn(forward(client, server, Arc::clone(&shared)));

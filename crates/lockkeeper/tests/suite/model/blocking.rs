@@ -51,7 +51,8 @@ fn the_wait_of_a_reader_ends_on_time() {
 fn a_fixed_lease_ends(layout: Layout) {
     let (clock, first, second) = two_processes();
     let fixed = first.mutex("a").layout(layout).lease(Lease::fixed(SPAN));
-    let (guard, mutex) = (fixed.blocking_lock().unwrap(), second.mutex("a").layout(layout));
+    let guard = fixed.blocking_lock().unwrap();
+    let mutex = second.mutex("a").layout(layout);
     let next = ends_after_span(&clock, &second, || mutex.blocking_lock().unwrap().into_async());
     assert!(next.token() > guard.token());
     assert_lost!(guard.extend(Duration::from_secs(1)), LossReason::DeadlinePassed);

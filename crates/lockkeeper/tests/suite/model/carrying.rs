@@ -114,8 +114,10 @@ fn a_runtime_that_ends_drops_the_work_before_the_guard() {
             self.1.send(self.0.state()).unwrap();
         }
     }
-    let (keeper, (sender, states)) = (Keeper::embedded(), std::sync::mpsc::channel());
-    let (mutex, (started, has_started)) = (keeper.mutex("a"), tokio::sync::oneshot::channel());
+    let keeper = Keeper::embedded();
+    let (sender, states) = std::sync::mpsc::channel();
+    let mutex = keeper.mutex("a");
+    let (started, has_started) = tokio::sync::oneshot::channel();
     let mut caller = Box::pin(mutex.carry::<(), Error, _>(|hold| async {
         let _witness = Witness(hold, sender);
         started.send(()).unwrap();

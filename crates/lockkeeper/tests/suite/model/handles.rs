@@ -16,7 +16,8 @@ fn lock(mutex: &lockkeeper::Mutex) -> impl Future<Output = Result<lockkeeper::Mu
 
 #[test(paused)]
 async fn a_scope_knows_two_servers_apart() {
-    let (here, there) = (Keeper::embedded(), Keeper::embedded());
+    let here = Keeper::embedded();
+    let there = Keeper::embedded();
     let scope = Scope::new();
     let one = scope.lock(&here.mutex("same")).await.unwrap();
     let two = scope.lock(&there.mutex("same")).await.unwrap();
@@ -38,7 +39,8 @@ async fn a_view_of_a_handed_off_guard_is_not_held() {
     let mutex = keeper.mutex("passed");
     let other = keeper.embedded_peer().unwrap();
     let blocker = other.mutex("passed").lock().await.unwrap();
-    let (first, second) = (spawn(lock(&mutex)), spawn(lock(&mutex)));
+    let first = spawn(lock(&mutex));
+    let second = spawn(lock(&mutex));
     tokio::time::sleep(Duration::from_millis(1)).await;
     blocker.unlock().await.unwrap();
     let first = first.await.unwrap().unwrap();

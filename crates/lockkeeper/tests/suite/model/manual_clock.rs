@@ -124,14 +124,13 @@ async fn a_call_keeps_the_period_in_which_it_began() {
     let (clock, keeper, peer) = two_processes();
     let job = keeper.job("report").once_per(60 * MINUTE);
     clock.advance(50 * MINUTE).await;
-    let (guard, waiting) = (peer.mutex("report").lock().await.unwrap(), job.clone());
+    let guard = peer.mutex("report").lock().await.unwrap();
+    let waiting = job.clone();
     let waiter = spawn(async move { runs(&waiting).await });
     clock.advance(20 * MINUTE).await;
     drop(guard);
-    assert_eq!(
-        (waiter.await.unwrap().unwrap(), runs(&job).await.unwrap()),
-        (true, true)
-    );
+    assert!(waiter.await.unwrap().unwrap());
+    assert!(runs(&job).await.unwrap());
 }
 
 #[test(on = BothRuntimes)]

@@ -145,7 +145,8 @@ async fn a_repeated_job_exports_its_mark_and_its_runs() {
 async fn the_gauge_follows_a_first_run_by_hand() {
     let exporter = PrometheusBuilder::new().build_recorder();
     let _installed = metrics::set_default_local_recorder(&exporter);
-    let (clock, minute) = (ManualClock::new(), Duration::from_secs(60));
+    let clock = ManualClock::new();
+    let minute = Duration::from_secs(60);
     let keeper = Keeper::builder().clock(clock.clone()).embedded();
     let job = keeper.job("job").once_per(10 * minute);
     clock.advance(10 * minute).await;
@@ -163,23 +164,24 @@ fn stats_need_no_recorder() {
         exercise_the_library(&keeper, &mut Vec::new()).await;
         let stats = keeper.stats();
         let totals = [stats.acquired, stats.busy, stats.timed_out, stats.failed, stats.lost];
-        assert_eq!((totals, stats.held, stats.waiting), ([4, 1, 1, 0, 1], 0, 0));
+        assert_eq!(totals, [4, 1, 1, 0, 1]);
+        assert_eq!(stats.held, 0);
+        assert_eq!(stats.waiting, 0);
 
         let lock = keeper.rwlock("prices");
         let _readers = (lock.read().await.unwrap(), lock.read().await.unwrap());
         spawn(async move { lock.write().await });
         tokio::time::sleep(Duration::from_secs(1)).await;
-        assert_eq!((keeper.stats().held, keeper.stats().waiting), (2, 1));
+        assert_eq!(keeper.stats().held, 2);
+        assert_eq!(keeper.stats().waiting, 1);
         assert_eq!(keeper.embedded_peer().unwrap().stats().acquired, 0);
     });
 }
 
 #[test]
 fn the_guide_names_the_versions_in_use() {
-    let (manifest, guide) = (
-        include_str!("../../../../../Cargo.toml"),
-        include_str!("../../../src/guide/observing.md"),
-    );
+    let manifest = include_str!("../../../../../Cargo.toml");
+    let guide = include_str!("../../../src/guide/observing.md");
     for name in ["metrics", "metrics-exporter-prometheus"] {
         let (_, entry) = manifest.split_once(&format!("\n{name} = ")).unwrap();
         let wanted = format!("`{name}` {}", entry.split('"').nth(1).unwrap());

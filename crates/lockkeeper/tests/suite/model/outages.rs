@@ -53,8 +53,10 @@ async fn a_waiter_that_is_cut_off_is_not_handed_the_lock() {
 async fn both_loops_can_be_spawned_and_follow_a_manual_clock() {
     let clock = ManualClock::new();
     let keeper = Keeper::builder().clock(clock.clone()).embedded();
-    let (terms, runs) = (Arc::new(Mutex::new(0)), Arc::new(Mutex::new(Vec::new())));
-    let (own_terms, own_runs) = (Arc::clone(&terms), Arc::clone(&runs));
+    let terms = Arc::new(Mutex::new(0));
+    let runs = Arc::new(Mutex::new(Vec::new()));
+    let own_terms = Arc::clone(&terms);
+    let own_runs = Arc::clone(&runs);
     let leader = tokio::spawn(keeper.election("leader").lead(async move |_hold| {
         *own_terms.lock().unwrap() += 1;
         pending::<Result<(), Error>>().await
@@ -74,8 +76,6 @@ async fn both_loops_can_be_spawned_and_follow_a_manual_clock() {
     assert_eq!(keeper.close().await.freed, ["leader"]);
     leader.await.unwrap().unwrap();
     job.await.unwrap().unwrap();
-    assert_eq!(
-        (*terms.lock().unwrap(), runs.lock().unwrap().clone()),
-        (2, vec![60, 120])
-    );
+    assert_eq!(*terms.lock().unwrap(), 2);
+    assert_eq!(runs.lock().unwrap().clone(), vec![60, 120]);
 }

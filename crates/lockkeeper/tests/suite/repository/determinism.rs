@@ -24,7 +24,8 @@ const EXEMPT: [&str; 4] = ["etcd", "postgres", "zookeeper", "tests"];
 
 fn simulated_files() -> Vec<PathBuf> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let (mut pending, mut files) = (Vec::from(SIMULATED.map(|folder| source.join(folder))), Vec::new());
+    let mut pending = Vec::from(SIMULATED.map(|folder| source.join(folder)));
+    let mut files = Vec::new();
     while let Some(path) = pending.pop() {
         if EXEMPT.iter().any(|name| path.file_stem().unwrap() == *name) {
             continue;

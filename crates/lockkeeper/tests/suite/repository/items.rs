@@ -56,7 +56,8 @@ pub(super) fn items(file: &Path, text: &str) -> Vec<Item> {
     let imports: Rc<[String]> =
         (own.flat_map(|(path, _)| path.split(|one| !is_word(one)).map(str::to_owned))).collect();
     let has_glob_import = text.contains("use super::*;");
-    let (mut found, mut attribute) = (Vec::new(), String::new());
+    let mut found = Vec::new();
+    let mut attribute = String::new();
     while let Some(line) = lines.get(index) {
         let code = line.trim_start();
         let indent = &line[..line.len() - code.len()];

@@ -89,7 +89,8 @@ fn offence(line: &str, item: &Item, all: &[Item]) -> Option<&'static str> {
 fn offences(all: &[Item]) -> Vec<String> {
     let mut found = Vec::new();
     for test in all.iter().filter(|item| is_untimed(item)) {
-        let (mut reached, mut next) = (vec![test], 0);
+        let mut reached = vec![test];
+        let mut next = 0;
         while let Some(item) = reached.get(next).copied() {
             next += 1;
             for (index, line) in item.lines.iter().enumerate() {
@@ -98,7 +99,8 @@ fn offences(all: &[Item]) -> Vec<String> {
                     continue;
                 }
                 if let Some(offence) = offence(line, item, all) {
-                    let (file, number) = (item.file.display(), item.first_line + index);
+                    let file = item.file.display();
+                    let number = item.first_line + index;
                     found.push(format!(
                         "{}: {} {offence}: {file}:{number}",
                         test.file.display(),
@@ -160,7 +162,8 @@ fn each_kind_of_timed_line_is_found() {
         "connect(\"?response-timeout=1s\");",
         "timeout(ms(50), call).await;",
     ] {
-        assert_eq!([count("wire", line), count("timed", line)], [1, 0], "{line}");
+        assert_eq!(count("wire", line), 1, "{line}");
+        assert_eq!(count("timed", line), 0, "{line}");
     }
     for line in ["assert!(began.elapsed() >= SHORT);", "Lease::fixed(secs(3_600));"] {
         assert_eq!(count("stores", line), 0, "{line}");

@@ -12,7 +12,8 @@ use kube_lease_manager::LeaseManagerBuilder;
 async fn main() {
     let [_, library, url, namespace, name, seconds] = Vec::from_iter(std::env::args()).try_into().unwrap();
     let client = kube::Client::try_from(kube::Config::new(url.parse().unwrap())).unwrap();
-    let (identity, seconds) = (format!("peer-{}", std::process::id()), seconds.parse().unwrap());
+    let identity = format!("peer-{}", std::process::id());
+    let seconds = seconds.parse().unwrap();
 
     if library == "kube-leader-election" {
         let parameters = LeaseLockParams {
@@ -48,7 +49,8 @@ async fn until_input_ends(campaign: impl AsyncFn() -> bool) {
             }
         }
     };
-    let (mut input, mut sink) = (tokio::io::stdin(), tokio::io::sink());
+    let mut input = tokio::io::stdin();
+    let mut sink = tokio::io::sink();
     tokio::select! {
         _ = tokio::io::copy(&mut input, &mut sink) => {}
         () = campaigning => {}

@@ -293,14 +293,8 @@ async fn unsupported_strategies_are_disabled_and_rejected() {
 
     assert_eq!(browser.text("#error").await, "");
     for strategy in ["optimistic", "spin", "mutex", "fenced"] {
-        assert_eq!(
-            (
-                cell(&browser, strategy, "sold").await,
-                cell(&browser, strategy, "failed").await
-            ),
-            (20, 0),
-            "{strategy}"
-        );
+        assert_eq!(cell(&browser, strategy, "sold").await, 20, "{strategy}");
+        assert_eq!(cell(&browser, strategy, "failed").await, 0, "{strategy}");
     }
     browser.assert_fits().await;
     service.stop().await;

@@ -191,7 +191,8 @@ fn a_disconnected_or_departed_process_is_skipped() {
 #[test]
 fn the_lock_is_free_where_nobody_listens() {
     let mutex = ContendedMutex::new();
-    let (holder, mut dead) = (mutex.process(), mutex.process());
+    let holder = mutex.process();
+    let mut dead = mutex.process();
     mutex.wait(&holder);
     mutex.enqueue(&dead);
     dead.ears.clear();

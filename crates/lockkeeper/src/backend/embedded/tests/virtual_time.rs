@@ -139,7 +139,8 @@ async fn time_moved_by_hand_keeps_a_renewed_hold_however_far_it_jumps() {
 #[test(paused)]
 async fn a_renewal_due_before_an_expiry_counts_and_one_after_it_does_not() {
     let engine = EmbeddedEngine::new();
-    let (in_time, too_late) = (target("in time"), target("too late"));
+    let in_time = target("in time");
+    let too_late = target("too late");
     let kept = Renewing::start(&engine, &in_time, 10 * SECOND).await;
     let lost = Renewing::start(&engine, &too_late, 10 * SECOND).await;
     *lost.due.lock().unwrap() = Some(lost.began.plus(31 * SECOND));

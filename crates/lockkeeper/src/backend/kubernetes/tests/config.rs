@@ -42,7 +42,8 @@ async fn only_the_pods_own_server_gets_its_token() {
         ("kubernetes+http://127.0.0.1/other", "127.0.0.1:8001", "other", None),
     ] {
         let config = KubernetesConfig::from_url_in(url, pod.clone()).unwrap();
-        assert_eq!((&*config.address(), &*config.namespace), (address, namespace), "{url}");
+        assert_eq!(&*config.address(), address, "{url}");
+        assert_eq!(&*config.namespace, namespace, "{url}");
         assert_eq!(config.current_token().await.unwrap().as_deref(), token, "{url}");
     }
 }

@@ -93,10 +93,12 @@ fn held_by(lease: &Value, holder: &str) -> Value {
 async fn a_write_succeeds_only_on_the_current_version(server: Server) {
     let subject = Subject::start(server).await;
     let (status, missing) = subject.get("/jobs").await;
-    assert_eq!((status, &missing["details"]["kind"]), (404, &json!("leases")));
+    assert_eq!(status, 404);
+    assert_eq!(&missing["details"]["kind"], &json!("leases"));
 
     let (status, created) = subject.create("jobs").await;
-    assert_eq!((status, subject.create("jobs").await.0), (201, 409));
+    assert_eq!(status, 201);
+    assert_eq!(subject.create("jobs").await.0, 409);
     assert_eq!(subject.get("/jobs").await, (200, created.clone()));
 
     let racers: Vec<_> = (0..8)
@@ -186,7 +188,8 @@ async fn a_watch_sends_the_current_state_and_each_change_of_its_lease(server: Se
     let (status, list) = subject.get("?limit=200&continue=").await;
     let items = list["items"].as_array().unwrap();
     let names: Vec<_> = items.iter().map(|item| &item["metadata"]["name"]).collect();
-    assert_eq!((status, json!(names)), (200, json!(["jobs", "other"])));
+    assert_eq!(status, 200);
+    assert_eq!(json!(names), json!(["jobs", "other"]));
 
     (subject.delete)("jobs");
     let expected = [r#""ADDED" """#, r#""MODIFIED" "one""#, r#""DELETED" "one""#];

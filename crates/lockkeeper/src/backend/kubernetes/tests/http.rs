@@ -56,7 +56,8 @@ async fn a_connection_is_kept_unless_its_server_refuses((status, expected): (u16
     let (transport, connections) = transport_to(status, SMALL_BODY).await;
     for _ in 0..3 {
         let reply = transport.send(get("/"), ApiTraffic::Other, TIMEOUT).await.unwrap();
-        assert_eq!((reply.status, reply.retry_after), (status, Some(7)));
+        assert_eq!(reply.status, status);
+        assert_eq!(reply.retry_after, Some(7));
     }
     assert_eq!(connections.load(Ordering::SeqCst), expected);
 }

@@ -44,10 +44,9 @@ fn a_url_is_read_in_full() {
     let config = config("redis://al%69ce:p%40ss%2Fw@[::1]:7000/3\n");
     let redis = config.driver_settings();
 
-    assert_eq!(
-        (redis.username(), redis.password(), redis.db()),
-        (Some("alice"), Some("p@ss/w"), 3)
-    );
+    assert_eq!(redis.username(), Some("alice"));
+    assert_eq!(redis.password(), Some("p@ss/w"));
+    assert_eq!(redis.db(), 3);
     assert_eq!(redis.protocol(), ProtocolVersion::RESP3);
     assert!(config.info.tcp_settings().nodelay());
     assert_eq!(
@@ -62,7 +61,8 @@ fn a_socket_has_a_login_a_path_and_a_database() {
         let config = config(&format!("{scheme}://:s%2Bt@/tmp/my%20r@1.sock?db=2"));
         let path = PathBuf::from("/tmp/my r@1.sock");
         assert_eq!(config.info.addr(), &ConnectionAddr::Unix(path));
-        assert_eq!((config.login(), config.database), ((None, Some("s+t")), 2));
+        assert_eq!(config.login(), (None, Some("s+t")));
+        assert_eq!(config.database, 2);
     }
 }
 
@@ -80,7 +80,8 @@ fn parameters_are_read() {
     let tls = config.options.tls.unwrap();
     assert_eq!(tls.ca, Some("/etc/my ca.pem".into()));
     let identity = tls.identity.unwrap();
-    assert_eq!((identity.certificate, identity.key), ("/c".into(), "/k".into()));
+    assert_eq!(identity.certificate, std::path::Path::new("/c"));
+    assert_eq!(identity.key, std::path::Path::new("/k"));
     assert_eq!(tls.server_name.as_deref(), Some("redis.internal"));
 }
 
@@ -245,14 +246,17 @@ fn a_sentinel_url_is_read_in_full() {
     let config = config("redis+sentinel://bob:p%40ss@one,two:7,[::1]:26380/the-master/3");
     assert_eq!(config.server(), "the-master of one:26379,two:7,[::1]:26380");
     assert_eq!(config.sentinels().unwrap().majority(), 2);
-    assert_eq!((config.login(), config.database), ((Some("bob"), Some("p@ss")), 3));
+    assert_eq!(config.login(), (Some("bob"), Some("p@ss")));
+    assert_eq!(config.database, 3);
 
     for url in ["redis+sentinel://one/m", "redis+sentinel://one/m/"] {
         let config = self::config(url);
         let sentinels = config.sentinels().unwrap();
-        assert_eq!((sentinels.master.as_str(), sentinels.majority()), ("m", 1));
+        assert_eq!(sentinels.master.as_str(), "m");
+        assert_eq!(sentinels.majority(), 1);
         assert_eq!(config.with_login(&sentinels.login).login(), (None, None));
-        assert_eq!((config.login(), config.database), ((None, None), 0));
+        assert_eq!(config.login(), (None, None));
+        assert_eq!(config.database, 0);
     }
 }
 

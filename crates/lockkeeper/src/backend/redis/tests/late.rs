@@ -56,7 +56,8 @@ async fn a_request_outside_of_its_window_does_nothing() {
 
             let exists: bool = redis.ask(&["EXISTS", target.name.as_str()]).await;
             let record: bool = redis.ask(&["DEL", target.clock_key()]).await;
-            assert_eq!((exists, record), (status == status::DONE, status == status::DONE));
+            assert_eq!(exists, status == status::DONE);
+            assert_eq!(record, status == status::DONE);
         }
 
         redis.ask::<u64>(&["PEXPIRE", target.name.as_str(), "5000"]).await;
@@ -125,7 +126,8 @@ async fn every_answer_brings_its_times() {
 
     let mut first_sent = None;
     for step in steps {
-        let (ours, theirs) = (SystemClock.now(), server_time(&redis).await);
+        let ours = SystemClock.now();
+        let theirs = server_time(&redis).await;
         let answer = redis.perform(step).await.unwrap();
         assert!(answer.sent.as_nanos() >= u64::try_from(ours.as_nanos()).unwrap());
         assert!((theirs..=server_time(&redis).await).contains(&answer.server_time_us.unwrap()));

@@ -105,10 +105,8 @@ async fn only_a_release_publishes_zero_on_the_lock_channel() {
                 .await
                 .unwrap()
                 .unwrap();
-            assert_eq!(
-                (message.get_channel_name(), message.get_payload_bytes()),
-                (channel, &b"0"[..])
-            );
+            assert_eq!(message.get_channel_name(), channel);
+            assert_eq!(message.get_payload_bytes(), &b"0"[..]);
         }
     }
 

@@ -83,7 +83,8 @@ async fn a_set_is_reported_and_left_alone() {
 
     redis.ask::<()>(&["SET", target.peer_token_key(), "77"]).await;
     let found = redis.inspect(&target).await;
-    assert_eq!((found.kind, found.holders.len()), (Some(ObjectKind::Other("set")), 0));
+    assert_eq!(found.kind, Some(ObjectKind::Other("set")));
+    assert_eq!(found.holders.len(), 0);
     assert_eq!(found.token.unwrap().get(), 77);
 }
 
@@ -93,14 +94,16 @@ async fn server_states_have_distinct_errors() {
     if RedisFeature::MinReplicasInScripts.exists() {
         redis.ask::<()>(&["CONFIG", "SET", "min-replicas-to-write", "1"]).await;
         let (class, effect, _) = refusal(&redis, "a").await;
-        assert_eq!((class, effect), (Refusal::Durability, Effect::None));
+        assert_eq!(class, Refusal::Durability);
+        assert_eq!(effect, Effect::None);
         redis.ask::<()>(&["CONFIG", "SET", "min-replicas-to-write", "0"]).await;
     }
 
     // Make the server a replica of an unreachable master.
     redis.ask::<()>(&["REPLICAOF", "127.0.0.1", "1"]).await;
     let (class, effect, _) = refusal(&redis, "a").await;
-    assert_eq!((class, effect), (Refusal::ReadOnly, Effect::None));
+    assert_eq!(class, Refusal::ReadOnly);
+    assert_eq!(effect, Effect::None);
 
     // Only a connection from before the demotion sends a replica anything.
     redis.ask::<()>(&["REPLICAOF", "NO", "ONE"]).await;
@@ -112,7 +115,8 @@ async fn server_states_have_distinct_errors() {
         .ask::<()>(&["CONFIG", "SET", "replica-serve-stale-data", "no"])
         .await;
     let (class, effect, _) = refusal(&redis, "a").await;
-    assert_eq!((class, effect), (Refusal::NotReady, Effect::None));
+    assert_eq!(class, Refusal::NotReady);
+    assert_eq!(effect, Effect::None);
 
     redis.ask::<()>(&["REPLICAOF", "NO", "ONE"]).await;
     redis.granted(&asking(&target(Layout::Redisson, "a"), &owner())).await;
@@ -131,7 +135,8 @@ async fn a_server_busy_with_somebodys_script_is_not_ready() {
     });
 
     let (class, effect, _) = refusal(&redis, "b").await;
-    assert_eq!((class, effect), (Refusal::NotReady, Effect::None));
+    assert_eq!(class, Refusal::NotReady);
+    assert_eq!(effect, Effect::None);
 
     redis.ask::<()>(&["SCRIPT", "KILL"]).await;
     assert!(endless.await.unwrap().is_err());
@@ -230,7 +235,8 @@ async fn a_missing_permission_is_reported_and_nothing_is_written() {
     redis.ask::<()>(&["SCRIPT", "FLUSH"]).await;
     as_user(&mut redis, "noload").await;
     let (class, effect, _) = refusal(&redis, "a").await;
-    assert_eq!((class, effect), (Refusal::ScriptMissing, Effect::None));
+    assert_eq!(class, Refusal::ScriptMissing);
+    assert_eq!(effect, Effect::None);
 
     redis.engine = whole;
     redis
@@ -248,7 +254,8 @@ async fn a_command_that_does_not_exist_is_named_and_nothing_is_written() {
     let server = RedisServer::builder().config("rename-command", "PEXPIRE \"\"").start();
     let redis = EngineOnRedis::on(server, |config| config).await;
     let (class, effect, text) = refusal(&redis, "a").await;
-    assert_eq!((class, effect), (Refusal::Unsupported, Effect::None), "{text}");
+    assert_eq!(class, Refusal::Unsupported, "{text}");
+    assert_eq!(effect, Effect::None, "{text}");
     assert!(text.contains("'pexpire'"), "{text}");
     assert_eq!(redis.server.keys().await, [""; 0]);
 }

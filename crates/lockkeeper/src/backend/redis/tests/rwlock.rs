@@ -60,7 +60,8 @@ impl EngineOnRedis {
 async fn the_vectors_of_reading() {
     let redis = EngineOnRedis::new().await;
     let (read, write) = sides("rw");
-    let (a, b) = (owner(), owner());
+    let a = owner();
+    let b = owner();
     let key = |owner: &Owner, number: u32| format!("{{rw}}:{}:rwlock_timeout:{number}", owner.as_str());
 
     assert_eq!(redis.granted(&for_seconds(&read, &a, 10)).await, (0, 1));
@@ -90,7 +91,8 @@ async fn the_vectors_of_reading() {
 async fn the_vectors_of_writing() {
     let redis = EngineOnRedis::new().await;
     let (read, write) = sides("rw");
-    let (a, b) = (owner(), owner());
+    let a = owner();
+    let b = owner();
 
     let (first, block) = redis.granted(&for_seconds(&write, &a.writing(), 30)).await;
     assert!(first > 0 && block == 1);
@@ -155,7 +157,8 @@ async fn messages_are_redissons_and_no_others() {
 
     for (name, channel) in [("x", "redisson_rwlock:{x}"), ("{x}:y", "redisson_rwlock:{x}:y")] {
         let (read, write) = sides(name);
-        let (one, two) = (owner(), owner());
+        let one = owner();
+        let two = owner();
         let said = async |received: &mut _, message: &str| {
             let reported: (String, String) = next_of(received).await;
             assert_eq!(reported, (channel.to_owned(), message.to_owned()));
@@ -256,7 +259,8 @@ fn hashed_part(key: &str) -> &str {
 async fn a_full_server_renews_and_frees() {
     let redis = EngineOnRedis::new().await;
     let (read, write) = sides("full");
-    let (one, two) = (owner(), owner());
+    let one = owner();
+    let two = owner();
     redis.granted(&asking(&read, &one)).await;
     redis.granted(&asking(&read, &two)).await;
 

@@ -279,10 +279,8 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
         Ok(Released::Freed { .. })
     ));
     assert_eq!(redis.release(&target, &next).await, Ok(Released::NotThere));
-    assert_eq!(
-        (value().await, messages_seen.received(&redis).await),
-        ("1".to_owned(), vec![published(channel, "1")])
-    );
+    assert_eq!(value().await, "1".to_owned());
+    assert_eq!(messages_seen.received(&redis).await, vec![published(channel, "1")]);
 
     redis.granted(&leased(&target, &ids(1), 30_000)).await;
     let _: i64 = redis
@@ -295,20 +293,16 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
     );
 
     let inspection = redis.inspect(&target).await;
-    assert_eq!(
-        (inspection.kind, inspection.holders.len()),
-        (Some(ObjectKind::Semaphore), 2)
-    );
+    assert_eq!(inspection.kind, Some(ObjectKind::Semaphore));
+    assert_eq!(inspection.holders.len(), 2);
     assert!(inspection.holders.iter().all(|holder| holder.time_left.is_none()));
 
     assert!(matches!(
         redis.release(&target, &java).await,
         Ok(Released::Freed { .. })
     ));
-    assert_eq!(
-        (value().await, messages_seen.received(&redis).await),
-        ("2".to_owned(), vec![published(channel, "2")])
-    );
+    assert_eq!(value().await, "2".to_owned());
+    assert_eq!(messages_seen.received(&redis).await, vec![published(channel, "2")]);
 }
 
 #[test(wire)]
@@ -316,7 +310,8 @@ async fn any_next_step_reclaims_expired_permits() {
     let redis = EngineOnRedis::new().await;
     let target = of(&SEMAPHORE, "s");
     operate(&redis, &target, set(10)).await;
-    let (kept, ended) = (ids(3), ids(3));
+    let kept = ids(3);
+    let ended = ids(3);
     redis.granted(&leased(&target, &kept, 30_000)).await;
     redis.granted(&leased(&target, &ended, 1)).await;
 
@@ -348,7 +343,8 @@ async fn any_next_step_reclaims_expired_permits() {
 #[test(wire)]
 async fn without_memory_nothing_new_is_taken_and_holders_continue() {
     let redis = EngineOnRedis::new().await;
-    let (target, counter) = (of(&SEMAPHORE, "s"), of(&COUNTING_SEMAPHORE, "c"));
+    let target = of(&SEMAPHORE, "s");
+    let counter = of(&COUNTING_SEMAPHORE, "c");
     operate(&redis, &target, set(5)).await;
     operate(&redis, &counter, set(5)).await;
 
@@ -401,14 +397,9 @@ async fn a_number_is_reported_by_its_known_kind() {
     operate(&redis, &of(&COUNTING_SEMAPHORE, "plain"), set(3)).await;
     operate(&redis, &of(&SEMAPHORE, "leased"), set(3)).await;
     operate(&redis, &of(&LATCH, "latch"), Action::SetCount(3)).await;
-    assert_eq!(
-        (kind("plain").await, kind("leased").await, kind("latch").await),
-        (
-            Some(ObjectKind::CountingSemaphore),
-            Some(ObjectKind::Semaphore),
-            Some(ObjectKind::Latch)
-        )
-    );
+    assert_eq!(kind("plain").await, Some(ObjectKind::CountingSemaphore));
+    assert_eq!(kind("leased").await, Some(ObjectKind::Semaphore));
+    assert_eq!(kind("latch").await, Some(ObjectKind::Latch));
 
     let _: () = redis
         .ask(&["ZADD", "{java}:timeout", &NEVER.to_string(), "0123456789abcdef"])

@@ -47,7 +47,8 @@ async fn channels_become(redis: &EngineOnRedis, wanted: &[&str]) {
 #[test(wire)]
 async fn messages_reach_their_channel_and_nothing_stays_subscribed() {
     let redis = EngineOnRedis::new().await;
-    let (a, b) = (subscribed(&redis, "a").await, subscribed(&redis, "b").await);
+    let a = subscribed(&redis, "a").await;
+    let b = subscribed(&redis, "b").await;
     let again = redis.engine.listen("a");
     assert!(again.channel().is_live());
     channels_become(&redis, &["a", "b"]).await;

@@ -12,7 +12,8 @@ async fn only_the_holder_writes_a_token_back() {
         let holder = owner();
         let (first, _) = redis.granted(&asking(&target, &holder)).await;
         let raise = |by, lead| {
-            let (token, granted_at_us) = (first + lead, first);
+            let token = first + lead;
+            let granted_at_us = first;
             redis.perform(Operation::new(&target, Action::RaiseToken { token, granted_at_us }, by))
         };
 
@@ -56,7 +57,8 @@ async fn a_late_release_leaves_the_next_holder_and_its_record_alone() {
     let redis = EngineOnRedis::new().await;
     for layout in BOTH {
         let target = target(layout, &format!("{layout:?}"));
-        let (former, holder) = (owner(), owner());
+        let former = owner();
+        let holder = owner();
         redis.granted(&asking(&target, &former)).await;
         assert_eq!(redis.force_release(&target).await, Ok(true));
         let tokens = redis.granted(&asking(&target, &holder)).await;

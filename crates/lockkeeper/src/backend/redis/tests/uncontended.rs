@@ -166,7 +166,8 @@ async fn only_the_first_attempt_pays_for_a_declined_script() {
 
     // A high-water mark ahead of the clock concerns all names.
     redis.ask::<()>(&["ZADD", CLOCK_KEY, "7000000000000000", ""]).await;
-    assert_eq!((requests_for("a").await, requests_for("b").await), (2, 1));
+    assert_eq!(requests_for("a").await, 2);
+    assert_eq!(requests_for("b").await, 1);
 }
 
 #[test(wire)]

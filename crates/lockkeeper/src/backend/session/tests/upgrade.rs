@@ -70,7 +70,8 @@ async fn holders_and_waiters_outlive_an_upgrade_until_their_version_is_retired()
         "two holders"
     );
     assert!((&mut waiter).now_or_never().is_none(), "two holders");
-    assert_eq!((server.sql(&queue).await, guard.state()), (before, HoldState::Held));
+    assert_eq!(server.sql(&queue).await, before);
+    assert_eq!(guard.state(), HoldState::Held);
     assert_eq!(server.sql(&format!("SELECT is_called FROM {name}.calls")).await, ["t"]);
 
     guard.unlock().await.unwrap();

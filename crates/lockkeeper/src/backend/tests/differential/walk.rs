@@ -159,7 +159,8 @@ impl<'a> Walk<'a> {
 
     /// Compares every key's TTL, every name's inspection, the tokens and the yield records.
     async fn compare_all(&mut self, moves: &mut Moves) -> Result<(), Disagreement> {
-        let (mut reported, mut expected) = (self.sides.on_redis.ttls().await, self.sides.embedded.ttls());
+        let mut reported = self.sides.on_redis.ttls().await;
+        let mut expected = self.sides.embedded.ttls();
         reported.retain(|key, ttl| expected.get(key) != Some(ttl) || expected.remove(key).is_none());
         self.compare("the TTLs that differ", &reported, &expected)?;
 

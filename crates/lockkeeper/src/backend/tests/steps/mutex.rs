@@ -56,14 +56,10 @@ fn a_redisson_peer_holds_as_we_do(side: Side) {
     assert_eq!(engine.release(&target, &engine.owner()), Ok(Released::NotThere));
 
     let inspection = engine.inspect(&target);
-    assert_eq!(
-        (inspection.kind, inspection.layout),
-        (Some(ObjectKind::Mutex), Some(Layout::Redisson))
-    );
-    assert_eq!(
-        (&*inspection.holders[0].owner, inspection.holders[0].holds),
-        ("uuid:5", 2)
-    );
+    assert_eq!(inspection.kind, Some(ObjectKind::Mutex));
+    assert_eq!(inspection.layout, Some(Layout::Redisson));
+    assert_eq!(&*inspection.holders[0].owner, "uuid:5");
+    assert_eq!(inspection.holders[0].holds, 2);
 
     assert_eq!(engine.force_release(&target), Ok(true));
     engine.granted(&target, &engine.owner(), 1000, 1);
@@ -211,20 +207,19 @@ fn inspection_reports_the_stored_state(side: Side) {
         let (first, _) = engine.granted(&target, &owner, 1000, 20);
         engine.pass(1);
         let held = engine.inspect(&target);
-        assert_eq!(
-            (held.kind, held.layout, held.token.map(Token::get)),
-            (Some(ObjectKind::Mutex), Some(layout), Some(first + 19))
-        );
+        assert_eq!(held.kind, Some(ObjectKind::Mutex));
+        assert_eq!(held.layout, Some(layout));
+        assert_eq!(held.token.map(Token::get), Some(first + 19));
         assert_eq!(held.holders.len(), 1);
         let holder = &held.holders[0];
-        assert_eq!(
-            (&*holder.owner, holder.holds, holder.time_left.map(whole_milliseconds)),
-            (owner.as_str(), 1, Some(999))
-        );
+        assert_eq!(&*holder.owner, owner.as_str());
+        assert_eq!(holder.holds, 1);
+        assert_eq!(holder.time_left.map(whole_milliseconds), Some(999));
 
         engine.release(&target, &owner).unwrap();
         let free = engine.inspect(&target);
-        assert_eq!((free.kind, free.token), (None, None));
+        assert_eq!(free.kind, None);
+        assert_eq!(free.token, None);
     }
 }
 
@@ -238,7 +233,9 @@ fn inspection_reports_keys_of_other_kinds(side: Side) {
         engine.put_foreign("a", value, life);
         let found = engine.inspect(&target(Layout::Redisson, "a"));
         let reported: Vec<_> = found.holders.iter().map(|one| (&*one.owner, one.holds)).collect();
-        assert_eq!((found.kind, found.layout, &*reported), (Some(kind), layout, holders));
+        assert_eq!(found.kind, Some(kind));
+        assert_eq!(found.layout, layout);
+        assert_eq!(&*reported, holders);
         assert_eq!(found.token.map(Token::get), Some(77));
     };
 

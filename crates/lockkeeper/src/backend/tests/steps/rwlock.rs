@@ -64,7 +64,8 @@ const NOT_HELD: Result<Acquired, StepError> = Err(StepError {
 fn each_reader_has_its_own_ttl_and_the_hash_the_longest(side: Side) {
     let engine = ClockedEngine::on(side);
     let (read, write) = sides("a");
-    let (one, two) = (engine.owner(), engine.owner());
+    let one = engine.owner();
+    let two = engine.owner();
 
     assert_eq!(engine.ask(Acquire::new(&read, &one, 10_000)), READING);
     assert_eq!(engine.ask(Acquire::new(&read, &two, 3_000)), READING);
@@ -98,10 +99,8 @@ fn asking_again_changes_nothing_and_shortens_nothing(side: Side) {
     assert_eq!(engine.left(&read.hold_key(&one)), Some(8_000));
 
     assert_eq!(engine.ask(Acquire::new(&read, &one, 12_000)), READING);
-    assert_eq!(
-        (engine.left(&read.hold_key(&one)), engine.left("a")),
-        (Some(12_000), Some(12_000))
-    );
+    assert_eq!(engine.left(&read.hold_key(&one)), Some(12_000));
+    assert_eq!(engine.left("a"), Some(12_000));
     assert_eq!(engine.release(&read, &one), Ok(Released::Freed { receivers: 0 }));
 
     let writer = engine.writer();
@@ -148,7 +147,9 @@ fn a_dead_reader_blocks_no_writer_despite_the_ttl_of_the_hash(side: Side) {
 fn the_last_live_reader_removes_the_fields_of_dead_readers(side: Side) {
     let engine = ClockedEngine::on(side);
     let (read, write) = sides("a");
-    let (dead, one, two) = (engine.owner(), engine.owner(), engine.owner());
+    let dead = engine.owner();
+    let one = engine.owner();
+    let two = engine.owner();
     engine.ask(Acquire::new(&read, &dead, 500));
     engine.ask(Acquire::new(&read, &one, 10_000));
     engine.ask(Acquire::new(&read, &two, 8_000));
@@ -177,7 +178,8 @@ fn the_last_live_reader_removes_the_fields_of_dead_readers(side: Side) {
 fn a_reader_whose_own_key_is_gone_is_gone(side: Side) {
     let engine = ClockedEngine::on(side);
     let (read, write) = sides("a");
-    let (one, two) = (engine.owner(), engine.owner());
+    let one = engine.owner();
+    let two = engine.owner();
     for owner in [&one, &two] {
         engine.ask(Acquire::new(&read, owner, 10_000));
     }
@@ -203,7 +205,8 @@ fn a_reader_whose_own_key_is_gone_is_gone(side: Side) {
 fn a_renewal_touches_its_own_key_alone(side: Side) {
     let engine = ClockedEngine::on(side);
     let (read, _) = sides("a");
-    let (one, two) = (engine.owner(), engine.owner());
+    let one = engine.owner();
+    let two = engine.owner();
     for owner in [&one, &two] {
         engine.ask(Acquire::new(&read, owner, 10_000));
     }
@@ -259,7 +262,9 @@ fn a_writer_becomes_a_reader_in_one_step(side: Side) {
 fn the_only_live_reader_becomes_the_writer_in_one_step(side: Side) {
     let engine = ClockedEngine::on(side);
     let (read, write) = sides("a");
-    let (one, two, dead) = (engine.owner(), engine.owner(), engine.owner());
+    let one = engine.owner();
+    let two = engine.owner();
+    let dead = engine.owner();
     engine.ask(Acquire::new(&read, &dead, 500));
     for owner in [&one, &two] {
         engine.ask(Acquire::new(&read, owner, 10_000));
@@ -390,6 +395,7 @@ fn the_last_live_reader_among_crashed_ones_frees_the_lock(side: Side) {
         assert_eq!(heard.channel().messages(), 0);
 
         engine.release(&read, &last).unwrap();
-        assert_eq!((engine.left(read.key()), heard.channel().messages()), (None, 1));
+        assert_eq!(engine.left(read.key()), None);
+        assert_eq!(heard.channel().messages(), 1);
     }
 }

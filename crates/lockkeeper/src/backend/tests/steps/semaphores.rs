@@ -140,7 +140,8 @@ fn leased_permits_go_as_redissons_do(side: Side) {
 
     counter.pass(1);
     let next = counter.take(1, 30_000);
-    assert_eq!((said(), counter.counts()), (Some(1), (0, 3)));
+    assert_eq!(said(), Some(1));
+    assert_eq!(counter.counts(), (0, 3));
     assert_eq!(
         counter.busy(1),
         Some(30_000),
@@ -149,12 +150,18 @@ fn leased_permits_go_as_redissons_do(side: Side) {
 
     assert_eq!(counter.release(&short), Released::NotThere);
     assert_eq!(counter.release(&next), Released::Freed { receivers: 1 });
-    assert_eq!((said(), counter.counts()), (Some(1), (1, 2)));
+    assert_eq!(said(), Some(1));
+    assert_eq!(counter.counts(), (1, 2));
 
     assert_eq!(counter.release(&never), Released::Freed { receivers: 1 });
     assert_eq!(
-        (said(), counter.counts()),
-        (Some(3), (3, 0)),
+        said(),
+        Some(3),
+        "the available count, where Redisson publishes the released count"
+    );
+    assert_eq!(
+        counter.counts(),
+        (3, 0),
         "the available count, where Redisson publishes the released count"
     );
 }
@@ -173,12 +180,10 @@ fn the_same_ids_are_granted_once_and_never_shortened(side: Side) {
 
     assert_eq!(counter.acquire(&held, 20_000, 2), GRANTED);
     assert_eq!(
-        (
-            counter.inspect().holders[0].time_left.map(whole_milliseconds),
-            counter.counts()
-        ),
-        (Some(20_000), (1, 2))
+        counter.inspect().holders[0].time_left.map(whole_milliseconds),
+        Some(20_000)
     );
+    assert_eq!(counter.counts(), (1, 2));
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
@@ -220,14 +225,15 @@ fn renewal_is_for_those_who_hold_all_of_their_permits(side: Side) {
 fn a_batch_renews_all_permits_of_its_live_holds_alone(side: Side) {
     let counter = ClockedCounter::on(side, &SEMAPHORE);
     counter.operate(set(10));
-    let (held, ended) = (counter.take(2, 5_000), counter.take(2, 1));
+    let held = counter.take(2, 5_000);
+    let ended = counter.take(2, 1);
     counter.pass(1);
     assert_eq!(counter.counts(), (8, 2));
 
     let unknown = counter.owners.next_permits(1);
     let batch = [&ended, &held, &unknown].map(|owner| renewal(&counter.target, owner, 30_000, 30_000));
     assert_eq!(
-        counter.counter.renew(batch.into()),
+        counter.engine.renew(batch.into()),
         [Renewed::Gone, Renewed::Held, Renewed::Gone]
     );
 
@@ -297,16 +303,15 @@ fn numbers_stay_exact_or_are_refused(side: Side) {
 fn a_cancelled_grant_is_returned_once(side: Side) {
     let counter = ClockedCounter::on(side, &COUNTING_SEMAPHORE);
     counter.operate(set(3));
-    let (taker, early) = (counter.owners.next(), counter.owners.next());
+    let taker = counter.owners.next();
+    let early = counter.owners.next();
 
     assert_eq!(counter.acquire(&taker, 1000, 2), GRANTED);
     assert_eq!(counter.acquire(&taker, 1000, 2), GRANTED);
     assert_eq!(counter.counts(), (1, 0));
 
-    assert_eq!(
-        (counter.release(&taker), counter.release(&taker)),
-        (FREED, Released::NotThere)
-    );
+    assert_eq!(counter.release(&taker), FREED);
+    assert_eq!(counter.release(&taker), Released::NotThere);
     assert_eq!(counter.counts(), (3, 0));
 
     assert_eq!(counter.release(&early), Released::NotThere);

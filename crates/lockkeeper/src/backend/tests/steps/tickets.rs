@@ -159,7 +159,9 @@ fn all_dead_waiters_cost_one_turn_and_the_living_keep_their_order(side: Side) {
     engine.pass(50);
 
     first.enters();
-    assert_eq!([third.waits().0, second.waits().0, third.waits().0], [1, 1, 2]);
+    assert_eq!(third.waits().0, 1);
+    assert_eq!(second.waits().0, 1);
+    assert_eq!(third.waits().0, 2);
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
@@ -168,7 +170,9 @@ fn only_the_head_reserves_all_of_its_permits(side: Side) {
     let semaphore = &named(&SEMAPHORE);
     let holders = [(); 3].map(|()| engine.holder(semaphore));
     let [mut head, mut pair, mut single] = [2, 2, 1].map(|permits| engine.caller(semaphore, permits));
-    assert_eq!([head.waits().0, pair.waits().0, single.waits().0], [1, 2, 3]);
+    assert_eq!(head.waits().0, 1);
+    assert_eq!(pair.waits().0, 2);
+    assert_eq!(single.waits().0, 3);
     engine.pass(10);
 
     holders[0].releases();

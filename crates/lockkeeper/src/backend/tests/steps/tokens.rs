@@ -37,7 +37,8 @@ fn the_same_owner_gets_the_same_tokens_and_never_a_shorter_ttl(side: Side) {
 fn tokens_follow_the_time_and_rise_through_blocks(side: Side) {
     let engine = ClockedEngine::on(side);
     let target = target(Layout::Redisson, "a");
-    let (first, second) = (engine.owner(), engine.owner());
+    let first = engine.owner();
+    let second = engine.owner();
 
     engine.pass(5);
     assert_eq!(engine.granted(&target, &first, 1000, 100), (EPOCH + 5000, 100));
@@ -67,7 +68,8 @@ fn a_block_ends_with_its_hold(side: Side) {
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn both_layouts_of_a_name_share_its_tokens(side: Side) {
     let engine = ClockedEngine::on(side);
-    let (hash, plain) = (target(Layout::Redisson, "a"), target(Layout::Plain, "a"));
+    let hash = target(Layout::Redisson, "a");
+    let plain = target(Layout::Plain, "a");
     let owner = engine.owner();
     let (first, _) = engine.granted(&hash, &owner, 1000, 50);
     engine.release(&hash, &owner).unwrap();
@@ -195,7 +197,8 @@ fn a_tokens_key_that_holds_no_token_is_reported_and_left_alone(side: Side) {
     for layout in LAYOUTS {
         let target = target(layout, "a");
         let owner = engine.owner();
-        let (peer, clock) = (target.peer_token_key(), target.clock_key());
+        let peer = target.peer_token_key();
+        let clock = target.clock_key();
 
         let texts = [
             "twelve",

@@ -158,7 +158,8 @@ async fn disagreeing_sentinels_are_reported() {
 
     let _: () = odd.query(&sentinel_command(&["REMOVE", MASTER_NAME])).await;
     let another = group.nodes()[1].address();
-    let (host, port) = (another.ip().to_string(), another.port().to_string());
+    let host = another.ip().to_string();
+    let port = another.port().to_string();
     let _: () = odd
         .query(&sentinel_command(&["MONITOR", MASTER_NAME, &host, &port, "2"]))
         .await;

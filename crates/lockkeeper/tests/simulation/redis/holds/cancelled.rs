@@ -90,7 +90,8 @@ async fn drop_while_held(layout: Layout, held: Held) {
         sleep(RESPONSE_TIMEOUT).await;
         redis.assert_nothing_left().await;
         let (report, took) = timed(client.close()).await;
-        assert_eq!((report.unconfirmed, took), (vec![], Duration::ZERO), "{call:?}");
+        assert_eq!(report.unconfirmed, [""; 0], "{call:?}");
+        assert_eq!(took, Duration::ZERO, "{call:?}");
     }
 }
 
@@ -138,7 +139,8 @@ async fn a_waiter_dropped_at_any_time_leaves_nothing(layout: Layout) {
         .flat_map(|freed| (0..12).map(move |dropped| (freed, dropped)))
     {
         let redis = SimulatedRedis::new(layout);
-        let (mutex, other) = (redis.client().mutex(NAME), redis.client().mutex(NAME));
+        let mutex = redis.client().mutex(NAME);
+        let other = redis.client().mutex(NAME);
         let guard = other.lock().await.unwrap();
         let freeing = async {
             sleep(ms(freed)).await;

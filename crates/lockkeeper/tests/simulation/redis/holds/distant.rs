@@ -163,7 +163,8 @@ async fn dead_waiters_cost_one_turn_together() {
 #[test(paused)]
 async fn waiting_for_one_long_term_writes_nothing() {
     let redis = SimulatedRedis::new(Layout::Redisson);
-    let (leader, candidate) = (redis.client(), redis.client());
+    let leader = redis.client();
+    let candidate = redis.client();
     let _term = leader.election("a").campaign().await.unwrap();
     spawn(async move { candidate.election("a").campaign().await });
     for _ in 0..100 {

@@ -30,7 +30,8 @@ async fn a_failover_confirms_or_loses_each_hold_in_one_round_trip() {
         redis.server().remove("gone");
         redis.server().announce_failover();
         sleep(ms(1)).await;
-        assert_eq!((kept.state(), gone.state()), (HoldState::Doubtful, HoldState::Doubtful));
+        assert_eq!(kept.state(), HoldState::Doubtful);
+        assert_eq!(gone.state(), HoldState::Doubtful);
         assert_eq!(timed(gone.lost()).await, (LossReason::GoneOnServer, ms(1)));
         assert_eq!(kept.state(), HoldState::Held);
         assert_eq!(kept.remaining() == before - ROUND_TRIP, !lease.is_renewed());
@@ -108,7 +109,8 @@ async fn a_holder_finds_out_as_soon_as_a_restarted_server_answers_again() {
 /// confirmation of a fixed lease then shows that the key exists, and not how long it lasts.
 #[test(paused)]
 async fn a_lease_counts_from_the_first_request_because_a_failover_may_lose_the_retry() {
-    let ((redis, client), lease) = (behind_sentinels(), secs(10));
+    let (redis, client) = behind_sentinels();
+    let lease = secs(10);
     let first_expiry = Instant::now() + lease;
     client.link.on(acquires("a")).times(1).lose_replies();
     let guard = client.mutex("a").lease(Lease::fixed(lease)).lock().await.unwrap();

@@ -52,7 +52,8 @@ async fn a_grant_after_its_own_lease_is_not_given_out(layout: Layout) {
 #[test(paused, model = LAYOUTS)]
 async fn a_late_grant_to_a_waiter_is_not_given_out(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
-    let (holder, client) = (redis.client(), redis.client());
+    let holder = redis.client();
+    let client = redis.client();
     let guard = holder.mutex("late").lock().await.unwrap();
     let waiting = locking(&client.mutex("late").lease(Lease::fixed(LEASE)));
     redis.wait_for_subscriber("late").await;
@@ -113,7 +114,8 @@ async fn a_wait_that_ends_meanwhile_ends_typed(layout: Layout) {
 /// A lease counts from the first request under its owner id, so a waiter soon takes a new one.
 #[test(paused, model = LAYOUTS)]
 async fn an_outage_costs_a_waiter_at_most_a_quarter_of_its_lease(layout: Layout) {
-    let (redis, lease) = (SimulatedRedis::new(layout), ms(12_000));
+    let redis = SimulatedRedis::new(layout);
+    let lease = ms(12_000);
     let client = redis.client();
     client.link.partition_for(lease / 2);
     let guard = client.mutex("late").lease(Lease::renewed(lease)).lock().await.unwrap();

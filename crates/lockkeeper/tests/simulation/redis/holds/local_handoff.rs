@@ -83,7 +83,8 @@ async fn the_budget_ends_by_time(layout: Layout) {
     let builder = Keeper::builder().handoff_budget(ms(20), 1_000_000);
     let turns = Turns::new(layout, builder, long_lease());
     let (first, mut queue) = turns.begin(2).await;
-    let (owner, token) = (first.owner().to_owned(), first.token().get());
+    let owner = first.owner().to_owned();
+    let token = first.token().get();
     turns.clock.put_forward(ms(5));
     assert_eq!(first.unlock().await.unwrap(), Unlocked::HandedOff);
     let second = soon("the second", queue.remove(0)).await.unwrap();
@@ -137,7 +138,8 @@ async fn a_block_of_tokens_stays_within_the_floor(layout: Layout) {
         let (first, mut queue) = turns.begin(1).await;
         let (last, start, size) = turns.block();
         assert_eq!(size, expected);
-        assert_eq!((first.token().get(), last), (start, start + size - 1));
+        assert_eq!(first.token().get(), start);
+        assert_eq!(last, start + size - 1);
         let unlocked = first.unlock().await.unwrap();
         assert_eq!(unlocked == Unlocked::HandedOff, expected > 1);
         let second = soon("the second", queue.remove(0)).await.unwrap();
@@ -188,7 +190,8 @@ async fn a_slow_reply_uses_up_the_budget_of_a_fixed_lease_only(layout: Layout) {
         keeper.link.on(acquires("turns")).delay_replies(ms(30));
         let mutex = keeper.mutex("turns").lease(lease);
         let holder = mutex.lock().await.unwrap();
-        let (first, _second) = (queued(&mutex), queued(&mutex));
+        let first = queued(&mutex);
+        let _second = queued(&mutex);
         holder.unlock().await.unwrap();
         let first = soon("the first guard", first).await.unwrap();
         sleep(ms(30)).await;
@@ -202,7 +205,8 @@ async fn a_hold_lost_by_deadline_is_not_handed_off(layout: Layout) {
     for dropped in [false, true] {
         let turns = Turns::new(layout, builder(), Lease::renewed(ms(1500)));
         let (first, mut queue) = turns.begin(1).await;
-        let (owner, token) = (first.owner().to_owned(), first.token());
+        let owner = first.owner().to_owned();
+        let token = first.token();
         turns.clock.put_forward(secs(3600));
         if dropped {
             drop(first);
@@ -260,8 +264,10 @@ async fn another_process_gets_in_under_a_hot_queue(layout: Layout) {
     for (time, count, run) in [(ms(20), 1_000_000, ms(20)), (secs(10), 200, HOLD * 200)] {
         let redis = SimulatedRedis::new(layout);
         let hot = redis.client_from(Keeper::builder().handoff_budget(time, count));
-        let (hot, other) = (hot.mutex("hot"), redis.client().mutex("hot"));
-        let (is_over, handoffs) = (Cell::new(false), Cell::new(0));
+        let hot = hot.mutex("hot");
+        let other = redis.client().mutex("hot");
+        let is_over = Cell::new(false);
+        let handoffs = Cell::new(0);
         let hot_task = async |_| {
             while !is_over.get() {
                 let guard = hot.lock().await.unwrap();

@@ -26,7 +26,8 @@ fn queue_length(redis: &SimulatedRedis) -> usize {
 
 /// Starts a waiter, which is queued after a busy reply, a subscription and a second busy reply.
 async fn enqueue(redis: &SimulatedRedis, mutex: &Mutex) -> Waiter {
-    let (ahead, waiter) = (queue_length(redis), locking(mutex));
+    let ahead = queue_length(redis);
+    let waiter = locking(mutex);
     sleep(ROUND_TRIP * 4).await;
     assert_eq!(queue_length(redis), ahead + 1);
     waiter
@@ -40,7 +41,8 @@ async fn held() -> (SimulatedRedis, MutexGuard) {
 
 /// Unlocks, and returns the waiter's guard and how long after the start of the unlock it came.
 async fn pass(guard: MutexGuard, waiter: Waiter) -> (MutexGuard, Duration) {
-    let (freed, token) = (Instant::now(), guard.token());
+    let freed = Instant::now();
+    let token = guard.token();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     let (next, got) = timed(waiter).await.0.unwrap().unwrap();
     assert!(next.token() > token);
@@ -88,7 +90,8 @@ async fn a_handed_off_lock_is_soon_held_for_its_whole_lease() {
 /// The new holder allows for a server whose clock is 1% fast, and for one whose clock has stepped.
 #[test(paused)]
 async fn a_handed_off_lock_is_relied_on_for_less_than_its_reservation() {
-    let (wait, margin) = (ms(500), LEASE / 10 + ms(2));
+    let wait = ms(500);
+    let margin = LEASE / 10 + ms(2);
     for step in [Duration::ZERO, ms(200)] {
         let (redis, guard) = held().await;
         let client = redis.client();
@@ -110,7 +113,8 @@ async fn a_handed_off_lock_is_relied_on_for_less_than_its_reservation() {
 #[test(paused)]
 async fn a_dead_waiter_costs_nothing() {
     let (redis, guard) = held().await;
-    let (dead, last) = (redis.client(), redis.client());
+    let dead = redis.client();
+    let last = redis.client();
     let _buried = enqueue(&redis, &dead.mutex(NAME)).await;
     let waiter = enqueue(&redis, &last.mutex(NAME)).await;
     dead.link.crash();
@@ -146,7 +150,8 @@ async fn frozen_waiters_cost_a_third_of_their_lease_each(frozen: usize) {
 #[test(paused, model = [Lease::renewed(secs(600)), Lease::fixed(secs(600))])]
 async fn a_frozen_waiter_with_a_long_lease_costs_at_most_the_default_lease(lease: Lease) {
     let (redis, guard) = held().await;
-    let (frozen, live) = (redis.client(), redis.client());
+    let frozen = redis.client();
+    let live = redis.client();
     let _frozen = enqueue(&redis, &frozen.mutex(NAME).lease(lease)).await;
     let waiter = enqueue(&redis, &live.mutex(NAME).lease(lease)).await;
     frozen.link.partition();
@@ -157,7 +162,8 @@ async fn a_frozen_waiter_with_a_long_lease_costs_at_most_the_default_lease(lease
 /// The provisional lease is too short for the pauses that the caller wants to survive.
 #[test(paused)]
 async fn a_long_lease_is_confirmed_before_its_guard_is_returned() {
-    let ((redis, guard), lease) = (held().await, secs(600));
+    let (redis, guard) = held().await;
+    let lease = secs(600);
     let waiter = enqueue(&redis, &redis.client().mutex(NAME).lease(Lease::renewed(lease))).await;
     let (guard, took) = pass(guard, waiter).await;
     assert_eq!(took, ROUND_TRIP * 2);
@@ -201,7 +207,8 @@ async fn miss_a_handoff(redis: &SimulatedRedis, guard: MutexGuard, client: &Clie
     let waiter = enqueue(redis, &client.mutex(NAME)).await;
     let lost = client.link.on(Matcher::signals()).black_hole();
     guard.unlock().await.unwrap();
-    assert_eq!((lost.times_fired(), queue_length(redis)), (1, 0));
+    assert_eq!(lost.times_fired(), 1);
+    assert_eq!(queue_length(redis), 0);
     redis.network.clear_log();
     (waiter, redis.server().holder(NAME).expect("it is kept for the next"))
 }
@@ -214,7 +221,8 @@ async fn a_lost_handoff_message_costs_one_retry() {
     let (waiter, reserved_for) = miss_a_handoff(&redis, guard, &client).await;
     let (granted, took) = timed(waiter).await;
     let (guard, _) = granted.unwrap().unwrap();
-    assert_eq!((guard.owner(), client.traffic(NAME)), (&*reserved_for, [1, 0, 0]));
+    assert_eq!(guard.owner(), &*reserved_for);
+    assert_eq!(client.traffic(NAME), [1, 0, 0]);
     assert!(
         took <= ms(5_500),
         "{took:?} is more than a poll interval with its jitter"
@@ -232,7 +240,8 @@ async fn a_handoff_message_lost_with_its_connection_costs_two_round_trips() {
     redis.server().drop_subscribers();
     let (granted, took) = timed(waiter).await;
     let (guard, _) = granted.unwrap().unwrap();
-    assert_eq!((took, client.traffic(NAME)), (ROUND_TRIP * 2, [2, 0, 1]));
+    assert_eq!(took, ROUND_TRIP * 2);
+    assert_eq!(client.traffic(NAME), [2, 0, 1]);
     assert_ne!(guard.owner(), reserved_for);
     guard.unlock().await.unwrap();
     redis.assert_nothing_left().await;
@@ -256,7 +265,8 @@ async fn a_stale_handoff_message_is_ignored() {
     redis.server().expire(NAME, Some(secs(60)));
     redis.network.clear_log();
     sleep(ms(60)).await;
-    assert_eq!((slow.times_fired(), client.traffic(NAME)), (1, [1, 0, 0]));
+    assert_eq!(slow.times_fired(), 1);
+    assert_eq!(client.traffic(NAME), [1, 0, 0]);
     slow.release();
     sleep(secs(1)).await;
     assert!(!waiter.is_finished(), "a peer has it");

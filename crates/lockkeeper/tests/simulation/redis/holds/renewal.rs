@@ -33,7 +33,8 @@ async fn hold(client: &Client, name: &str, lease: Duration) -> MutexGuard {
 #[test(paused, model = LAYOUTS)]
 async fn a_stalled_renewal_is_retried_within_the_lease(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
-    let (client, other) = (redis.client_within(ms(150)), redis.client().mutex("stalled"));
+    let client = redis.client_within(ms(150));
+    let other = redis.client().mutex("stalled");
     let guard = hold(&client, "stalled", LEASE).await;
     let stall = client.link.on(renewals("stalled")).hold_requests();
     stall.fired().await;
@@ -53,7 +54,8 @@ async fn a_stalled_renewal_is_retried_within_the_lease(layout: Layout) {
 #[test(paused, model = LAYOUTS)]
 async fn a_black_hole_within_the_lease_does_not_end_the_hold(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
-    let (client, other) = (redis.client_within(ms(100)), redis.client().mutex("hole"));
+    let client = redis.client_within(ms(100));
+    let other = redis.client().mutex("hole");
     let guard = hold(&client, "hole", LEASE).await;
     let hole = client.link.on(Matcher::any()).black_hole();
     hole.fired().await;
@@ -69,7 +71,8 @@ async fn a_black_hole_within_the_lease_does_not_end_the_hold(layout: Layout) {
 
 /// Asserts that no owner id was renewed after its release was sent, and returns the number of renewed owner ids.
 fn renewed_only_while_held(redis: &SimulatedRedis) -> usize {
-    let (mut released, mut renewed) = (BTreeSet::new(), BTreeSet::new());
+    let mut released = BTreeSet::new();
+    let mut renewed = BTreeSet::new();
     for call in redis.network.log() {
         if call.kind == CallKind::Release {
             released.extend(call.owners.clone());
@@ -193,7 +196,9 @@ async fn a_far_too_long_ttl_delays_a_waiter_by_one_recheck(layout: Layout) {
 #[test(paused, model = LAYOUTS)]
 async fn a_disconnected_holder_notices_the_loss_before_the_next_grant(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
-    let (client, lease, began) = (redis.client_within(ms(300)), secs(3), Instant::now());
+    let client = redis.client_within(ms(300));
+    let lease = secs(3);
+    let began = Instant::now();
     let guard = hold(&client, "cut", lease).await;
     client.link.partition();
     let lost = guard.lost();
@@ -218,13 +223,15 @@ async fn one_guard_is_extended_any_number_of_times(layout: Layout) {
     let client = redis.client();
     let mutex = client.mutex("extended").lease(Lease::fixed(secs(5)));
     let guard = mutex.lock().await.unwrap();
-    let (owner, token) = (guard.owner().to_owned(), guard.token());
+    let owner = guard.owner().to_owned();
+    let token = guard.token();
     for lease in (6..=45).map(secs) {
         guard.extend(lease).await.unwrap();
         assert_eq!(guard.remaining(), trusted(lease) - ROUND_TRIP);
         assert_eq!(redis.server().ttl("extended"), Some(lease - ms(1)));
     }
-    assert_eq!((guard.owner(), guard.token()), (owner.as_str(), token));
+    assert_eq!(guard.owner(), owner.as_str());
+    assert_eq!(guard.token(), token);
     assert_eq!(redis.server().holder("extended"), Some(owner));
     assert_eq!(client.traffic("extended"), [1, 40, 0], "taken once");
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
@@ -243,7 +250,8 @@ async fn a_failed_renewal_is_retried_within_an_eighth_of_the_time_left() {
     assert!(calls.len() > 10, "{calls:?}");
     for pair in calls.windows(2) {
         let failed = pair[0].at + ROUND_TRIP;
-        let (pause, longest) = (pair[1].at - failed, (deadline - failed).min(secs(1)) / 8);
+        let pause = pair[1].at - failed;
+        let longest = (deadline - failed).min(secs(1)) / 8;
         // Timers round up to milliseconds.
         assert!(
             (longest / 2..=longest + ms(1)).contains(&pause),

@@ -58,7 +58,8 @@ async fn a_frozen_server_does_not_withhold_the_result() {
     });
     // The release gets one response timeout.
     let (result, took) = timed(carried).await;
-    assert_eq!((result.unwrap(), took), (7, ROUND_TRIP + secs(2)));
+    assert_eq!(result.unwrap(), 7);
+    assert_eq!(took, ROUND_TRIP + secs(2));
     redis.network.thaw(0);
     redis.assert_nothing_left().await;
 }

@@ -37,7 +37,8 @@ impl Waiter {
 async fn a_holder_that_locks_again_at_once_starves_nobody(waiter: Waiter) {
     const HOLD: Duration = ms(200);
     let redis = SimulatedRedis::new(Layout::Redisson);
-    let (mutex, client) = (redis.client().mutex(NAME), redis.client());
+    let mutex = redis.client().mutex(NAME);
+    let client = redis.client();
     let _far = client.link.on(Matcher::requests()).delay_requests(ms(1));
     let _holder = spawn(async move {
         for _ in 0..1_000 {
@@ -57,9 +58,11 @@ async fn a_holder_that_locks_again_at_once_starves_nobody(waiter: Waiter) {
 async fn no_lost_request_or_reply_keeps_the_lock_from_a_waiter(waiter: Waiter) {
     for (request, has_run) in [(1, false), (1, true), (2, false), (2, true)] {
         let redis = SimulatedRedis::new(Layout::Redisson);
-        let (holder, client) = (redis.client(), redis.client());
+        let holder = redis.client();
+        let client = redis.client();
         let guard = holder.mutex(NAME).lock().await.unwrap();
-        let (token, waiting) = (guard.token(), locking(&waiter.of(&client)));
+        let token = guard.token();
+        let waiting = locking(&waiter.of(&client));
         sleep(ms(200)).await;
         let rule = holder.link.on(releases(NAME)).nth(request);
         let lost = if has_run {
@@ -67,14 +70,12 @@ async fn no_lost_request_or_reply_keeps_the_lock_from_a_waiter(waiter: Waiter) {
         } else {
             rule.black_hole()
         };
-        let (began, case) = (Instant::now(), format!("request {request}, has run: {has_run}"));
+        let began = Instant::now();
+        let case = format!("request {request}, has run: {has_run}");
         let is_unknown = has_run || request == 2;
         let expected = if is_unknown { Unlocked::Ended } else { Unlocked::Freed };
-        assert_eq!(
-            (guard.unlock().await.unwrap(), lost.times_fired()),
-            (expected, 1),
-            "{case}"
-        );
+        assert_eq!(guard.unlock().await.unwrap(), expected, "{case}");
+        assert_eq!(lost.times_fired(), 1, "{case}");
         let (next, at) = soon("the lock", waiting).await.unwrap().unwrap();
         assert!(next.token() > token, "{case}");
         // The response timeout, and the longest pause of a poller.
@@ -87,7 +88,8 @@ async fn no_lost_request_or_reply_keeps_the_lock_from_a_waiter(waiter: Waiter) {
 #[test(paused)]
 async fn a_holder_that_has_waited_releases_in_one_request() {
     let redis = SimulatedRedis::new(Layout::Redisson);
-    let (holder, client) = (redis.client(), redis.client());
+    let holder = redis.client();
+    let client = redis.client();
     redis.server().occupy(NAME, Layout::Redisson, Some(ms(20)));
     let guard = holder.redisson_fenced_mutex(NAME).lock().await.unwrap();
     let _waiting = locking(&client.fair_mutex(NAME));

@@ -16,7 +16,8 @@ async fn short_holds_are_handed_off_in_milliseconds(layout: Layout) {
     const ROUNDS: usize = 6;
     let redis = SimulatedRedis::new(layout);
     let turns = async |_| {
-        let (mutex, mut hold_times) = (redis.client().mutex("hands"), Vec::new());
+        let mutex = redis.client().mutex("hands");
+        let mut hold_times = Vec::new();
         for _ in 0..ROUNDS {
             let guard = mutex.lock().await.unwrap();
             let got = Instant::now();
@@ -95,7 +96,8 @@ async fn a_release_before_hundreds_of_waiters_is_no_herd(layout: Layout) {
     let (first, index, others) = soon("the first of them", select_all(waiters)).await;
     // The release hands the lock off directly. In the plain layout, one acquire follows it.
     let requests = redis.network.count(&Matcher::requests());
-    assert_eq!((index, requests), (0, if layout == Layout::Plain { 2 } else { 1 }));
+    assert_eq!(index, 0);
+    assert_eq!(requests, if layout == Layout::Plain { 2 } else { 1 });
     drop(others);
     first.unwrap().unlock().await.unwrap();
 }

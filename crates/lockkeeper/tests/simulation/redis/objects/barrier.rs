@@ -29,14 +29,16 @@ async fn a_lost_reply_to_a_leave_still_reports_the_timeout() {
     let barrier = redis.client().barrier("left", 2);
     let left = barrier.clone().max_wait(ms(50)).wait().await;
     assert!(matches!(left, Err(Error::TimedOut { .. })), "{left:?}");
-    assert_eq!((lost.times_fired(), redis.network.count(&leaves)), (1, 2));
+    assert_eq!(lost.times_fired(), 1);
+    assert_eq!(redis.network.count(&leaves), 2);
     assert!(barrier.is_broken().await.unwrap());
 }
 
 #[test(paused)]
 async fn a_dead_participant_breaks_the_round_when_its_lease_ends() {
     let redis = new_redis();
-    let (living, dead) = (redis.client(), redis.client());
+    let living = redis.client();
+    let dead = redis.client();
     let began = Instant::now();
     let _dead = arrive(&dead, LEASE).await;
     let waiting = arrive(&living, secs(60)).await;

@@ -26,7 +26,8 @@ impl Conversion {
 #[test(paused)]
 async fn a_hold_that_is_converted_back_survives_the_revocation_of_its_predecessor() {
     let redis = new_redis();
-    let (client, other) = (redis.client(), redis.client().rwlock("a"));
+    let client = redis.client();
+    let other = redis.client().rwlock("a");
     let reader = client.rwlock("a").read().await.unwrap();
     let lost = client.link.on(Upgrade.requests()).swallow_reply_then_reset();
     let writer = reader.try_upgrade().await.unwrap();
@@ -169,7 +170,8 @@ async fn a_renewal_on_its_way_does_not_spoil_an_upgrade() {
 #[test(paused)]
 async fn a_scope_does_not_re_enter_a_hold_during_its_upgrade() {
     let redis = new_redis();
-    let (lock, scope) = (redis.client().rwlock("a"), Scope::new());
+    let lock = redis.client().rwlock("a");
+    let scope = Scope::new();
     let reader = scope.read(&lock).await.unwrap();
     let answers = redis.network.on(Upgrade.requests()).hold_replies();
     let upgrading = spawn(reader.try_upgrade());

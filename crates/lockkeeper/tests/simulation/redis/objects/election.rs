@@ -10,7 +10,8 @@ use crate::fixture::{RECHECK, ROUND_TRIP, acquires, ms, releases, soon, spawn, t
 #[test(paused)]
 async fn a_lost_reply_costs_no_term() {
     let redis = new_redis();
-    let (client, other) = (redis.client_within(ms(200)), redis.client());
+    let client = redis.client_within(ms(200));
+    let other = redis.client();
     let mut observation = other.election("lost").observe();
     assert_eq!(observation.changed().await.unwrap(), None);
     client.link.on(acquires("lost")).swallow_reply_then_reset();
@@ -26,7 +27,8 @@ async fn a_lost_reply_costs_no_term() {
     assert_eq!(leadership.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!(client.traffic("lost"), [2, 0, 2]);
     let (result, took) = timed(observation.changed()).await;
-    assert_eq!((result.unwrap(), took), (None, ROUND_TRIP));
+    assert_eq!(result.unwrap(), None);
+    assert_eq!(took, ROUND_TRIP);
     drop(observation);
     assert_nothing_left_of(&redis, "lost").await;
 }
@@ -34,7 +36,8 @@ async fn a_lost_reply_costs_no_term() {
 #[test(paused)]
 async fn a_campaign_that_nobody_waits_for_is_withdrawn() {
     let redis = new_redis();
-    let (client, other) = (redis.client(), redis.client().election("gone"));
+    let client = redis.client();
+    let other = redis.client().election("gone");
     let held_back = client.link.on(acquires("gone")).hold_replies();
     let election = client.election("gone");
     let call = spawn(async move { election.campaign().await.map(drop) });
@@ -94,8 +97,11 @@ async fn an_observation_outlives_an_outage_and_reports_it() {
 /// A leader that is cut off stops by its own clock before the next one leads.
 #[test(paused)]
 async fn a_cut_leader_stops_before_the_next_one_leads() {
-    let (redis, lease, began) = (new_redis(), ms(1_500), Instant::now());
-    let (client, other) = (redis.client(), redis.client().election("cut"));
+    let redis = new_redis();
+    let lease = ms(1_500);
+    let began = Instant::now();
+    let client = redis.client();
+    let other = redis.client().election("cut");
     let election = client.election("cut").lease(Lease::renewed(lease));
     let leadership = election.campaign().await.unwrap();
     let campaigning = spawn(async move { other.campaign().await });

@@ -136,7 +136,8 @@ async fn a_dead_process_costs_one_grace_however_many_waiters_it_had() {
 /// From redisson/redisson#3730.
 #[test(paused)]
 async fn a_queue_of_only_dead_waiters_is_no_obstacle() {
-    let (redis, lease) = (new_redis(), ms(800));
+    let redis = new_redis();
+    let lease = ms(800);
     let dead = client(&redis);
     let _guard = dead.fair_mutex("f").lease(Lease::fixed(lease)).lock().await.unwrap();
     enqueue(&redis, DEAD, secs(300));
@@ -184,7 +185,8 @@ async fn an_entry_behind_a_peer_survives_the_peers_grant() {
 #[test(paused)]
 async fn giving_up_in_a_slow_moment_leaves_no_ghost() {
     let redis = new_redis();
-    let ((near, guard), far) = (held(&redis).await, client(&redis));
+    let (near, guard) = held(&redis).await;
+    let far = client(&redis);
     let slow = far.link.on(releases("f")).times(1).delay_replies(secs(3));
     let (ended, took) = timed(far.fair_mutex("f").max_wait(ms(500)).lock()).await;
     assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");
@@ -199,7 +201,8 @@ async fn giving_up_in_a_slow_moment_leaves_no_ghost() {
 #[test(paused)]
 async fn an_entry_whose_reply_was_lost_is_removed() {
     let redis = new_redis();
-    let (_held, far) = (held(&redis).await, client(&redis));
+    let _held = held(&redis).await;
+    let far = client(&redis);
     let held_back = far.link.on(acquires("f")).times(1).hold_replies();
     let caller = locking(&far.fair_mutex("f"));
     held_back.fired().await;
@@ -216,7 +219,8 @@ async fn an_entry_whose_reply_was_lost_is_removed() {
 async fn nobody_polls_fast_in_any_state() {
     let redis = new_redis();
     let _java = idle_subscriber(&redis, JAVA);
-    let ((_near, guard), far) = (held(&redis).await, client(&redis));
+    let (_near, guard) = held(&redis).await;
+    let far = client(&redis);
     enqueue(&redis, JAVA, secs(330));
     let behind = turns(&far.fair_mutex("f"), 3).await;
     queued(&redis, 4).await;

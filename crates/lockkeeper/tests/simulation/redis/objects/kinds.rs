@@ -39,7 +39,8 @@ impl Kind {
 async fn a_release_wakes_waiters_of_every_kind(held: Kind) {
     for wanted in KINDS {
         let redis = new_redis();
-        let (holder, waiter) = (redis.client(), redis.client());
+        let holder = redis.client();
+        let waiter = redis.client();
         let guard = held.lock(holder.keeper.clone()).await;
         let waiting = spawn(wanted.lock(waiter.keeper.clone()));
         sleep(ms(20)).await;
@@ -70,7 +71,8 @@ async fn a_key_of_another_kind_is_not_waited_for(layout: Layout) {
         let Err(Error::WrongKind { wanted, .. }) = rejected else {
             panic!("{rejected:?}")
         };
-        assert_eq!((wanted, took), (ObjectKind::Mutex, ROUND_TRIP));
+        assert_eq!(wanted, ObjectKind::Mutex);
+        assert_eq!(took, ROUND_TRIP);
     }
 }
 

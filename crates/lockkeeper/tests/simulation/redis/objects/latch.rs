@@ -53,7 +53,8 @@ async fn a_latch_that_expires_is_noticed_at_once() {
     redis.server().set_text("java", "1", Some(secs(2)));
     let (ended, took) = timed(redis.client().latch("java").wait()).await;
     // The waiter allows one second for a last message.
-    assert_eq!((ended.unwrap(), took), (LatchEnd::Vanished, secs(3) + ROUND_TRIP * 2));
+    assert_eq!(ended.unwrap(), LatchEnd::Vanished);
+    assert_eq!(took, secs(3) + ROUND_TRIP * 2);
 }
 
 /// The message for a newly set count is not mistaken for a removal. That holds even if a check finds the latch gone
@@ -69,7 +70,8 @@ async fn a_count_that_was_set_is_taken_for_no_removal() {
     assert_eq!(redis.network.count(&operations("java")), 3);
     redis.server().publish(CHANNEL, "0");
     let (ended, took) = timed(waiting).await;
-    assert_eq!((ended.unwrap().unwrap(), took), (LatchEnd::Open, ROUND_TRIP / 2));
+    assert_eq!(ended.unwrap().unwrap(), LatchEnd::Open);
+    assert_eq!(took, ROUND_TRIP / 2);
 }
 
 /// An opened latch is reported as open, even if it is set again before the waiter returns.
@@ -82,13 +84,16 @@ async fn an_opening_is_not_covered_by_the_next_message() {
     redis.server().publish(CHANNEL, "0");
     redis.server().publish(CHANNEL, "1");
     let (ended, took) = timed(waiting).await;
-    assert_eq!((ended.unwrap().unwrap(), took), (LatchEnd::Open, ROUND_TRIP * 3 / 2));
+    assert_eq!(ended.unwrap().unwrap(), LatchEnd::Open);
+    assert_eq!(took, ROUND_TRIP * 3 / 2);
 }
 
 /// A wait that expires during its last check reports a timeout, because the server was reachable.
 #[test(paused)]
 async fn a_last_check_without_time_left_is_no_outage() {
-    let (redis, timeout, began) = (new_redis(), secs(2), Instant::now());
+    let redis = new_redis();
+    let timeout = secs(2);
+    let began = Instant::now();
     let latch = redis.client().latch("java");
     let waiting = waiting_for_a_peer(&redis, latch.clone().max_wait(timeout)).await;
     let held = redis.network.on(operations("java")).hold_replies();
@@ -97,7 +102,8 @@ async fn a_last_check_without_time_left_is_no_outage() {
     redis.server().publish(CHANNEL, "1");
     let ended = soon("the end", waiting).await.unwrap();
     assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");
-    assert_eq!((held.times_fired(), began.elapsed()), (1, timeout));
+    assert_eq!(held.times_fired(), 1);
+    assert_eq!(began.elapsed(), timeout);
     // A longer silence is reported as unreachable.
     let (ended, took) = timed(latch.max_wait(ms(600)).wait()).await;
     assert!(matches!(ended, Err(Error::Unreachable { .. })), "{ended:?}");

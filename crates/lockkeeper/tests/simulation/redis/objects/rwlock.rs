@@ -14,7 +14,8 @@ const LEASE: Duration = ms(600);
 #[test(paused)]
 async fn nothing_is_renewed_after_the_last_release() {
     for writes in [false, true] {
-        let (redis, scope) = (new_redis(), Scope::new());
+        let redis = new_redis();
+        let scope = Scope::new();
         let client = redis.client();
         let lock = client.rwlock("a").lease(Lease::renewed(LEASE));
         let writer = if writes {
@@ -41,7 +42,8 @@ async fn nothing_is_renewed_after_the_last_release() {
 #[test(paused)]
 async fn a_flush_while_held_is_reported() {
     let redis = new_redis();
-    let (client, other) = (redis.client(), redis.client().rwlock("a"));
+    let client = redis.client();
+    let other = redis.client().rwlock("a");
     let lock = client.rwlock("a").lease(Lease::renewed(LEASE));
     for _ in 0..2 {
         redis.network.clear_log();

@@ -19,7 +19,8 @@ async fn counts(semaphore: &Semaphore) -> (i64, u32) {
 /// Sets the permits of the semaphore "leased" and of the counting semaphore "plain", as another process.
 async fn both_with(redis: &SimulatedRedis, permits: u32) -> (Semaphore, lockkeeper::CountingSemaphore) {
     let other = redis.client();
-    let (leased, plain) = (other.semaphore("leased"), other.counting_semaphore("plain"));
+    let leased = other.semaphore("leased");
+    let plain = other.counting_semaphore("plain");
     leased.try_set_permits(permits).await.unwrap();
     plain.try_set_permits(permits).await.unwrap();
     (leased, plain)
@@ -64,12 +65,15 @@ async fn no_acquire_waits_out_its_timeout_while_permits_are_free() {
 /// A release message arrives long after the waiter went back to sleep. From redisson/redisson#3573.
 #[test(paused)]
 async fn a_late_message_still_wakes_the_waiter() {
-    let (redis, delay) = (new_redis(), ms(300));
-    let ((leased, plain), waiter) = (both_with(&redis, 1).await, redis.client());
+    let redis = new_redis();
+    let delay = ms(300);
+    let (leased, plain) = both_with(&redis, 1).await;
+    let waiter = redis.client();
     let permit = leased.acquire().await.unwrap();
     plain.acquire().await.unwrap();
     waiter.link.on(Matcher::signals()).delay_replies(delay);
-    let (waiting_leased, waiting_plain) = (waiter.semaphore("leased"), waiter.counting_semaphore("plain"));
+    let waiting_leased = waiter.semaphore("leased");
+    let waiting_plain = waiter.counting_semaphore("plain");
     let releasing = async {
         sleep(ms(100)).await;
         let (freed, released) = tokio::join!(permit.unlock(), plain.release(1));
@@ -91,7 +95,8 @@ async fn a_late_message_still_wakes_the_waiter() {
 /// A zero wait is one full attempt, however slow the network is. From redisson/redisson#4033.
 #[test(paused)]
 async fn a_zero_wait_succeeds_on_a_slow_network() {
-    let (redis, zero) = (new_redis(), Duration::ZERO);
+    let redis = new_redis();
+    let zero = Duration::ZERO;
     let (leased, plain) = both_with(&redis, 1).await;
     let slow = redis.network.on(Matcher::requests()).delay_replies(secs(1));
     let permit = leased.clone().max_wait(zero).acquire().await.unwrap();
@@ -110,7 +115,8 @@ async fn a_zero_wait_succeeds_on_a_slow_network() {
 #[test(paused)]
 async fn a_lost_reply_costs_no_permit() {
     let redis = new_redis();
-    let ((leased, plain), client) = (both_with(&redis, 2).await, redis.client());
+    let (leased, plain) = both_with(&redis, 2).await;
+    let client = redis.client();
     for name in ["leased", "plain"] {
         let acquires = Matcher::kind(CallKind::Acquire).named(name);
         client.link.on(acquires).times(2).swallow_reply_then_reset();
@@ -119,65 +125,62 @@ async fn a_lost_reply_costs_no_permit() {
     let permit = client.semaphore("leased").acquire_many(2).await.unwrap();
     client.counting_semaphore("plain").acquire_many(2).await.unwrap();
     sleep(secs(5)).await;
-    assert_eq!([client.traffic("leased"), client.traffic("plain")], [[3, 0, 0]; 2]);
-    assert_eq!(
-        (counts(&leased).await, plain.available_permits().await.unwrap()),
-        ((0, 2), 0)
-    );
+    assert_eq!(client.traffic("leased"), [3, 0, 0]);
+    assert_eq!(client.traffic("plain"), [3, 0, 0]);
+    assert_eq!(counts(&leased).await, (0, 2));
+    assert_eq!(plain.available_permits().await.unwrap(), 0);
     assert_eq!(permit.unlock().await.unwrap(), Unlocked::Freed);
     plain.release(2).await.unwrap();
-    assert_eq!(
-        (counts(&leased).await, plain.available_permits().await.unwrap()),
-        ((2, 0), 2)
-    );
+    assert_eq!(counts(&leased).await, (2, 0));
+    assert_eq!(plain.available_permits().await.unwrap(), 2);
 }
 
 /// The caller is cancelled after the server granted the permits. From apache/curator#855.
 #[test(paused)]
 async fn a_cancelled_acquire_releases_its_permits() {
     let redis = new_redis();
-    let ((leased, plain), client) = (both_with(&redis, 2).await, redis.client());
+    let (leased, plain) = both_with(&redis, 2).await;
+    let client = redis.client();
     let held_back = client.link.on(Matcher::kind(CallKind::Acquire)).hold_replies();
-    let (one, other) = (client.semaphore("leased"), client.counting_semaphore("plain"));
+    let one = client.semaphore("leased");
+    let other = client.counting_semaphore("plain");
     let call = spawn(async move { drop(tokio::join!(one.acquire_many(2), other.acquire_many(2))) });
     held_back.fired_times(2).await;
-    assert_eq!(
-        (counts(&leased).await, plain.available_permits().await.unwrap()),
-        ((0, 2), 0)
-    );
+    assert_eq!(counts(&leased).await, (0, 2));
+    assert_eq!(plain.available_permits().await.unwrap(), 0);
     call.abort();
     assert!(call.await.unwrap_err().is_cancelled());
     sleep(ROUND_TRIP).await;
-    assert_eq!(
-        (counts(&leased).await, plain.available_permits().await.unwrap()),
-        ((2, 0), 2)
-    );
+    assert_eq!(counts(&leased).await, (2, 0));
+    assert_eq!(plain.available_permits().await.unwrap(), 2);
     held_back.release();
     sleep(secs(5)).await;
-    assert_eq!(
-        (counts(&leased).await, plain.available_permits().await.unwrap()),
-        ((2, 0), 2)
-    );
+    assert_eq!(counts(&leased).await, (2, 0));
+    assert_eq!(plain.available_permits().await.unwrap(), 2);
 }
 
 #[test(paused)]
 async fn a_lost_reply_counts_down_once() {
     let redis = new_redis();
-    let (client, other) = (redis.client(), redis.client().latch("lost"));
+    let client = redis.client();
+    let other = redis.client().latch("lost");
     other.try_set_count(3).await.unwrap();
     for left in (0..3).rev() {
         let lost = client.link.on(operations("lost")).swallow_reply_then_reset();
         assert_eq!(client.latch("lost").count_down().await.unwrap(), left);
-        assert_eq!((lost.times_fired(), other.count().await.unwrap()), (1, left));
+        assert_eq!(lost.times_fired(), 1);
+        assert_eq!(other.count().await.unwrap(), left);
     }
 }
 
 /// The permits of dead holders become available when their leases expire. From redisson/redisson#4462.
 #[test(paused)]
 async fn permits_of_dead_holders_return_within_a_lease() {
-    let (redis, lease) = (new_redis(), ms(1_500));
+    let redis = new_redis();
+    let lease = ms(1_500);
     let (semaphore, _) = both_with(&redis, 3).await;
-    let (clients, began) = ([(); 3].map(|()| redis.client()), Instant::now());
+    let clients = [(); 3].map(|()| redis.client());
+    let began = Instant::now();
     let permits = join_all(clients.iter().map(async |client| {
         let permit = client.semaphore("leased").lease(Lease::renewed(lease)).acquire().await;
         client.link.partition();
@@ -209,21 +212,21 @@ async fn permits_of_dead_holders_return_within_a_lease() {
 #[test(paused, model = [Fault::ResetAfterRequest, Fault::ResetInsteadOfReply])]
 async fn a_lost_release_takes_effect_once(fault: Fault) {
     let redis = new_redis();
-    let ((semaphore, _), client) = (both_with(&redis, 2).await, redis.client());
+    let (semaphore, _) = both_with(&redis, 2).await;
+    let client = redis.client();
     let permit = client.semaphore("leased").acquire_many(2).await.unwrap();
     client.link.on(releases("leased")).nth(1).inject(fault);
     assert_eq!(permit.unlock().await.unwrap(), Unlocked::Ended);
-    assert_eq!(
-        (client.traffic("leased"), counts(&semaphore).await),
-        ([1, 0, 2], (2, 0))
-    );
+    assert_eq!(client.traffic("leased"), [1, 0, 2]);
+    assert_eq!(counts(&semaphore).await, (2, 0));
 }
 
 /// Objects that are used once with a TTL leave no permanent keys. From redisson/redisson#4100.
 #[test(paused)]
 async fn names_used_once_leave_only_keys_that_end() {
     let redis = new_redis();
-    let (client, server) = (redis.client(), redis.server());
+    let client = redis.client();
+    let server = redis.server();
     let semaphore = client.semaphore("once").lease(Lease::fixed(ms(100)));
     semaphore.try_set_permits_for(2, ms(800)).await.unwrap();
     let _permit = semaphore.acquire().await.unwrap();

@@ -62,7 +62,8 @@ async fn one_name_on_two_servers_has_two_tokens() {
     let servers = [new_redis(), new_redis()];
     let [first, second] = servers.each_ref().map(|redis| redis.client().mutex("order"));
     let guard = MultiLock::new().mutex(first).mutex(second).lock().await.unwrap();
-    assert_eq!((guard.tokens().count(), guard.token_of("order")), (2, None));
+    assert_eq!(guard.tokens().count(), 2);
+    assert_eq!(guard.token_of("order"), None);
 }
 
 /// The two halves sort the servers in opposite orders, and each fills the queue of its first one.
@@ -75,7 +76,8 @@ async fn crowds_that_know_two_servers_by_other_names_are_served() {
 #[test(paused)]
 async fn a_set_gives_way_to_a_peer_that_waits_for_ever_in_the_opposite_order() {
     let redis = new_redis();
-    let (client, peer) = (redis.client(), redis.client());
+    let client = redis.client();
+    let peer = redis.client();
     let outer = peer.mutex("b").lock().await.unwrap();
     let waiting = spawn(async move { client.multi_lock(["a", "b"]).lock().await });
     wait_until("the first member", || redis.server().exists("a")).await;

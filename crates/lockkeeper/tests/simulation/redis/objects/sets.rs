@@ -16,13 +16,15 @@ use crate::fixture::{
 const LONG_WAIT: Duration = secs(180);
 
 fn a_and_b(first: &SimulatedRedis, second: &SimulatedRedis) -> MultiLock {
-    let (a, b) = (first.client().mutex("a"), second.client().mutex("b"));
+    let a = first.client().mutex("a");
+    let b = second.client().mutex("b");
     MultiLock::new().mutex(a).mutex(b)
 }
 
 #[test(paused)]
 async fn a_frozen_server_ends_the_wait_on_time_and_blocks_no_other_member() {
-    let (healthy, frozen) = (new_redis(), new_redis());
+    let healthy = new_redis();
+    let frozen = new_redis();
     let both = a_and_b(&healthy, &frozen);
     frozen.network.freeze(0);
     let (ended, took) = timed(both.clone().max_wait(secs(1)).lock()).await;
@@ -57,7 +59,8 @@ async fn a_short_wait_outlasts_a_shorter_outage() {
 
 #[test(paused)]
 async fn a_frozen_server_hides_no_loss_of_another_member_from_carry() {
-    let (healthy, frozen) = (new_redis(), new_redis());
+    let healthy = new_redis();
+    let frozen = new_redis();
     // Nothing renews these, so only the release can find the loss.
     let both = a_and_b(&healthy, &frozen).lease(Lease::fixed(LONG_WAIT));
     let guard = both.lock().await.unwrap();
@@ -71,7 +74,8 @@ async fn a_frozen_server_hides_no_loss_of_another_member_from_carry() {
 
 #[test(paused, model = [Duration::ZERO, LONG_WAIT])]
 async fn a_member_that_expires_before_the_last_grant_is_never_returned(wait: Duration) {
-    let (near, far) = (new_redis(), new_redis());
+    let near = new_redis();
+    let far = new_redis();
     let short = near.client().mutex("a").lease(Lease::fixed(ms(700)));
     let both = MultiLock::new()
         .mutex(short)
@@ -94,8 +98,10 @@ async fn a_member_that_expires_before_the_last_grant_is_never_returned(wait: Dur
 
 #[test(paused, model = [Duration::ZERO, LONG_WAIT])]
 async fn a_slow_server_spends_nothing_of_the_fixed_lease_on_another(wait: Duration) {
-    let (near, far) = (new_redis(), new_redis());
-    let (short, slow) = (near.client().mutex("a").lease(Lease::fixed(secs(1))), far.client());
+    let near = new_redis();
+    let far = new_redis();
+    let short = near.client().mutex("a").lease(Lease::fixed(secs(1)));
+    let slow = far.client();
     let whole = short.lock().await.unwrap().remaining();
     slow.link.set_latency(ms(150));
     let both = MultiLock::new().mutex(short).mutex(slow.mutex("b")).max_wait(wait);
@@ -130,7 +136,8 @@ async fn a_lease_that_outlasts_only_one_round_trip_is_granted(count: usize) {
 #[test(paused)]
 async fn a_member_that_is_lost_during_the_wait_for_another_is_acquired_again() {
     let redis = new_redis();
-    let (client, other) = (redis.client(), redis.client());
+    let client = redis.client();
+    let other = redis.client();
     let both = client.multi_lock(["a", "b"]).lease(Lease::renewed(ms(90)));
     let held = other.mutex("b").lock().await.unwrap();
     let waiting = spawn(async move { both.lock().await });
@@ -185,7 +192,8 @@ async fn of_two_callers_that_only_try_one_succeeds() {
 #[test(paused, model = LAYOUTS)]
 async fn a_multi_mutex_on_a_quorum_has_the_layout_of_its_names(layout: Layout) {
     let redis = SimulatedRedis::quorum(3, layout);
-    let (client, other) = (redis.client(), redis.client());
+    let client = redis.client();
+    let other = redis.client();
     let _both = client.multi_lock(["a", "b"]).layout(layout).lock().await.unwrap();
     for name in ["a", "b"] {
         let busy = other.mutex(name).try_lock().await;
@@ -197,7 +205,8 @@ async fn a_multi_mutex_on_a_quorum_has_the_layout_of_its_names(layout: Layout) {
 #[test(paused)]
 async fn the_requests_for_a_thousand_names_grow_only_with_their_number() {
     let redis = new_redis();
-    let (client, other) = (redis.client(), redis.client());
+    let client = redis.client();
+    let other = redis.client();
     let names = Vec::from_iter((0..1_000).map(|number| format!("{number:03}")));
     let busy = join_all(
         names
@@ -256,7 +265,8 @@ async fn a_waiter_beside_a_waiting_set_joins_the_queue() {
 
 #[test(paused, model = [ms(100), secs(1)])]
 async fn a_busy_member_does_not_hide_an_unreachable_one(wait: Duration) {
-    let (busy, dead) = (new_redis(), new_redis());
+    let busy = new_redis();
+    let dead = new_redis();
     let _held = busy.client().mutex("a").lock().await.unwrap();
     let _refusing = dead.network.on(Matcher::any()).refuse_connections();
     let result = a_and_b(&busy, &dead).max_wait(wait).lock().await;
@@ -265,7 +275,8 @@ async fn a_busy_member_does_not_hide_an_unreachable_one(wait: Duration) {
 
 #[test(paused)]
 async fn a_wait_that_ends_during_the_first_attempts_has_timed_out() {
-    let (busy, slow) = (new_redis(), new_redis());
+    let busy = new_redis();
+    let slow = new_redis();
     let _held = busy.client().mutex("a").lock().await.unwrap();
     let _late = slow.network.on(acquires("b")).delay_replies(ms(200));
     let result = a_and_b(&busy, &slow).max_wait(ms(100)).lock().await;
@@ -277,7 +288,8 @@ async fn a_wait_that_ends_during_the_first_attempts_has_timed_out() {
 
 #[test(paused)]
 async fn a_wait_that_ends_during_a_retry_may_have_had_an_effect() {
-    let (near, far) = (new_redis(), new_redis());
+    let near = new_redis();
+    let far = new_redis();
     let _refused = far.network.on(acquires("b")).nth(1).refuse_connections();
     far.network.set_latency(ms(100));
     let error = a_and_b(&near, &far).max_wait(ms(150)).lock().await.unwrap_err();

@@ -16,7 +16,8 @@ const CLOSE_POLL: Duration = ms(5);
 #[test(paused)]
 async fn a_direct_attempt_reports_that_the_keeper_closed() {
     let redis = SimulatedRedis::new(Layout::Redisson);
-    let (client, other) = (redis.client(), redis.client());
+    let client = redis.client();
+    let other = redis.client();
     let _held = other.mutex("seat").lock().await.unwrap();
     let slow = client.link.on(acquires("seat")).times(1).hold_requests();
     let direct = locking(&client.mutex("seat"));
@@ -44,7 +45,8 @@ async fn closing_waits_for_attempts_on_their_way() {
     assert!(!closing.is_finished());
     slow.release();
     let (report, took) = timed(closing).await;
-    assert_eq!((report.unwrap().timed_out, took), (false, CLOSE_POLL));
+    assert!(!report.unwrap().timed_out);
+    assert_eq!(took, CLOSE_POLL);
     assert!(!redis.server().exists("seat"));
     assert!(matches!(direct.await.unwrap(), Err(Error::Closed)));
 }
@@ -73,7 +75,8 @@ async fn a_release_that_the_server_refused_is_not_reported_as_freed() {
     client.link.on(releases("seat")).refuse(Refusal::Permission);
     let (report, took) = timed(client.close()).await;
     assert!(redis.server().exists("seat"));
-    assert_eq!((report.freed, report.unconfirmed), (vec![], vec!["seat".to_owned()]));
+    assert_eq!(report.freed, [""; 0]);
+    assert_eq!(report.unconfirmed, ["seat"]);
     assert_eq!(took, guard.view().margin() + CLOSE_POLL);
 }
 
@@ -81,7 +84,8 @@ async fn a_release_that_the_server_refused_is_not_reported_as_freed() {
 #[test(paused, model = ["mutex", "fair", "write", "read", "permit", "multi"])]
 async fn closing_does_not_wait_for_a_server_that_was_never_asked(kind: &'static str) {
     let redis = SimulatedRedis::new(Layout::Redisson);
-    let (client, wait) = (redis.client(), ms(300));
+    let client = redis.client();
+    let wait = ms(300);
     redis.network.stop(0);
     let waited = unreachable_after(async {
         match kind {
@@ -95,7 +99,8 @@ async fn closing_does_not_wait_for_a_server_that_was_never_asked(kind: &'static 
     })
     .await;
     let (report, took) = timed(client.close()).await;
-    assert_eq!((waited, report), (wait, CloseReport::default()));
+    assert_eq!(waited, wait);
+    assert_eq!(report, CloseReport::default());
     assert!(took <= CLOSE_POLL, "{took:?}");
 }
 
@@ -103,7 +108,8 @@ async fn closing_does_not_wait_for_a_server_that_was_never_asked(kind: &'static 
 #[test(paused)]
 async fn close_within_keeps_its_timeout_despite_a_queue_entry() {
     let redis = SimulatedRedis::new(Layout::Redisson);
-    let (client, other) = (redis.client(), redis.client());
+    let client = redis.client();
+    let other = redis.client();
     let held = other.fair_mutex("seat").lock().await.unwrap();
     let waiting = locking(&client.fair_mutex("seat").max_wait(secs(2)));
     redis.wait_for_subscriber("seat").await;
@@ -111,7 +117,9 @@ async fn close_within_keeps_its_timeout_despite_a_queue_entry() {
     redis.network.freeze(0);
     waiting.await.unwrap().unwrap_err();
     let (report, took) = timed(client.close_within(ms(200))).await;
-    assert_eq!((report.timed_out, report.freed.len(), took), (true, 0, ms(200)));
+    assert!(report.timed_out);
+    assert_eq!(report.freed.len(), 0);
+    assert_eq!(took, ms(200));
     redis.network.thaw(0);
     held.unlock().await.unwrap();
     assert!(!client.close_within(secs(10)).await.timed_out);
@@ -123,7 +131,8 @@ async fn closing_ends_calls_that_the_server_leaves_unanswered() {
     let redis = SimulatedRedis::new(Layout::Redisson);
     let client = redis.client_from(Keeper::builder().unreachable_after(secs(600)));
     let mutex = client.mutex("seat").lease(Lease::fixed(secs(600)));
-    let (guard, election) = (mutex.lock().await.unwrap(), client.election("scheduler"));
+    let guard = mutex.lock().await.unwrap();
+    let election = client.election("scheduler");
     let held = client.link.on(Matcher::requests()).hold_requests();
     let extending = spawn(async move { timed(guard.extend(secs(900))).await });
     let asking = spawn(async move { timed(election.leader()).await });
@@ -145,7 +154,9 @@ async fn closing_in_a_black_hole_ends_on_time_and_is_honest() {
     let guard = client.mutex("stuck").lock().await.unwrap();
     client.link.partition();
     let (report, took) = timed(client.close_within(ms(400))).await;
-    assert_eq!((report.timed_out, took), (true, ms(400)));
-    assert_eq!((report.freed.len(), report.unconfirmed), (0, vec!["stuck".to_owned()]));
+    assert!(report.timed_out);
+    assert_eq!(took, ms(400));
+    assert_eq!(report.freed.len(), 0);
+    assert_eq!(report.unconfirmed, ["stuck"]);
     assert_eq!(guard.state(), HoldState::Lost(LossReason::KeeperClosed));
 }

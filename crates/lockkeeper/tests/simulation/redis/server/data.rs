@@ -10,7 +10,9 @@ use crate::fixture::{LAYOUTS, ROUND_TRIP, SimulatedRedis, locking, ms, secs, soo
 #[test(paused, model = LAYOUTS)]
 async fn a_flush_while_held_is_reported_and_tokens_rise(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
-    let (client, other, asked) = (redis.client(), redis.client(), Instant::now());
+    let client = redis.client();
+    let other = redis.client();
+    let asked = Instant::now();
     let lease = Lease::renewed(ms(1500));
     let guard = client.mutex("flushed").lease(lease).lock().await.unwrap();
     let waiting = locking(&other.mutex("flushed").lease(lease));
@@ -32,7 +34,8 @@ async fn a_flush_while_held_is_reported_and_tokens_rise(layout: Layout) {
 async fn releasing_an_expired_lock_returns_at_once(layout: Layout) {
     for is_taken in [false, true] {
         let redis = SimulatedRedis::new(layout);
-        let (client, other) = (redis.client(), redis.client());
+        let client = redis.client();
+        let other = redis.client();
         let mutex = client.mutex("expired").lease(Lease::fixed(ms(200)));
         let guard = mutex.lock().await.unwrap();
         sleep(ms(200)).await;
@@ -58,7 +61,9 @@ async fn releasing_an_expired_lock_returns_at_once(layout: Layout) {
 #[test(paused, model = LAYOUTS)]
 async fn a_clock_that_is_put_forward_costs_the_hold_and_reports_it(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
-    let (client, other, asked) = (redis.client(), redis.client(), Instant::now());
+    let client = redis.client();
+    let other = redis.client();
+    let asked = Instant::now();
     let guard = client.mutex("a").lease(Lease::renewed(secs(6))).lock().await.unwrap();
     redis.server().step_clock_forward(secs(60));
     let next = other.mutex("a").try_lock().await.unwrap();

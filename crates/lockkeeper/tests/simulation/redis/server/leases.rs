@@ -28,7 +28,8 @@ fn assert_no_lease<T>(outcome: Result<T, Error>, duration: Duration) {
 #[test(paused, model = LAYOUTS)]
 async fn durations_that_are_no_lease_are_rejected_before_anything_is_sent(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
-    let (client, other) = (redis.client(), redis.client());
+    let client = redis.client();
+    let other = redis.client();
     let mutex = client.mutex("lease");
     let invalid_leases = [
         Duration::ZERO,

@@ -37,12 +37,17 @@ fn outages() -> impl Iterator<Item = (Outage, Layout)> {
 /// late, and the keeper recovers. From redisson/redisson#2790, etcd-io/etcd#10111 and leandromoreira/redlock-rb#108.
 #[test(paused, model = outages())]
 async fn waits_end_on_time(row: (Outage, Layout)) {
-    let ((outage, layout), wait_timeout, request_timeout) = (row, ms(900), ms(300));
+    let (outage, layout) = row;
+    let wait_timeout = ms(900);
+    let request_timeout = ms(300);
     let redis = SimulatedRedis::new(layout);
-    let (client, holder) = (redis.client_within(request_timeout), redis.client());
+    let client = redis.client_within(request_timeout);
+    let holder = redis.client();
     let guard = holder.mutex("held").lease(Lease::fixed(secs(60))).lock().await.unwrap();
     let mutex = |name: &str| client.mutex(name).max_wait(wait_timeout);
-    let (held, free, tried) = (mutex("held"), mutex("free"), mutex("tried"));
+    let held = mutex("held");
+    let free = mutex("free");
+    let tried = mutex("tried");
     let zero = mutex("zero").max_wait(Duration::ZERO);
     let polled = mutex("polled").polling(Polling::every(ms(40)));
     let ((waited, took), (free, polled, tried, zero)) = tokio::join!(timed(held.lock()), async {
@@ -56,14 +61,15 @@ async fn waits_end_on_time(row: (Outage, Layout)) {
         )
     });
     assert!(waited.is_err(), "{waited:?}");
-    assert_eq!([took, free, polled], [wait_timeout; 3]);
-    assert_eq!([tried, zero], [request_timeout; 2]);
+    assert_eq!(took, wait_timeout);
+    assert_eq!(free, wait_timeout);
+    assert_eq!(polled, wait_timeout);
+    assert_eq!(tried, request_timeout);
+    assert_eq!(zero, request_timeout);
     redis.network.heal_all();
     let (again, took) = timed(client.mutex("afterwards").lock()).await;
-    assert_eq!(
-        (again.unwrap().unlock().await.unwrap(), took),
-        (Unlocked::Freed, ROUND_TRIP)
-    );
+    assert_eq!(again.unwrap().unlock().await.unwrap(), Unlocked::Freed);
+    assert_eq!(took, ROUND_TRIP);
     drop(guard);
     sleep(secs(2)).await;
     redis.assert_nothing_left().await;
@@ -73,7 +79,8 @@ async fn waits_end_on_time(row: (Outage, Layout)) {
 #[test(paused, model = LAYOUTS)]
 async fn polling_ends_on_time_on_a_slow_network(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
-    let (holder, waiter) = (redis.client(), redis.client());
+    let holder = redis.client();
+    let waiter = redis.client();
     let _guard = holder.mutex("polled").lock().await.unwrap();
     waiter.link.on(acquires("polled")).delay_replies(ms(50));
     let polling = Polling::every(ms(10)).growing(2.0, secs(1));
@@ -86,7 +93,8 @@ async fn polling_ends_on_time_on_a_slow_network(layout: Layout) {
 #[test(paused, model = LAYOUTS)]
 async fn a_cancelled_wait_leaves_the_holder_alone(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
-    let (holder, waiter) = (redis.client(), redis.client());
+    let holder = redis.client();
+    let waiter = redis.client();
     let guard = holder.mutex("left").lock().await.unwrap();
     let waiting = locking(&waiter.mutex("left"));
     redis.wait_for_subscriber("left").await;
@@ -105,8 +113,11 @@ async fn a_cancelled_wait_leaves_the_holder_alone(layout: Layout) {
 /// Each call distinguishes busy, unreachable, lost and not held. From leandromoreira/redlock-rb#108.
 #[test(paused, model = LAYOUTS)]
 async fn each_outcome_has_an_error_of_its_own(layout: Layout) {
-    let (redis, request_timeout, wait) = (SimulatedRedis::new(layout), ms(200), ms(400));
-    let (client, other) = (redis.client_within(request_timeout), redis.client());
+    let redis = SimulatedRedis::new(layout);
+    let request_timeout = ms(200);
+    let wait = ms(400);
+    let client = redis.client_within(request_timeout);
+    let other = redis.client();
     let held = other.mutex("typed").lock().await.unwrap();
     let mutex = client.mutex("typed").max_wait(wait);
     let busy = mutex.try_lock().await;
@@ -147,7 +158,9 @@ async fn each_outcome_has_an_error_of_its_own(layout: Layout) {
 #[test(paused, model = LAYOUTS)]
 async fn a_server_that_pauses_for_a_lease_costs_the_hold_and_reports_it(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
-    let (client, other, asked) = (redis.client(), redis.client(), Instant::now());
+    let client = redis.client();
+    let other = redis.client();
+    let asked = Instant::now();
     let mutex = client.mutex("paused").lease(Lease::renewed(ms(900)));
     let guard = mutex.lock().await.unwrap();
     let deadline = Instant::now() + guard.remaining();

@@ -43,7 +43,8 @@ async fn a_lasting_refusal_is_reported_at_once_and_never_retried(refusal: Refusa
     }
     sleep(ms(1_600)).await;
     assert_eq!(client.traffic("denied"), [2, 0, 0]);
-    assert_eq!((held.state(), client.traffic("held")), (HoldState::Held, [1, 5, 0]));
+    assert_eq!(held.state(), HoldState::Held);
+    assert_eq!(client.traffic("held"), [1, 5, 0]);
     refusing.remove();
     drop(mutex.try_lock().await.unwrap());
 }
@@ -70,7 +71,8 @@ async fn a_transient_refusal_is_waited_for(refusal: Refusal) {
     refusing.remove();
     let (both, took) = timed(async { (extending.await, waiting.await) }).await;
     assert!(took <= secs(1) + ROUND_TRIP, "the longest pause, but {took:?}");
-    let (held, (guard, _)) = (both.0.unwrap().unwrap(), both.1.unwrap().unwrap());
+    let held = both.0.unwrap().unwrap();
+    let (guard, _) = both.1.unwrap().unwrap();
     assert!(held.remaining() > secs(38));
     assert_eq!(held.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);

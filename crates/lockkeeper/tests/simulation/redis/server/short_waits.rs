@@ -45,8 +45,11 @@ async fn a_wait_without_time_for_an_answer_is_no_outage(object: &'static str) {
 /// A server that has answered during the wait is unreachable only after a response timeout of silence.
 #[test(paused, model = [(400, false), (1_700, false), (2_100, true)])]
 async fn a_slow_last_reply_is_no_outage(row: (u64, bool)) {
-    let (redis, (silence, is_outage), wait) = (SimulatedRedis::new(Layout::Redisson), row, secs(5));
-    let (client, holder) = (redis.client(), redis.client());
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let (silence, is_outage) = row;
+    let wait = secs(5);
+    let client = redis.client();
+    let holder = redis.client();
     let _held = holder.mutex("a").lock().await.unwrap();
     let mutex = client.mutex("a").polling(Polling::every(ms(50))).max_wait(wait);
     let (ended, ()) = tokio::join!(mutex.lock(), async {
@@ -54,11 +57,8 @@ async fn a_slow_last_reply_is_no_outage(row: (u64, bool)) {
         redis.network.freeze(0);
     });
     let error = ended.unwrap_err();
-    assert_eq!(
-        (error.is_unreachable(), error.is_busy()),
-        (is_outage, !is_outage),
-        "{error:?}"
-    );
+    assert_eq!(error.is_unreachable(), is_outage, "{error:?}");
+    assert_eq!(error.is_busy(), !is_outage, "{error:?}");
 }
 
 /// The second caller sends nothing, and learns from the requests of the first.
@@ -67,10 +67,8 @@ async fn a_waiter_behind_another_caller_reports_what_that_meets() {
     let redis = SimulatedRedis::new(Layout::Redisson);
     let client = redis.client();
     let behind = async |name| {
-        let (first, second) = (
-            client.mutex(name).max_wait(secs(1)),
-            client.mutex(name).max_wait(ms(600)),
-        );
+        let first = client.mutex(name).max_wait(secs(1));
+        let second = client.mutex(name).max_wait(ms(600));
         tokio::join!(biased; first.lock(), second.lock()).1.unwrap_err()
     };
     let refusing = client

@@ -36,7 +36,8 @@ async fn releases_before_the_subscriptions_are_seen_at_once(layout: Layout) {
     // A larger number would exceed the attempts that a keeper has in flight, and need another round trip.
     for count in [1, 128] {
         let redis = SimulatedRedis::new(layout);
-        let (holder, waiter) = (redis.client(), redis.client());
+        let holder = redis.client();
+        let waiter = redis.client();
         let names = Vec::from_iter((0..count).map(|number| format!("gap{number}")));
         let guards = join_all(names.iter().map(async |name| holder.mutex(name).lock().await.unwrap())).await;
         let held_back = waiter.link.on(subscriptions()).hold_requests();
@@ -58,7 +59,8 @@ async fn releases_before_the_subscriptions_are_seen_at_once(layout: Layout) {
 #[test(paused, model = LAYOUTS)]
 async fn a_failed_subscription_does_not_poison_the_name(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
-    let (holder, waiter) = (redis.client(), redis.client_within(ms(300)));
+    let holder = redis.client();
+    let waiter = redis.client_within(ms(300));
     let guard = holder.mutex("poison").lock().await.unwrap();
     let stuck = waiter.link.on(subscriptions()).black_hole();
     let mutex = waiter.mutex("poison");
@@ -80,13 +82,15 @@ async fn a_failed_subscription_does_not_poison_the_name(layout: Layout) {
 #[test(paused)]
 async fn a_waiter_does_not_wait_for_the_channel_of_hand_offs() {
     let redis = SimulatedRedis::new(Layout::Redisson);
-    let (holder, waiter) = (redis.client(), redis.client_within(secs(10)));
+    let holder = redis.client();
+    let waiter = redis.client_within(secs(10));
     let handoffs = subscriptions().containing("lockkeeper_queue");
     let held_back = waiter.link.on(handoffs).hold_requests();
     let guard = holder.mutex("a").lock().await.unwrap();
     let waiting = locking(&waiter.mutex("a"));
     redis.wait_for_subscriber("a").await;
-    assert_eq!((held_back.times_fired(), waiter.traffic("a")[0]), (1, 2));
+    assert_eq!(held_back.times_fired(), 1);
+    assert_eq!(waiter.traffic("a")[0], 2);
     assert_eq!(pass(guard, waiting).await, ROUND_TRIP * 2);
 
     sleep(secs(1)).await;
@@ -105,9 +109,12 @@ async fn a_waiter_does_not_wait_for_the_channel_of_hand_offs() {
 #[test(paused, model = LAYOUTS)]
 async fn a_wait_that_times_out_leaves_the_other_subscriptions(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
-    let (holder, waiter) = (redis.client(), redis.client());
+    let holder = redis.client();
+    let waiter = redis.client();
     let lock = async |name| holder.mutex(name).lock().await.unwrap();
-    let (_given_up, first, second) = (lock("given-up").await, lock("first").await, lock("second").await);
+    let _given_up = lock("given-up").await;
+    let first = lock("first").await;
+    let second = lock("second").await;
     let waiting = ["first", "second"].map(|name| locking(&waiter.mutex(name)));
     let brief = waiter.mutex("given-up").max_wait(ms(30));
     assert_eq!(times_out_after(brief.lock()).await, ms(30));
@@ -123,7 +130,8 @@ async fn a_wait_that_times_out_leaves_the_other_subscriptions(layout: Layout) {
 #[test(paused, model = LAYOUTS)]
 async fn a_waiter_that_gave_up_leaves_nothing(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
-    let (holder, waiter) = (redis.client(), redis.client());
+    let holder = redis.client();
+    let waiter = redis.client();
     let guard = holder.mutex("stale").lock().await.unwrap();
     let mutex = waiter.mutex("stale");
     assert_eq!(times_out_after(mutex.clone().max_wait(ms(200)).lock()).await, ms(200));
@@ -151,7 +159,8 @@ async fn polling_makes_no_signal_traffic(layout: Layout) {
     // The holder polls too. It would otherwise subscribe when the mutex yields.
     let [holder, waiter] = [redis.client(), redis.client()].map(|client| client.mutex("polled").polling(polling));
     for _ in 0..10 {
-        let (guard, waiting) = (holder.lock().await.unwrap(), locking(&waiter));
+        let guard = holder.lock().await.unwrap();
+        let waiting = locking(&waiter);
         sleep(ms(20)).await;
         pass(guard, waiting).await;
     }
@@ -163,7 +172,8 @@ async fn polling_makes_no_signal_traffic(layout: Layout) {
 #[test(paused, model = LAYOUTS)]
 async fn an_idle_keeper_forgets_its_names(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
-    let (holder, waiter) = (redis.client(), redis.client());
+    let holder = redis.client();
+    let waiter = redis.client();
     let know = || [&holder, &waiter].map(|client| format!("{:?}", client.keeper).contains("forgotten"));
     let lease = Lease::renewed(secs(1));
     let guard = holder.mutex("forgotten").lease(lease).lock().await.unwrap();
@@ -179,7 +189,8 @@ async fn an_idle_keeper_forgets_its_names(layout: Layout) {
 #[test(paused, model = LAYOUTS)]
 async fn a_release_while_the_subscription_is_broken_is_found(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
-    let (holder, waiter) = (redis.client(), redis.client());
+    let holder = redis.client();
+    let waiter = redis.client();
     let guard = holder.mutex("cut").lock().await.unwrap();
     let waiting = locking(&waiter.mutex("cut"));
     redis.wait_for_subscriber("cut").await;

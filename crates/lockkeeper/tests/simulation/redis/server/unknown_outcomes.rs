@@ -15,14 +15,16 @@ async fn assert_try_is_unknown(client: &Client, name: &str) {
     let (outcome, took) = timed(client.mutex(name).lease(MINUTE).try_lock()).await;
     let error = outcome.unwrap_err();
     assert!(error.is_unreachable() && !error.is_busy(), "{error:?}");
-    assert_eq!((error.effect(), took), (Effect::Possible, ms(200)));
+    assert_eq!(error.effect(), Effect::Possible);
+    assert_eq!(took, ms(200));
 }
 
 /// The grant arrives after its caller was cancelled. From redisson/redisson#2714.
 #[test(paused, model = LAYOUTS)]
 async fn a_cancelled_acquire_is_released_and_not_renewed(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
-    let (client, other) = (redis.client(), redis.client());
+    let client = redis.client();
+    let other = redis.client();
     let held_back = client.link.on(acquires("cancelled")).hold_replies();
     let call = locking(&client.mutex("cancelled").lease(Lease::renewed(ms(600))));
     held_back.fired().await;
@@ -45,7 +47,8 @@ async fn a_cancelled_acquire_is_released_and_not_renewed(layout: Layout) {
 #[test(paused, model = LAYOUTS)]
 async fn a_slow_reply_leaves_one_hold(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
-    let (client, other) = (redis.client_within(ms(250)), redis.client());
+    let client = redis.client_within(ms(250));
+    let other = redis.client();
     let slow = client.link.on(acquires("slow")).times(1).delay_replies(ms(500));
     let call = locking(&client.mutex("slow"));
     slow.fired().await;
@@ -53,12 +56,14 @@ async fn a_slow_reply_leaves_one_hold(layout: Layout) {
     let (guard, _) = call.await.unwrap().unwrap();
     assert_eq!(client.traffic("slow"), [2, 0, 0]);
     let seen = redis.server().inspect("slow");
-    assert_eq!((seen.holders.len(), seen.holders[0].holds), (1, 1));
+    assert_eq!(seen.holders.len(), 1);
+    assert_eq!(seen.holders[0].holds, 1);
     assert_eq!(
         [&first, &seen].map(|found| &*found.holders[0].owner),
         [guard.owner(); 2]
     );
-    assert_eq!([first.token, seen.token], [Some(guard.token()); 2], "one grant");
+    assert_eq!(first.token, Some(guard.token()), "one grant");
+    assert_eq!(seen.token, Some(guard.token()), "one grant");
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     drop(other.mutex("slow").try_lock().await.unwrap());
 }
@@ -114,7 +119,8 @@ async fn an_acquire_that_runs_late_is_refused(layout: Layout) {
 #[test(paused, model = LAYOUTS)]
 async fn an_acquire_that_arrives_after_its_own_release_is_undone(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
-    let (client, use_by) = (redis.client(), Instant::now() + RESPONSE_TIMEOUT);
+    let client = redis.client();
+    let use_by = Instant::now() + RESPONSE_TIMEOUT;
     let slow = client.link.on(acquires("fresh")).nth(1).hold_requests();
     client.link.on(acquires("fresh")).cut_after_request();
     let guard = client.mutex("fresh").lease(MINUTE).lock().await.unwrap();
@@ -152,13 +158,15 @@ async fn a_release_without_a_reply_is_retried(layout: Layout) {
 #[test(paused, model = LAYOUTS)]
 async fn a_renewal_without_answer_is_retried_and_never_takes_again(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
-    let (client, asked) = (redis.client_within(ms(150)), Instant::now());
+    let client = redis.client_within(ms(150));
+    let asked = Instant::now();
     let mutex = client.mutex("renewed").lease(Lease::renewed(ms(1500)));
     let guard = mutex.lock().await.unwrap();
     let trusted = guard.remaining() + ROUND_TRIP;
     client.link.on(renewals("renewed")).swallow_reply_then_reset();
     sleep_until(asked + ms(900)).await;
-    assert_eq!((guard.state(), client.traffic("renewed")), (HoldState::Held, [1, 2, 0]));
+    assert_eq!(guard.state(), HoldState::Held);
+    assert_eq!(client.traffic("renewed"), [1, 2, 0]);
     let retried = client.link.calls(&renewals("renewed"))[1].at;
     assert_eq!(guard.remaining(), retried + trusted - redis.network.now());
     redis.server().remove("renewed");

@@ -62,7 +62,8 @@ async fn long_after_an_outage() {
 #[test(paused)]
 async fn a_try_asks_while_a_subscription_hangs() {
     let redis = SimulatedRedis::new(Layout::Redisson);
-    let (client, other) = (client_with_short_timeouts(&redis), redis.client());
+    let client = client_with_short_timeouts(&redis);
+    let other = redis.client();
     let _held = other.mutex("seat").lock().await.unwrap();
     let hanging = client.link.on(Matcher::kind(CallKind::Subscribe)).black_hole();
     let _waiting = locking(&client.mutex("seat"));

@@ -220,7 +220,8 @@ async fn a_keeper_that_never_connected_closes_and_drops_its_function() {
 async fn a_blocked_credentials_function_stops_no_renewal() {
     let server = server_with_user();
     let (_unblock_on_drop, blocked) = mpsc::channel::<()>();
-    let (blocked, blocks) = (Mutex::new(blocked), Arc::new(AtomicBool::new(false)));
+    let blocked = Mutex::new(blocked);
+    let blocks = Arc::new(AtomicBool::new(false));
     let must_block = Arc::clone(&blocks);
     let builder = Keeper::builder().credentials(move |_| {
         if must_block.swap(false, Ordering::SeqCst) {
@@ -278,7 +279,8 @@ async fn a_client_of_the_driver_gives_address_password_and_database() {
 
 #[test(wire)]
 async fn a_url_that_does_not_fit_the_server_gets_a_remedy() {
-    let (single, node) = (RedisServer::start(), RedisServer::builder().cluster_node().start());
+    let single = RedisServer::start();
+    let node = RedisServer::builder().cluster_node().start();
     for (url, remedy) in [
         (format!("redis+cluster://{}", single.address()), "use redis://"),
         (format!("redis://{}/16", single.address()), "lower database number"),

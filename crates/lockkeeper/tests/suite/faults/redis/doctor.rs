@@ -239,7 +239,8 @@ async fn reports_tokens_ahead(url: &str) -> Vec<bool> {
 async fn a_high_water_mark_that_leads_the_clock_is_found_under_the_prefix() {
     let server = RedisServer::start();
     advance_high_water_mark(&server, &format!("{CLOCK_KEY}shop:")).await;
-    let (bare, shop) = (server.url(), server.url() + "?prefix=shop:");
+    let bare = server.url();
+    let shop = server.url() + "?prefix=shop:";
     let keeper = Keeper::connect(&with_parameters(&bare, LONG_CONNECT)).await.unwrap();
     drop(keeper.mutex("a").try_lock().await.unwrap());
     assert_eq!(

@@ -91,7 +91,8 @@ async fn redissons_keys_are_recognised_and_unrelated_keys_are_not() {
         ]
     );
     let lock = &found["lock"];
-    assert_eq!((lock.holders[0].owner.as_str(), lock.holders[0].holds), (JAVA, 2));
+    assert_eq!(lock.holders[0].owner.as_str(), JAVA);
+    assert_eq!(lock.holders[0].holds, 2);
     assert_eq!(lock.token.unwrap().get(), 7);
     assert_eq!(
         found["line"].waiting[0].owner, JAVA,
@@ -159,7 +160,8 @@ async fn values_larger_than_a_lock_are_not_read() {
     assert_eq!(with_foreign(&keeper).await["stock"].kind, Some(ObjectKind::Number));
     // Inspecting the key by name reports its Redis type.
     let found = keeper.inspect("pages").await.unwrap();
-    assert_eq!((found.kind, found.holders.len()), (Some(ObjectKind::Other("hash")), 0));
+    assert_eq!(found.kind, Some(ObjectKind::Other("hash")));
+    assert_eq!(found.holders.len(), 0);
 }
 
 #[test(wire, multi_thread)]

@@ -43,7 +43,8 @@ async fn assert_held(other: &Keeper, layout: Layout, names: &[String], restricti
 
 #[test(stores = SHARDED)]
 async fn holds_that_are_renewed_together_stay_held(restriction: Restriction) {
-    let (redis, clock) = (ManagedRedis::start(restriction).await, SteeredClock::running());
+    let redis = ManagedRedis::start(restriction).await;
+    let clock = SteeredClock::running();
     let connect = async || {
         Keeper::builder()
             .clock(clock.clone())
@@ -51,7 +52,9 @@ async fn holds_that_are_renewed_together_stay_held(restriction: Restriction) {
             .await
             .unwrap()
     };
-    let (keeper, other, lease) = (connect().await, connect().await, Lease::renewed(HOUR));
+    let keeper = connect().await;
+    let other = connect().await;
+    let lease = Lease::renewed(HOUR);
     let mut names = names();
     let write = async |name| keeper.rwlock(format!("{name}/w")).lease(lease).write().await.unwrap();
     let guards = join_all(names.iter().map(write)).await;
@@ -178,7 +181,8 @@ async fn a_missing_command_that_is_needed_is_named() {
 #[test(timed = [Restriction::RoutesByFirstKey, Restriction::IgnoresHashTags])]
 async fn confirmation_by_replicas_is_refused_behind_a_proxy(restriction: Restriction) {
     let redis = ManagedRedis::start(restriction).await;
-    let (url, cause) = (format!("{}?replicas=1", redis.url()), "replicas needs a single server");
+    let url = format!("{}?replicas=1", redis.url());
+    let cause = "replicas needs a single server";
     assert_refused(Keeper::connect(&url).await, cause);
     // A lazy keeper cannot fail when it is created, so its calls must.
     let lazy = Keeper::connect_lazy(&url).unwrap();

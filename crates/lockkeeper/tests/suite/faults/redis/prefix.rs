@@ -15,7 +15,8 @@ async fn connect(url: &str, prefix: &str) -> Keeper {
 }
 
 async fn listed(keeper: &Keeper, pattern: &str) -> Vec<String> {
-    let (mut scan, mut names) = (keeper.scan(pattern).unwrap(), Vec::new());
+    let mut scan = keeper.scan(pattern).unwrap();
+    let mut names = Vec::new();
     while let Some(found) = scan.next().await.unwrap() {
         names.push(found.name);
     }
@@ -57,7 +58,8 @@ async fn prefixes_keep_names_apart(topology: Topology) {
     several.unlock().await.unwrap();
 
     let found = shop.inspect("a").await.unwrap();
-    assert_eq!((&*found.name, &*found.holders[0].owner), ("a", one.owner()));
+    assert_eq!(&*found.name, "a");
+    assert_eq!(&*found.holders[0].owner, one.owner());
     assert!(shop.force_unlock("a").await.unwrap());
     assert!(blog.force_unlock_holder("a", other.owner()).await.unwrap());
     assert_eq!(listed(&bare, "*").await, [""; 0]);
@@ -68,8 +70,10 @@ async fn waiters_listen_on_the_channels_of_the_prefixed_name() {
     let server = RedisServer::start();
     let url = server.url();
     let (shop, bare) = tokio::join!(connect(&url, "shop:"), connect(&url, ""));
-    let (latch, same_latch) = (shop.latch("ready"), bare.latch("shop:ready"));
-    let (mutex, guard) = (shop.mutex("a"), bare.mutex("shop:a").lock().await.unwrap());
+    let latch = shop.latch("ready");
+    let same_latch = bare.latch("shop:ready");
+    let mutex = shop.mutex("a");
+    let guard = bare.mutex("shop:a").lock().await.unwrap();
     same_latch.try_set_count(1).await.unwrap();
 
     let release = async {

@@ -139,7 +139,8 @@ async fn each_prefix_has_its_own_clock_key() {
         let url = with_parameters(&server.url(), &format!("prefix={prefix}"));
         Keeper::connect(&url).await.unwrap()
     };
-    let (shop, blog) = (connect("shop:").await, connect("blog:").await);
+    let shop = connect("shop:").await;
+    let blog = connect("blog:").await;
     lock_once(&blog, "a", Layout::Redisson).await;
     let high_water_mark = put_clock_ahead(&server, &format!("{CLOCK_KEY}blog:")).await;
     assert!(lock_once(&shop, "a", Layout::Redisson).await.get() < high_water_mark);
@@ -152,7 +153,8 @@ async fn a_grant_record_is_renewed_and_expires_with_its_hold() {
     let keeper = Keeper::connect(&server.url()).await.unwrap();
     let lease = Lease::fixed(HOUR);
     let plain = keeper.mutex("plain").layout(Layout::Plain).lease(lease);
-    let (plain, writer) = (plain.lock().await.unwrap(), keeper.rwlock("write").lease(lease));
+    let plain = plain.lock().await.unwrap();
+    let writer = keeper.rwlock("write").lease(lease);
     let writer = writer.write().await.unwrap();
     plain.extend(HOUR * 10).await.unwrap();
     writer.extend(HOUR * 10).await.unwrap();

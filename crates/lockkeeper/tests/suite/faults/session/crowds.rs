@@ -21,10 +21,8 @@ const MAX_BYTES_PER_CALLER: usize = 8_000;
 
 /// A namespace, a keeper whose traffic its relay counts, and a keeper for everything else.
 async fn two_keepers(store: SessionStore) -> (RelayedNamespace, Keeper, Keeper) {
-    let (namespace, parameters) = (
-        RelayedNamespace::on(store).await,
-        "response-timeout=2s&connect-timeout=30s",
-    );
+    let namespace = RelayedNamespace::on(store).await;
+    let parameters = "response-timeout=2s&connect-timeout=30s";
     let (keeper, other) = tokio::join!(namespace.relayed(parameters), namespace.direct(parameters));
     (namespace, keeper, other)
 }
@@ -64,9 +62,11 @@ impl Inside {
 /// Queues fair waiters, calls `disturb`, and checks that they are served one at a time and in their order.
 async fn serve_fair_waiters(keeper: &Keeper, other: &Keeper, count: usize, disturb: impl AsyncFn()) {
     let guard = other.fair_mutex("hot").lock().await.unwrap();
-    let (mut waiters, inside) = (JoinSet::new(), Inside::default());
+    let mut waiters = JoinSet::new();
+    let inside = Inside::default();
     for _ in 0..count {
-        let (mutex, inside) = (keeper.fair_mutex("hot").max_wait(LONG_TIMEOUT * 2), inside.clone());
+        let mutex = keeper.fair_mutex("hot").max_wait(LONG_TIMEOUT * 2);
+        let inside = inside.clone();
         waiters.spawn(async move {
             let guard = mutex.lock().await.unwrap();
             inside.write().await;
@@ -108,15 +108,18 @@ async fn a_long_queue_keeps_its_order_when_the_connection_breaks(store: SessionS
 async fn readers_do_not_each_read_the_queue(store: SessionStore) {
     let (namespace, keeper, other) = two_keepers(store).await;
     let guard = other.rwlock("hot").write().await.unwrap();
-    let (mut waiters, inside) = (JoinSet::new(), Inside::default());
-    let (lock, writer) = (keeper.rwlock("hot").max_wait(LONG_TIMEOUT * 2), inside.clone());
+    let mut waiters = JoinSet::new();
+    let inside = Inside::default();
+    let lock = keeper.rwlock("hot").max_wait(LONG_TIMEOUT * 2);
+    let writer = inside.clone();
     waiters.spawn(async move {
         let _guard = lock.write().await.unwrap();
         writer.write().await;
     });
     has_waiters(&other, 1).await;
     for _ in 1..CALLERS {
-        let (lock, inside) = (keeper.rwlock("hot").max_wait(LONG_TIMEOUT * 2), inside.clone());
+        let lock = keeper.rwlock("hot").max_wait(LONG_TIMEOUT * 2);
+        let inside = inside.clone();
         waiters.spawn(async move {
             let _guard = lock.read().await.unwrap();
             inside.read().await;

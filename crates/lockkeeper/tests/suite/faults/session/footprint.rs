@@ -115,15 +115,14 @@ async fn a_session_on_zookeeper_stays_far_below_what_the_servers_can_close() {
 async fn a_keeper_deletes_the_containers_that_it_has_emptied_and_no_other_parent() {
     let (namespace, client) = lazy_namespace().await;
     for (name, mode) in [("curator", CreateMode::Container), ("kazoo", CreateMode::Persistent)] {
-        let (path, options) = (namespace.path(name), mode.with_acls(Acls::anyone_all()));
+        let path = namespace.path(name);
+        let options = mode.with_acls(Acls::anyone_all());
         let root = CreateMode::Persistent.with_acls(Acls::anyone_all());
         client.mkdir(&namespace.root, &root).await.unwrap();
         client.create(&path, &[], &options).await.unwrap();
     }
-    let (keeper, other) = (
-        tolerant_keeper(&namespace.url()).await,
-        tolerant_keeper(&namespace.url()).await,
-    );
+    let keeper = tolerant_keeper(&namespace.url()).await;
+    let other = tolerant_keeper(&namespace.url()).await;
     let use_once = async |name: String| keeper.mutex(name).lock().await.unwrap().unlock().await.unwrap();
     let names = (0..300).map(|number| format!("row{number}"));
     join_all(
@@ -225,7 +224,8 @@ async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(store: SessionSto
     };
 
     // On ZooKeeper, the record of this process leaves an empty container.
-    let (earlier, holder) = (connect(true).await, connect(false).await);
+    let earlier = connect(true).await;
+    let holder = connect(false).await;
     let guard = holder.mutex("held").lock().await.unwrap();
     earlier.semaphore("declared").try_set_permits(1).await.unwrap();
     for (semaphore, seconds) in [("lasting", 3_600), ("expired", 2)] {

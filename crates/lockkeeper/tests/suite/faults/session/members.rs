@@ -98,7 +98,8 @@ async fn a_holder_that_is_cut_off_with_a_follower_stops_before_the_next_starts(s
     let follower = (ensemble.leader().await + 1) % 3;
     let connector = Client::connector().with_session_timeout(Duration::from_secs(5));
     let trusting = connector.connect(&ensemble.address(follower).to_string()).await;
-    let (trusting, ephemeral) = (trusting.unwrap(), CreateMode::Ephemeral.with_acls(Acls::anyone_all()));
+    let trusting = trusting.unwrap();
+    let ephemeral = CreateMode::Ephemeral.with_acls(Acls::anyone_all());
     trusting.create("/trusting", &[], &ephemeral).await.unwrap();
 
     cut_off_holder(&ensemble, follower).await;
@@ -123,7 +124,8 @@ async fn a_holder_that_is_cut_off_with_the_leader_stops_before_the_next_starts(s
 /// Both keepers use the member that fails, and the fault outlasts their sessions' timeout.
 #[test(multi_thread, long = MemberFault::wait_for_copies())]
 async fn a_hold_and_its_queue_survive_the_fault_of_one_member((store, fault): (Store, MemberFault)) {
-    let (ensemble, session_timeout) = (quick_to_elect(store).await, Duration::from_secs(15));
+    let ensemble = quick_to_elect(store).await;
+    let session_timeout = Duration::from_secs(15);
     let mut last_token = None;
     for (after_leader, role) in ["the leader", "a follower"].into_iter().enumerate() {
         let member = (ensemble.leader().await + after_leader) % 3;

@@ -32,7 +32,8 @@ async fn enqueue(keeper: &Keeper, name: &str) -> JoinHandle<Result<MutexGuard, E
 /// Like [`enqueue`], in the session of another lease.
 async fn enqueue_for(keeper: &Keeper, name: &str, lease: Lease) -> JoinHandle<Result<MutexGuard, Error>> {
     let waiters = async || keeper.inspect(name).await.unwrap().waiting.len();
-    let (before, mutex) = (waiters().await, keeper.mutex(name).lease(lease).max_wait(LONG_TIMEOUT));
+    let before = waiters().await;
+    let mutex = keeper.mutex(name).lease(lease).max_wait(LONG_TIMEOUT);
     let waiter = tokio::spawn(async move { mutex.lock().await });
     wait_until("a new waiter", LONG_TIMEOUT, async || waiters().await > before).await;
     waiter

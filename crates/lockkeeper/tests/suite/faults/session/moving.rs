@@ -19,10 +19,8 @@ struct Row {
 #[test(multi_thread, stores = [ETCD], long = [ZOOKEEPER, SessionStore::Postgres])]
 async fn neighbouring_stages_of_a_move_exclude_and_fence_each_other(store: SessionStore) {
     let redis = RedisServer::start();
-    let (old, new) = (
-        redis.url(),
-        with_parameters(&RelayedNamespace::on(store).await.url(), LASTING),
-    );
+    let old = redis.url();
+    let new = with_parameters(&RelayedNamespace::on(store).await.url(), LASTING);
     let row = Mutex::<Row>::default();
     let process = async |urls: [Option<&String>; 2]| {
         let keepers = join_all(urls.map(|url| OptionFuture::from(url.map(|url| Keeper::connect(url))))).await;

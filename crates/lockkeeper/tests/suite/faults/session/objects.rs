@@ -33,10 +33,8 @@ async fn warm_relayed(namespace: &RelayedNamespace) -> Keeper {
 #[test(multi_thread, wire = SessionStore::ALL)]
 async fn a_count_down_whose_reply_is_lost_counts_once(store: SessionStore) {
     let namespace = RelayedNamespace::on(store).await;
-    let (latch, other) = (
-        warm_relayed(&namespace).await.latch("l"),
-        namespace.keeper().await.latch("l"),
-    );
+    let latch = warm_relayed(&namespace).await.latch("l");
+    let other = namespace.keeper().await.latch("l");
     other.try_set_count(2).await.unwrap();
     namespace.relay.hold_replies_from(write(store));
     let (left, ()) = tokio::join!(latch.count_down(), async {
@@ -45,7 +43,8 @@ async fn a_count_down_whose_reply_is_lost_counts_once(store: SessionStore) {
         assert!(other.try_set_count(2).await.unwrap());
         namespace.lose_replies();
     });
-    assert_eq!((left.unwrap(), other.count().await.unwrap()), (1, 2));
+    assert_eq!(left.unwrap(), 1);
+    assert_eq!(other.count().await.unwrap(), 2);
     namespace.wait_for_cleanup(RECEIPTS).await;
 }
 
@@ -111,7 +110,8 @@ async fn competing_count_downs_all_succeed_and_leave_nothing(store: SessionStore
     let (end, counts) = tokio::join!(timeout(LONG_TIMEOUT, latch.wait()), join_all(callers));
     let mut counts = counts.concat();
     counts.sort_unstable();
-    assert_eq!((end.unwrap().unwrap(), counts), (LatchEnd::Open, (0..1_200).collect()));
+    assert_eq!(end.unwrap().unwrap(), LatchEnd::Open);
+    assert_eq!(counts, (0..1_200).collect::<Vec<_>>());
     namespace.wait_for_cleanup("done").await;
     namespace.wait_for_cleanup(RECEIPTS).await;
 }

@@ -56,10 +56,12 @@ async fn a_restored_backup_revives_no_released_entry(store: Store) {
     let ensemble = Ensemble::start(store, 1).await;
     let url = ensemble.fresh_url();
     let keeper = Keeper::connect(&url).await.unwrap();
-    let (lease, semaphore) = (Lease::renewed(LONG), keeper.semaphore("permits").permits(3));
+    let lease = Lease::renewed(LONG);
+    let semaphore = keeper.semaphore("permits").permits(3);
     // The waiter uses another kind of mutex, so it waits in the store and not in the process.
     let kept = keeper.fair_mutex("kept").lease(lease).lock().await;
-    let (kept, kept_permit) = (kept.unwrap(), semaphore.clone().lease(lease).acquire().await.unwrap());
+    let kept = kept.unwrap();
+    let kept_permit = semaphore.clone().lease(lease).acquire().await.unwrap();
     let waiter = enqueue(&keeper, "kept").await;
     assert!(runs(&hourly(&keeper, "job")).await.unwrap());
     let mutex = keeper.mutex("a/mutex").lock().await.unwrap();

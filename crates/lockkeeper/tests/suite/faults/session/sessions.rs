@@ -11,8 +11,10 @@ use crate::fixture::{HOUR, LASTING, RelayedNamespace, SessionStore, spawn};
 
 #[test(multi_thread, timed = SessionStore::ALL)]
 async fn a_silent_holder_keeps_each_lock_for_its_own_lease(store: SessionStore) {
-    let (namespace, lease) = (RelayedNamespace::on(store).await, Duration::from_secs(3));
-    let (holder, other) = (namespace.relayed(LASTING).await, namespace.keeper().await);
+    let namespace = RelayedNamespace::on(store).await;
+    let lease = Duration::from_secs(3);
+    let holder = namespace.relayed(LASTING).await;
+    let other = namespace.keeper().await;
     let long = holder.mutex("long").lease(Lease::renewed(HOUR)).lock().await.unwrap();
     let short = holder.mutex("short").lease(Lease::renewed(lease)).lock().await.unwrap();
     namespace.relay.hold();
@@ -27,7 +29,8 @@ async fn a_silent_holder_keeps_each_lock_for_its_own_lease(store: SessionStore) 
 #[test(multi_thread, long = SessionStore::ALL)]
 async fn a_silent_server_is_no_busy_lock(store: SessionStore) {
     let namespace = RelayedNamespace::on(store).await;
-    let (holder, keeper) = (namespace.keeper().await, namespace.relayed("connect-timeout=2s").await);
+    let holder = namespace.keeper().await;
+    let keeper = namespace.relayed("connect-timeout=2s").await;
     let _held = holder.mutex("a").lock().await.unwrap();
     let mutex = keeper
         .mutex("a")
@@ -46,7 +49,8 @@ async fn a_silent_server_is_no_busy_lock(store: SessionStore) {
 #[test(multi_thread, long = SessionStore::ALL.into_iter().filter(|store| matches!(store, SessionStore::Consensus(_))))]
 async fn a_waiter_that_is_no_longer_polled_leaves_the_queue_if_its_watch_breaks(store: SessionStore) {
     let namespace = RelayedNamespace::on(store).await;
-    let (holder, keeper) = (namespace.keeper().await, namespace.relayed("connect-timeout=2s").await);
+    let holder = namespace.keeper().await;
+    let keeper = namespace.relayed("connect-timeout=2s").await;
     let _held = holder.mutex("a").lock().await.unwrap();
     let mutex = keeper.mutex("a").lease(Lease::renewed(Duration::from_secs(4)));
     let mut stalled = Box::pin(mutex.lock());
@@ -65,20 +69,20 @@ async fn an_outage_is_reported_with_the_address_and_the_name(store: SessionStore
     let keeper = namespace.relayed(LASTING).await;
     namespace.relay.hold();
     let waited = keeper.mutex("a").max_wait(Duration::from_millis(600)).lock().await;
-    let (message, address) = (waited.unwrap_err().to_string(), namespace.relay.address().to_string());
+    let message = waited.unwrap_err().to_string();
+    let address = namespace.relay.address().to_string();
     assert!(message.contains(&address) && message.contains("\"a\""), "{message}");
 }
 
 #[test(multi_thread, wire = [super::ETCD, SessionStore::Postgres])]
 async fn only_a_holder_has_the_session_of_a_long_lease(store: SessionStore) {
     let namespace = RelayedNamespace::on(store).await;
-    let (keeper, other) = (namespace.keeper().await, namespace.keeper().await);
+    let keeper = namespace.keeper().await;
+    let other = namespace.keeper().await;
     let election =
         |keeper: &lockkeeper::Keeper, candidate| keeper.election("a").candidate(candidate).lease(Lease::renewed(HOUR));
-    let (first, next) = (
-        election(&other, "first").campaign().await.unwrap(),
-        election(&keeper, "next"),
-    );
+    let first = election(&other, "first").campaign().await.unwrap();
+    let next = election(&keeper, "next");
     let waiter = spawn(async move { next.campaign().await });
     has_waiters(&other, "a", 1).await;
     let left = other.inspect("a").await.unwrap().waiting[0].time_left.unwrap();
@@ -90,7 +94,8 @@ async fn only_a_holder_has_the_session_of_a_long_lease(store: SessionStore) {
     first.unlock().await.unwrap();
     let guard = waiter.await.unwrap().unwrap();
     let leader = other.election("a").leader().await.unwrap().unwrap();
-    assert_eq!((&*leader.candidate, leader.term), ("next", Some(guard.token())));
+    assert_eq!(&*leader.candidate, "next");
+    assert_eq!(leader.term, Some(guard.token()));
     assert!(
         leader.time_left.unwrap().min(guard.remaining()) > HOUR / 2,
         "{leader:?}"

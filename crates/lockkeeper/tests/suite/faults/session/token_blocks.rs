@@ -14,7 +14,8 @@ const NAME: &str = "turns";
 async fn the_next_grant_lies_above_the_whole_block(store: SessionStore) {
     let namespace = RelayedNamespace::on(store).await;
     // The hand-off budget never ends on a stopped clock.
-    let (clock, url) = (SteeredClock::running(), with_parameters(&namespace.url(), LASTING));
+    let clock = SteeredClock::running();
+    let url = with_parameters(&namespace.url(), LASTING);
     clock.stop();
     let keeper = Keeper::builder().clock(clock).connect(&url).await.unwrap();
     let other = namespace.keeper().await;
@@ -26,7 +27,8 @@ async fn the_next_grant_lies_above_the_whole_block(store: SessionStore) {
     assert!(queue.iter_mut().all(|locking| locking.now_or_never().is_none()));
     assert_eq!(direct.unlock().await.unwrap(), Unlocked::Freed);
     let mut guard = soon("the first of the run", queue.remove(0)).await.unwrap();
-    let (outsider, first) = (enqueue(&other, NAME).await, guard.token().get());
+    let outsider = enqueue(&other, NAME).await;
+    let first = guard.token().get();
     assert!(first % 64 == 0 || store == SessionStore::Postgres, "token {first}");
     for turn in 1..block {
         assert_eq!(guard.unlock().await.unwrap(), Unlocked::HandedOff);

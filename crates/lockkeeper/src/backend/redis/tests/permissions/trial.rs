@@ -231,7 +231,9 @@ impl Trial {
     /// Acquires, retries, waits, renews and releases, also with other clients' keys present.
     async fn held(&self, kind: &'static ObjectSpec, name: &str) {
         let target = self.target(kind, name);
-        let (first, second, third) = (owner(), owner(), owner());
+        let first = owner();
+        let second = owner();
+        let third = owner();
 
         // A token ahead of the clock gets an entry in the clock key, and removes the old one.
         self.admin(&["SET", target.peer_token_key(), "4000000000000000"]).await;
@@ -294,7 +296,8 @@ impl Trial {
     /// Runs the steps that are specific to one kind.
     async fn special(&self, kind: &'static ObjectSpec) {
         let target = self.target(kind, "special");
-        let (first, second) = (owner(), owner());
+        let first = owner();
+        let second = owner();
 
         match kind {
             spec if [&MUTEX, &PLAIN_MUTEX].contains(&spec) => {
@@ -410,7 +413,8 @@ impl Trial {
         let lease_ms = 9_000;
 
         for last in [BarrierAction::Open { lease_ms }, BarrierAction::Leave { lease_ms }] {
-            let (first, second) = (owner(), owner());
+            let first = owner();
+            let second = owner();
             for (lease_ms, acts, party) in [(5_000, false, &first), (9_000, true, &second)] {
                 act(
                     BarrierAction::Arrive {
@@ -448,7 +452,8 @@ impl Trial {
             spec if spec == &SEMAPHORE => OwnerSource::new().next_permits(1),
             _ => owner(),
         };
-        let (first, second) = (ids(), ids());
+        let first = ids();
+        let second = ids();
 
         for life_ms in [None, Some(60_000)] {
             act(Action::TrySetPermits { permits: 2, life_ms }).await;

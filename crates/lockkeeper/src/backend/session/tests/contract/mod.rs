@@ -88,10 +88,12 @@ async fn a_store_inspects_a_long_queue_like_its_model(flavour: Flavour) {
 }
 
 async fn compare(flavour: Flavour, seed: u64) {
-    let (real, model) = (answers(Real(flavour), seed).await, answers(Model(flavour), seed).await);
+    let real = answers(Real(flavour), seed).await;
+    let model = answers(Model(flavour), seed).await;
     if let Some(step) = (0..real.len()).find(|&step| real[step] != model[step]) {
         let before = real[step.saturating_sub(5)..step].join("\n");
-        let (real, model) = (&real[step], &model[step]);
+        let real = &real[step];
+        let model = &model[step];
         panic!("LOCKKEEPER_SEED={seed}, after\n{before}\nstore: {real}\nmodel: {model}");
     }
 }

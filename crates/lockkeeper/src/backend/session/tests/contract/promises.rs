@@ -17,7 +17,8 @@ use crate::base::owner::Owner;
 use crate::engine::Cursor;
 
 pub(super) async fn check_all(subject: &Subject) {
-    let (one, other) = (subject.open().await, subject.open().await);
+    let one = subject.open().await;
+    let other = subject.open().await;
 
     // A read that may lag takes one of several states at random.
     for round in 0..8 {
@@ -74,7 +75,8 @@ async fn a_read_includes_what_it_must(one: &dyn Session, other: &dyn Session, na
 
     add(other, name, "b", Role::Mutex).await;
     add(other, name, "c", Role::Mutex).await;
-    let (first, second) = (read(true, false).await, read(true, false).await);
+    let first = read(true, false).await;
+    let second = read(true, false).await;
     assert!(first.starts_with('a') && second.starts_with(&first) && "abc".starts_with(&second));
     assert_eq!(read(false, false).await, "abc");
     assert_eq!(read(true, false).await, "abc", "a read went back");
@@ -86,7 +88,8 @@ async fn a_read_includes_what_it_must(one: &dyn Session, other: &dyn Session, na
 async fn a_key_is_never_used_again(one: &dyn Session, other: &dyn Session) {
     let name = name("keys");
     let old = add(one, &name, "a", Role::Mutex).await;
-    assert_eq!((remove(one, &old).await, remove(one, &old).await), (1, 0));
+    assert_eq!(remove(one, &old).await, 1);
+    assert_eq!(remove(one, &old).await, 0);
     let new = add(one, &name, "a", Role::Mutex).await;
     assert_eq!(remove(other, &old).await, 0, "a late removal hit a later entry");
     assert!(one.has_added(&new) && !other.has_added(&new));
@@ -295,7 +298,8 @@ async fn calls_without_a_session_work(subject: &Subject, session: &dyn Session) 
     assert!(driver.round_trips() > before);
 
     let found = access.inspect(&name).await.unwrap().entries.remove(0);
-    assert_eq!((found.text.as_deref(), found.token), (Some("web-7 é"), added.token));
+    assert_eq!(found.text.as_deref(), Some("web-7 é"));
+    assert_eq!(found.token, added.token);
     assert!(found.session.is_some() && !found.is_foreign);
     assert!(found.time_left.is_none_or(|left| left <= session.proof().timeout));
 

@@ -191,7 +191,8 @@ impl Walk<'_> {
         let mut entries = snapshot.entries.clone();
         entries.sort_by_cached_key(|entry| (entry.owner.as_str().to_owned(), entry.role.word()));
         let keys = |entries: &[Entry]| BTreeSet::from_iter(entries.iter().map(|entry| entry.key.clone()));
-        let (old_keys, new_keys) = (keys(&seen.entries), keys(&entries));
+        let old_keys = keys(&seen.entries);
+        let new_keys = keys(&entries);
 
         // ZooKeeper reports 0 for a name whose parent is gone, from which no grant takes a token.
         if let Some(last) = seen.latest.as_ref().filter(|_| !entries.is_empty()) {

@@ -43,7 +43,8 @@ fn describe(step: &Step, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         Step::Renew(entries) => {
             f.write_str("renew")?;
             entries.iter().try_for_each(|entry| {
-                let (lease_ms, longest) = (entry.lease_ms, entry.longest_ms);
+                let lease_ms = entry.lease_ms;
+                let longest = entry.longest_ms;
                 write!(
                     f,
                     " [{}, lease {lease_ms} of {longest}]",

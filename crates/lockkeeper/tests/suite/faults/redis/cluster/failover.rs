@@ -15,10 +15,12 @@ use crate::fixture::HOUR;
 #[test(stores, multi_thread)]
 async fn a_slot_that_moves_takes_its_locks_along() {
     let cluster = tolerant_cluster(3).await;
-    let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
+    let first = keeper(&cluster).await;
+    let second = keeper(&cluster).await;
     let slot = cluster.slot("{moving}").await;
     let index = cluster.first_master_of(slot);
-    let (from, to) = (cluster.master(index), cluster.master((index + 1) % 3));
+    let from = cluster.master(index);
+    let to = cluster.master((index + 1) % 3);
     let held = first.mutex("{moving}:held").lock().await.unwrap();
     let waiting = tokio::spawn({
         let mutex = second.mutex("{moving}:held");
@@ -48,7 +50,8 @@ async fn a_slot_that_moves_takes_its_locks_along() {
 #[test(timed, multi_thread)]
 async fn an_orderly_failover_keeps_held_locks() {
     let cluster = RedisCluster::start(3, true).await;
-    let ((first, clock), second) = (steered_keeper(&cluster).await, keeper(&cluster).await);
+    let (first, clock) = steered_keeper(&cluster).await;
+    let second = keeper(&cluster).await;
     let name = name_on(&cluster, 0).await;
     let lease = Lease::renewed(HOUR);
     let held = first.mutex(&name).lease(lease).lock().await.unwrap();
@@ -69,7 +72,8 @@ async fn an_orderly_failover_keeps_held_locks() {
 async fn a_master_that_dies_is_replaced_and_the_others_continue() {
     let cluster = RedisCluster::start(3, true).await;
     let keeper = keeper(&cluster).await;
-    let (name, other) = (name_on(&cluster, 0).await, name_on(&cluster, 1).await);
+    let name = name_on(&cluster, 0).await;
+    let other = name_on(&cluster, 1).await;
     keeper.mutex(&name).lock().await.unwrap().unlock().await.unwrap();
     cluster.master(0).kill();
     let guard = keeper.mutex(&other).lock().await.unwrap();
@@ -136,7 +140,8 @@ async fn holds_of_other_shards_are_renewed_beside_a_frozen_one() {
     let cluster = RedisCluster::start(3, false).await;
     let keeper = keeper(&cluster).await;
     let lease = Lease::renewed(Duration::from_secs(6));
-    let (mut frozen, mut healthy) = (Vec::new(), Vec::new());
+    let mut frozen = Vec::new();
+    let mut healthy = Vec::new();
     for name in names_in_slots_of_their_own(&cluster, 300).await {
         let guard = keeper.mutex(&name).lease(lease).lock().await.unwrap();
         match cluster.first_master_of(cluster.slot(&name).await) {
@@ -173,7 +178,8 @@ async fn a_queued_waiter_is_served_after_an_orderly_failover() {
     let mut waiting = JoinSet::new();
     for count in 1..=4 {
         let keeper = keeper(&cluster).await;
-        let (mutex, holders) = (keeper.mutex(&name), Arc::clone(&holders));
+        let mutex = keeper.mutex(&name);
+        let holders = Arc::clone(&holders);
         waiting.spawn(async move {
             let guard = mutex.lock().await.unwrap();
             let before = holders.fetch_add(1, Ordering::SeqCst);

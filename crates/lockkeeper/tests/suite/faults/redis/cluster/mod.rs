@@ -70,7 +70,8 @@ async fn a_cluster_node_behind_a_single_server_url_is_reported() {
 #[test(stores, multi_thread)]
 async fn every_name_is_locked_on_its_own_shard() {
     let cluster = tolerant_cluster(3).await;
-    let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
+    let first = keeper(&cluster).await;
+    let second = keeper(&cluster).await;
     for number in 0..30 {
         let name = match number % 3 {
             0 => format!("order:{number}"),
@@ -97,7 +98,8 @@ async fn every_name_is_locked_on_its_own_shard() {
 #[test(stores, multi_thread)]
 async fn waiters_on_every_shard_are_woken_by_messages_of_their_shard() {
     let cluster = tolerant_cluster(3).await;
-    let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
+    let first = keeper(&cluster).await;
+    let second = keeper(&cluster).await;
     for index in 0..3 {
         let name = name_on(&cluster, index).await;
         let guard = first.mutex(&name).lease(Lease::fixed(SOON * 4)).lock().await.unwrap();
@@ -131,14 +133,17 @@ async fn waiters_on_every_shard_are_woken_by_messages_of_their_shard() {
 #[test(stores, multi_thread)]
 async fn read_write_locks_live_on_the_shard_of_their_name() {
     let cluster = tolerant_cluster(3).await;
-    let ((first, clock), second) = (steered_keeper(&cluster).await, keeper(&cluster).await);
+    let (first, clock) = steered_keeper(&cluster).await;
+    let second = keeper(&cluster).await;
     let mut renewed = Vec::new();
     for index in 0..3 {
         let plain = name_on(&cluster, index).await;
         for name in [plain.clone(), format!("{{{plain}}}:tagged")] {
             let lease = Lease::renewed(HOUR);
-            let (lock, other) = (first.rwlock(&name).lease(lease), second.rwlock(&name));
-            let (reader, beside) = (lock.read().await.unwrap(), other.read().await.unwrap());
+            let lock = first.rwlock(&name).lease(lease);
+            let other = second.rwlock(&name);
+            let reader = lock.read().await.unwrap();
+            let beside = other.read().await.unwrap();
             assert!(exists(cluster.master(index), &name).await);
             let (reader, error) = reader.try_upgrade().await.unwrap_err().into_parts();
             assert!(matches!(error, Error::Busy { .. }), "{error:?}");
@@ -178,7 +183,8 @@ async fn read_write_locks_live_on_the_shard_of_their_name() {
 #[test(stores, multi_thread)]
 async fn semaphores_and_latches_live_on_the_shards_of_their_names() {
     let cluster = tolerant_cluster(3).await;
-    let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
+    let first = keeper(&cluster).await;
+    let second = keeper(&cluster).await;
     for index in 0..3 {
         let plain = name_on(&cluster, index).await;
         for name in [format!("{plain} leased"), format!("{{{plain}}}:leased")] {

@@ -39,7 +39,8 @@ async fn all_become_free(cluster: &RedisCluster, names: &[String; 3]) {
 #[test(long, multi_thread)]
 async fn names_of_all_shards_are_taken_together_renewed_and_freed() {
     let cluster = RedisCluster::start(3, false).await;
-    let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
+    let first = keeper(&cluster).await;
+    let second = keeper(&cluster).await;
     let names = names(&cluster).await;
     let lease = Lease::renewed(Duration::from_secs(2));
     let all = first.multi_lock(&names).lease(lease).lock().await.unwrap();
@@ -69,7 +70,8 @@ async fn names_of_all_shards_are_taken_together_renewed_and_freed() {
 #[test(stores, multi_thread)]
 async fn one_busy_name_on_any_shard_leaves_the_others_free() {
     let cluster = tolerant_cluster(3).await;
-    let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
+    let first = keeper(&cluster).await;
+    let second = keeper(&cluster).await;
     let names = names(&cluster).await;
     for (index, name) in names.iter().enumerate() {
         let single = second.mutex(name).lease(Lease::fixed(SOON * 4)).lock().await.unwrap();
@@ -147,7 +149,8 @@ async fn a_wait_that_is_dropped_anywhere_holds_nothing() {
 #[test(long, multi_thread)]
 async fn a_shard_that_is_down_keeps_no_name_of_the_others() {
     let cluster = RedisCluster::start(3, false).await;
-    let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
+    let first = keeper(&cluster).await;
+    let second = keeper(&cluster).await;
     let names = names(&cluster).await;
     let held = first
         .multi_lock(&names)
@@ -181,7 +184,8 @@ async fn waits_for(keeper: &Keeper, name: &str, waiting: u32) {
 #[test(stores, multi_thread)]
 async fn barriers_live_on_the_shards_of_their_names() {
     let cluster = tolerant_cluster(3).await;
-    let (first, second) = (keeper(&cluster).await, keeper(&cluster).await);
+    let first = keeper(&cluster).await;
+    let second = keeper(&cluster).await;
     for index in 0..3 {
         let plain = name_on(&cluster, index).await;
         for name in [plain.clone(), format!("{{{plain}}}:tagged")] {

@@ -274,7 +274,8 @@ async fn a_keeper_ends_after_its_waiters_were_cancelled() {
         waiting.iter().for_each(tokio::task::JoinHandle::abort);
     }
     wait_until("the other keeper's connections alone", SOON, async || {
-        let (clients, channels) = (server.client_list().await.len(), server.pubsub_channels().await);
+        let clients = server.client_list().await.len();
+        let channels = server.pubsub_channels().await;
         if clients <= before && channels.is_empty() {
             Ok(())
         } else {

@@ -75,10 +75,9 @@ async fn every_kind_of_hold_names_its_process() {
     for name in ["mutex", "plain", "fair", "fenced", "write", "leader", "read", "permit"] {
         let found = keeper.inspect(name).await.unwrap();
         let process = found.holders[0].process.clone().expect(name);
-        assert_eq!(
-            (&*process.program, process.pid, process.connected),
-            ("a@b:c", std::process::id(), None)
-        );
+        assert_eq!(&*process.program, "a@b:c");
+        assert_eq!(process.pid, std::process::id());
+        assert_eq!(process.connected, None);
         let candidate = (name == "leader").then(|| format!("{}:{}", process.host, process.pid));
         assert_eq!(found.candidate, candidate);
         let age = found.holders[0].held_for;
@@ -124,7 +123,8 @@ async fn foreign_holders_and_hostile_records_are_harmless() {
     )
     .await;
     let java = seen(&server.url(), "java").await;
-    assert_eq!((java.process, java.held_for), (None, None));
+    assert_eq!(java.process, None);
+    assert_eq!(java.held_for, None);
 
     execute(&server, RECORD, &format!("\u{1b}[2J\n\u{202e}{DEAD_NAME}")).await;
     is_described(&server.url(), "dead", "_[2J__orders on web-7 (pid 4211)").await;

@@ -36,7 +36,8 @@ async fn blocking_code_does_not_starve_renewal() {
 #[test(multi_thread, timed)]
 async fn a_black_hole_within_the_lease_does_not_end_the_hold() {
     let redis = ProxiedRedis::new(Layout::Redisson);
-    let (keeper, lease) = (redis.far_keeper(ms(100)).await, ms(1500));
+    let keeper = redis.far_keeper(ms(100)).await;
+    let lease = ms(1500);
     let guard = keeper.mutex("hole").lease(Lease::renewed(lease)).lock().await.unwrap();
     let hole = redis.proxy().on(Matcher::any()).black_hole();
     hole.fired().await;

@@ -13,7 +13,8 @@ const NAME: &str = "baton";
 
 /// Locks behind another caller of the same keeper. Such a holder expects waiters, so its release hands off at once.
 async fn lock_after_waiting(mutex: &Mutex) -> MutexGuard {
-    let (guard, mut second) = (mutex.lock().await.unwrap(), Box::pin(mutex.lock()));
+    let guard = mutex.lock().await.unwrap();
+    let mut second = Box::pin(mutex.lock());
     assert!((&mut second).now_or_never().is_none());
     guard.unlock().await.unwrap();
     soon("the freed lock", second).await.unwrap()
@@ -29,7 +30,8 @@ async fn a_message_hands_the_lock_to_the_first_connected_waiter() {
     };
     let doomed = Proxy::start(redis.server().address());
     let dead = Keeper::connect(&doomed.url()).await.unwrap();
-    let (first, last) = (redis.direct().await, redis.behind_proxy().await);
+    let first = redis.direct().await;
+    let last = redis.behind_proxy().await;
     let guard = lock_after_waiting(&first.mutex(NAME)).await;
     let buried = locking(&dead.mutex(NAME));
     queued(1).await;

@@ -20,8 +20,10 @@ async fn is_free_soon(other: &Mutex, what: &str) {
 #[test(multi_thread, wire)]
 async fn a_guard_is_given_up_in_another_thread() {
     let redis = ProxiedRedis::new(Layout::Redisson);
-    let (keeper, other) = (redis.direct().await, redis.direct().await);
-    let (mutex, other) = (redis.mutex(&keeper, "moved"), redis.mutex(&other, "moved"));
+    let keeper = redis.direct().await;
+    let other = redis.direct().await;
+    let mutex = redis.mutex(&keeper, "moved");
+    let other = redis.mutex(&other, "moved");
 
     // Unlocked on a runtime of its own in another thread.
     let guard = mutex.lock().await.unwrap();
@@ -132,7 +134,8 @@ async fn a_guard_may_be_dropped_in_any_thread() {
     let embedded = Keeper::embedded();
     let embedded_peer = embedded.embedded_peer().unwrap();
     for (keeper, peer) in [(redis_keeper, redis_peer), (embedded, embedded_peer)] {
-        let (mutex, other) = (redis.mutex(&keeper, "thread"), redis.mutex(&peer, "thread"));
+        let mutex = redis.mutex(&keeper, "thread");
+        let other = redis.mutex(&peer, "thread");
         let taken = async || soon("the lock", mutex.lock()).await.unwrap();
 
         let guard = taken().await;

@@ -38,7 +38,8 @@ async fn a_peers_messages_show_how_its_latch_ended() {
 #[test(stores, multi_thread)]
 async fn a_latch_that_opened_while_disconnected_is_seen_after_reconnecting() {
     let redis = ProxiedRedis::new(Layout::Redisson);
-    let (keeper, other) = (redis.behind_proxy().await, redis.direct().await);
+    let keeper = redis.behind_proxy().await;
+    let other = redis.direct().await;
     other.latch("dark").try_set_count(1).await.unwrap();
     let waits: Vec<_> = (0..5)
         .map(|_| {

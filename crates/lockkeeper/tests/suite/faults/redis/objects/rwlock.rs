@@ -40,7 +40,8 @@ fn conversions(predicate: fn(&lockkeeper_testkit::proxy::Request) -> bool) -> Ma
 #[test(wire, multi_thread)]
 async fn a_release_before_the_subscription_is_seen() {
     let redis = redis();
-    let (holder, waiter) = (redis.direct().await, warm(redis.behind_proxy().await).await);
+    let holder = redis.direct().await;
+    let waiter = warm(redis.behind_proxy().await).await;
     for writes in [false, true] {
         let guard = holder.rwlock("early").write().await.unwrap();
         let held_back = redis.proxy().on(Matcher::command("SUBSCRIBE")).hold_requests();

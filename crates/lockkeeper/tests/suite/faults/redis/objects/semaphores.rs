@@ -15,7 +15,8 @@ async fn counts(semaphore: &Semaphore) -> (i64, u32) {
 #[test(wire, multi_thread)]
 async fn a_repeated_request_has_one_effect() {
     let redis = ProxiedRedis::new(Layout::Redisson);
-    let (keeper, other) = (redis.behind_proxy().await, redis.direct().await);
+    let keeper = redis.behind_proxy().await;
+    let other = redis.direct().await;
     let _twice = redis.proxy().on(Matcher::scripts()).repeat_request();
     let leased = keeper.semaphore("twice");
     leased.try_set_permits(3).await.unwrap();

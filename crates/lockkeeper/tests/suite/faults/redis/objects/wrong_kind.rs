@@ -53,7 +53,8 @@ async fn a_key_of_another_kind_is_rejected_and_kept(layout: Layout) {
             else {
                 panic!("{maker:?}: {failed:?}")
             };
-            assert_eq!((name.as_str(), wanted), ("K", ObjectKind::Mutex));
+            assert_eq!(name.as_str(), "K");
+            assert_eq!(wanted, ObjectKind::Mutex);
             assert_ne!(found, ObjectKind::Mutex);
         }
         let after: redis::Value = redis.ask(cmd("DUMP").arg("K")).await;
@@ -73,7 +74,8 @@ async fn a_key_of_another_kind_is_rejected_and_kept(layout: Layout) {
 #[test(multi_thread, stores = LAYOUTS)]
 async fn a_key_that_turns_into_another_kind_ends_the_wait(layout: Layout) {
     let redis = ProxiedRedis::new(layout);
-    let (keeper, other) = (redis.cold().await, redis.cold().await);
+    let keeper = redis.cold().await;
+    let other = redis.cold().await;
     let guard = redis.mutex(&keeper, "K").lock().await.unwrap();
     let waiter = redis.mutex(&other, "K");
     let waiting = spawn(async move { waiter.lock().await });

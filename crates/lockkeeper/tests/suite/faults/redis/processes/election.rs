@@ -20,7 +20,8 @@ async fn a_killed_leader_costs_its_lease() {
     }
     let observer = redis.direct().await;
     let mut observation = observer.election("jobs").observe();
-    let (mut last, mut killed) = (None, None);
+    let mut last = None;
+    let mut killed = None;
     for _ in 0..3 {
         let leader = soon("a leader", async {
             loop {
@@ -60,5 +61,6 @@ async fn a_frozen_leader_finds_itself_deposed() {
     assert!(state.starts_with("Lost"), "{state}");
     assert_eq!(worker.ask("resign").await, "not ours");
     let leader = keeper.election("jobs").leader().await.unwrap().unwrap();
-    assert_eq!((leader.candidate.as_str(), leader.term), ("new", Some(next.token())));
+    assert_eq!(leader.candidate.as_str(), "new");
+    assert_eq!(leader.term, Some(next.token()));
 }

@@ -12,10 +12,8 @@ use crate::fixture::{LONG_TIMEOUT, ProxiedRedis, SOON, ms, spawn, wait_for};
 
 /// A holder on a frozen server.
 async fn stuck(flush_timeout: Duration) -> (ProxiedRedis, Keeper, MutexGuard) {
-    let (redis, builder) = (
-        ProxiedRedis::new(Layout::Redisson),
-        Keeper::builder().flush_timeout(flush_timeout),
-    );
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let builder = Keeper::builder().flush_timeout(flush_timeout);
     let keeper = builder.connect(&redis.server().url()).await.unwrap();
     let guard = keeper.mutex("a").lock().await.unwrap();
     redis.server().freeze();
@@ -85,7 +83,8 @@ async fn nothing_waits_without_a_release_or_after_closing() {
 #[test(timed = [true, false], multi_thread)]
 async fn a_thread_that_runs_tasks_does_not_wait(is_task: bool) {
     let (redis, keeper, guard) = stuck(LONG_TIMEOUT).await;
-    let (began, dropping) = (Instant::now(), async move { drop((guard, keeper)) });
+    let began = Instant::now();
+    let dropping = async move { drop((guard, keeper)) };
     if is_task {
         spawn(dropping).await.unwrap();
     } else {
@@ -110,10 +109,8 @@ async fn a_forked_child_does_not_wait_for_the_release_of_its_parent() {
 
 #[test(timed)]
 async fn the_timeout_of_a_resignation_starts_after_the_margin() {
-    let (redis, builder) = (
-        ProxiedRedis::new(Layout::Redisson),
-        Keeper::builder().flush_timeout(ms(500)),
-    );
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let builder = Keeper::builder().flush_timeout(ms(500));
     let keeper = builder.connect(&redis.server().url()).await.unwrap();
     let candidacy = keeper.election("a").margin(ms(1_000)).stand().unwrap();
     wait_for("the term", async || candidacy.is_leader()).await;
@@ -124,10 +121,8 @@ async fn the_timeout_of_a_resignation_starts_after_the_margin() {
 
 #[test(timed)]
 async fn the_end_of_a_thread_waits_for_the_release_of_a_lost_hold() {
-    let (redis, builder) = (
-        ProxiedRedis::new(Layout::Redisson),
-        Keeper::builder().flush_timeout(LONG_TIMEOUT),
-    );
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let builder = Keeper::builder().flush_timeout(LONG_TIMEOUT);
     let keeper = builder.connect(&redis.server().url()).await.unwrap();
     let guard = keeper.mutex("a").max_hold(ms(500)).lock().await.unwrap();
     let _view_of_running_work = guard.view();

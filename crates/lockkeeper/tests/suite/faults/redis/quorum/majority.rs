@@ -10,7 +10,8 @@ use crate::fixture::{ProxiedRedis, SOON, ms, soon, spawn};
 
 #[test(multi_thread, wire = [THREE], stores = [FIVE])]
 async fn one_holder_on_all_nodes_and_nothing_left_afterwards(redis: ProxiedRedis) {
-    let (first, second) = (redis.behind_proxy().await, redis.behind_proxy().await);
+    let first = redis.behind_proxy().await;
+    let second = redis.behind_proxy().await;
     let guard = redis.mutex(&first, "a").lock().await.unwrap();
     redis.wait_for_copies("a", redis.servers.len()).await;
     for node in 0..redis.servers.len() {
@@ -59,7 +60,8 @@ async fn tokens_rise_whichever_majority_grants(redis: ProxiedRedis) {
 #[test(stores, multi_thread)]
 async fn a_waiter_is_woken_by_a_release() {
     let redis = ProxiedRedis::from(THREE);
-    let (first, second) = (redis.behind_proxy().await, redis.behind_proxy().await);
+    let first = redis.behind_proxy().await;
+    let second = redis.behind_proxy().await;
     for _ in 0..5 {
         let guard = redis.mutex(&first, "a").lock().await.unwrap();
         let mutex = redis.mutex(&second, "a");

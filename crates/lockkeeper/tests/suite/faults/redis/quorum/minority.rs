@@ -41,7 +41,8 @@ async fn lost_answers_are_no_second_hold(redis: ProxiedRedis) {
     let found = keepers[1].inspect("a").await.unwrap();
     for node in &found.nodes {
         let holders = node.holders.as_ref().unwrap();
-        assert_eq!((holders.len(), holders[0].holds), (1, 1), "{}", node.address);
+        assert_eq!(holders.len(), 1, "{}", node.address);
+        assert_eq!(holders[0].holds, 1, "{}", node.address);
         assert_eq!(holders[0].owner, guard.owner());
     }
     guard.unlock().await.unwrap();
@@ -58,7 +59,8 @@ async fn lost_answers_are_no_second_hold(redis: ProxiedRedis) {
 #[test(stores, multi_thread)]
 async fn a_request_still_unsent_at_the_decision_is_revoked_too() {
     let redis = ProxiedRedis::from(THREE);
-    let (first, second) = (redis.behind_proxy().await, redis.behind_proxy().await);
+    let first = redis.behind_proxy().await;
+    let second = redis.behind_proxy().await;
     let guard = redis.mutex(&first, "a").lease(LONG).lock().await.unwrap();
     redis.wait_for_copies("a", redis.servers.len()).await;
     // Stall new connections to this node.

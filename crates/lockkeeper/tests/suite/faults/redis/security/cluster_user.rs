@@ -48,7 +48,8 @@ async fn refused(cluster: &RedisCluster) -> Vec<String> {
 /// Waits for one lock, then acquires another during a slot migration.
 async fn everything(cluster: &RedisCluster) -> Result<(), Error> {
     let url = cluster.url().replace("://", "://app:hunter2@");
-    let (holder, waiting) = (Keeper::connect(&url).await?, Keeper::connect(&url).await?);
+    let holder = Keeper::connect(&url).await?;
+    let waiting = Keeper::connect(&url).await?;
     let wait = Duration::from_secs(3);
     let guard = holder.mutex("job").max_wait(wait).lock().await?;
     let next = spawn(async move { waiting.mutex("job").max_wait(wait).lock().await });

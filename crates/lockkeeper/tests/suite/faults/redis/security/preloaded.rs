@@ -95,7 +95,8 @@ async fn a_missing_script_error_names_the_remedy() {
     let Error::Refused { refusal, effect, .. } = error else {
         panic!("{text}");
     };
-    assert_eq!((refusal, effect), (Refusal::ScriptMissing, Effect::None));
+    assert_eq!(refusal, Refusal::ScriptMissing);
+    assert_eq!(effect, Effect::None);
     assert!(
         text.contains("mutex/acquire") && text.contains("lockkeeper scripts load"),
         "{text}"

@@ -47,7 +47,8 @@ async fn use_every_shard(cluster: &RedisCluster, keeper: &Keeper) {
 async fn locks_of_every_shard_are_held_waited_for_and_renewed_over_tls() {
     needs!(Need::Tls);
     let (cluster, tls) = start("127.0.0.1", false, |node| node).await;
-    let (url, clock) = (url_of(&cluster, &tls, "127.0.0.1"), SteeredClock::running());
+    let url = url_of(&cluster, &tls, "127.0.0.1");
+    let clock = SteeredClock::running();
     let first = Keeper::builder().clock(clock.clone()).connect(&url).await.unwrap();
     let second = Keeper::connect(&url).await.unwrap();
     let mut held = Vec::new();
@@ -86,7 +87,9 @@ async fn slots_that_move_and_masters_that_change_are_followed_over_tls() {
     let (cluster, tls) = start("127.0.0.1", true, |node| node).await;
     let keeper = Keeper::connect(&url_of(&cluster, &tls, "127.0.0.1")).await.unwrap();
     let name = name_on(&cluster, 0).await;
-    let (slot, from, to) = (cluster.slot(&name).await, cluster.master(0), cluster.master(1));
+    let slot = cluster.slot(&name).await;
+    let from = cluster.master(0);
+    let to = cluster.master(1);
     let guard = keeper.mutex(&name).lock().await.unwrap();
     cluster.begin_move(slot, from, to).await;
     cluster.end_move(slot, from, to).await;

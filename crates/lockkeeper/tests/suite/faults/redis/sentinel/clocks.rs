@@ -82,7 +82,8 @@ async fn a_new_master_with_another_clock_is_no_silent_loss() {
     needs!(Need::CCompiler);
     for ahead in [45_000, -45_000] {
         let group = ReplicatedGroup::builder().replicas(1).own_clocks().start().await;
-        let (holder, other) = (keeper(&group).await, keeper(&group).await);
+        let holder = keeper(&group).await;
+        let other = keeper(&group).await;
         group.nodes()[1].set_clock(ahead);
         let guard = holder.mutex("a").lock().await.unwrap();
         follows_its_clock(&group).await;

@@ -51,11 +51,9 @@ async fn the_first_call_reports_missing_replicas_too() {
 #[test(stores, multi_thread)]
 async fn too_few_confirmations_undo_the_grant() {
     let group = cuttable().await;
-    let (strict, also, lax) = (
-        confirmed_by(&group, 2).await,
-        confirmed_by(&group, 2).await,
-        confirmed_by(&group, 1).await,
-    );
+    let strict = confirmed_by(&group, 2).await;
+    let also = confirmed_by(&group, 2).await;
+    let lax = confirmed_by(&group, 1).await;
     let before = strict.mutex("before").lock().await.unwrap();
     group.cut_link(1);
     let error = soon("a refusal", strict.mutex("name").try_lock()).await.unwrap_err();
@@ -86,7 +84,8 @@ async fn too_few_confirmations_undo_the_grant() {
 #[test(stores, multi_thread)]
 async fn disconnected_replicas_count_as_missing() {
     let group = cuttable().await;
-    let (all, one) = (confirmed_by(&group, 2).await, confirmed_by(&group, 1).await);
+    let all = confirmed_by(&group, 2).await;
+    let one = confirmed_by(&group, 1).await;
     group.nodes()[1].kill();
     let error = soon("a refusal", all.mutex("a").try_lock()).await.unwrap_err();
     assert!(is_unconfirmed(&error, (1, 2)), "{error:?}");
@@ -172,7 +171,8 @@ async fn waiting_for_replicas_blocks_no_other_traffic() {
         .unwrap();
     let held = keeper.mutex("held").lock().await.unwrap();
     group.cut_link(1);
-    let (first, second) = (keeper.mutex("first"), keeper.mutex("second"));
+    let first = keeper.mutex("first");
+    let second = keeper.mutex("second");
     let mut waiting = spawn(async move { tokio::join!(first.try_lock(), second.try_lock()) });
     wait_until("two connections that wait", SOON, async || {
         let clients = group.nodes()[0].client_list().await;

@@ -77,7 +77,8 @@ async fn after_a_kill_holds_are_confirmed_or_reported_lost() {
 #[test(timed, multi_thread)]
 async fn waiters_retry_on_the_new_master() {
     let group = ReplicatedGroup::builder().start().await;
-    let (holder, waiting) = (keeper(&group).await, keeper(&group).await);
+    let holder = keeper(&group).await;
+    let waiting = keeper(&group).await;
     let guard = holder
         .mutex("hot")
         .lease(Lease::fixed(ms(120_000)))
@@ -116,7 +117,8 @@ async fn waiters_retry_on_the_new_master() {
 #[test(long, multi_thread)]
 async fn an_old_master_that_comes_back_grants_nothing() {
     let group = ReplicatedGroup::builder().start().await;
-    let (first, second) = (keeper(&group).await, keeper(&group).await);
+    let first = keeper(&group).await;
+    let second = keeper(&group).await;
     let guard = first.mutex("mine").lock().await.unwrap();
     for replica in [1, 2] {
         wait_until_replicated(&group, replica, "mine").await;

@@ -37,7 +37,8 @@ async fn try_it(group: &ReplicatedGroup) -> Result<(), Error> {
 async fn each_permission_for_a_replicated_group_is_needed() {
     RedisFeature::SentinelUsers.require();
     let group = ReplicatedGroup::builder().replicas(1).sentinels(1).start().await;
-    let (master, sentinel) = (&group.nodes()[0], &group.sentinels()[0]);
+    let master = &group.nodes()[0];
+    let sentinel = &group.sentinels()[0];
     let of_master = ["+role", "+wait"];
     let of_sentinel = "+sentinel|get-master-addr-by-name +subscribe +ping &+switch-master";
     set_user(sentinel, of_sentinel).await;

@@ -151,7 +151,8 @@ async fn a_record_that_holds_no_token_is_reported_and_left_alone(layout: Layout)
 async fn strange_names_work_or_are_rejected(layout: Layout) {
     let redis = ProxiedRedis::new(layout);
     let slots = RedisServer::builder().cluster_node().start();
-    let (keeper, other) = (redis.cold().await, redis.cold().await);
+    let keeper = redis.cold().await;
+    let other = redis.cold().await;
     let long = "n".repeat(512);
     let wide = "é".repeat(256);
     let names = [
@@ -172,7 +173,8 @@ async fn strange_names_work_or_are_rejected(layout: Layout) {
         wide.as_str(),
     ];
     for name in names {
-        let (first, second) = (redis.mutex(&keeper, name), redis.mutex(&other, name));
+        let first = redis.mutex(&keeper, name);
+        let second = redis.mutex(&other, name);
         let guard = soon("a strange lock", first.lock())
             .await
             .unwrap_or_else(|error| panic!("{name:?}: {error}"));

@@ -79,8 +79,10 @@ async fn waits_end_on_time((layout, fault): (Layout, Fault)) {
     redis.wait_for_subscriber("held").await;
     let rule = fault.begin(&redis).await;
     let polling = Polling::every(Duration::from_millis(40));
-    let (free, tried) = (mutex("free"), mutex("tried"));
-    let (zero, polled) = (mutex("zero").max_wait(Duration::ZERO), mutex("polled").polling(polling));
+    let free = mutex("free");
+    let tried = mutex("tried");
+    let zero = mutex("zero").max_wait(Duration::ZERO);
+    let polled = mutex("polled").polling(polling);
     let (free, tried, zero, polled) = tokio::join!(
         assert_fails_on_time(wait_timeout, free.lock()),
         assert_fails_on_time(timeout, tried.try_lock()),
@@ -241,14 +243,16 @@ async fn a_restart_is_no_storm_of_connections() {
 #[test(multi_thread, timed = [(Redisson, Fault::Frozen)], long = [(Redisson, Fault::Paused), (Plain, Fault::Paused)])]
 async fn a_server_that_pauses_for_a_lease_costs_the_hold_and_reports_it((layout, fault): (Layout, Fault)) {
     let redis = ProxiedRedis::new(layout);
-    let (keeper, other) = (redis.behind_proxy().await, redis.direct().await);
+    let keeper = redis.behind_proxy().await;
+    let other = redis.direct().await;
     let guard = redis
         .mutex(&keeper, "paused")
         .lease(Lease::renewed(ms(1_000)))
         .lock()
         .await
         .unwrap();
-    let (rule, started) = (fault.begin(&redis).await, Instant::now());
+    let rule = fault.begin(&redis).await;
+    let started = Instant::now();
     wait_until("doubt", SOON, async || guard.state() != HoldState::Held).await;
     assert_eq!(guard.state(), HoldState::Doubtful, "time is still left");
     let reason = soon("the loss", guard.lost()).await;
@@ -274,7 +278,8 @@ async fn a_server_that_pauses_for_a_lease_costs_the_hold_and_reports_it((layout,
 #[test(timed, multi_thread)]
 async fn an_outage_is_reported_with_the_address_and_the_name() {
     let redis = ProxiedRedis::new(Redisson);
-    let (keeper, wait) = (redis.behind_proxy().await, ms(600));
+    let keeper = redis.behind_proxy().await;
+    let wait = ms(600);
     redis.server().freeze();
     let errors = <[Error; 10]>::from(tokio::join!(
         async { keeper.mutex("a").max_wait(wait).lock().await.unwrap_err() },

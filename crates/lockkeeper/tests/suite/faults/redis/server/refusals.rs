@@ -133,7 +133,8 @@ impl Condition {
             }
             Self::Busy => {
                 configure(redis, "lua-time-limit", "50").await;
-                let (mut culprit, endless) = (redis.server().connection().await, "while true do end");
+                let mut culprit = redis.server().connection().await;
+                let endless = "while true do end";
                 spawn(async move { cmd("EVAL").arg(endless).arg(0).exec_async(&mut culprit).await });
                 wait_until("a busy server", SOON, async || {
                     let reported = cmd("PING").exec_async(&mut admin).await;
@@ -178,7 +179,8 @@ async fn a_transient_refusal_is_waited_for((layout, condition): (Layout, Conditi
     let keeper = redis.behind_proxy().await;
     let mutex = |name| redis.mutex(&keeper, name);
     let lock = async |name| mutex(name).lease(Lease::fixed(HOUR)).lock().await.unwrap();
-    let (held, unlocked) = (lock("held").await, lock("unlocked").await);
+    let held = lock("held").await;
+    let unlocked = lock("unlocked").await;
     load_scripts(&redis).await;
     let admin = condition.begin(&redis).await;
     redis.proxy().clear_log();
@@ -212,7 +214,8 @@ async fn a_transient_refusal_is_waited_for((layout, condition): (Layout, Conditi
 
 #[test(multi_thread, timed = Condition::all_with(Layout::Redisson), long = Condition::all_with(Layout::Plain))]
 async fn a_wait_that_ends_first_reports_the_refusal((layout, condition): (Layout, Condition)) {
-    let (redis, wait_timeout) = (ProxiedRedis::new(layout), ms(400));
+    let redis = ProxiedRedis::new(layout);
+    let wait_timeout = ms(400);
     let keeper = redis.behind_proxy().await;
     let admin = condition.begin(&redis).await;
     let error = assert_fails_on_time(

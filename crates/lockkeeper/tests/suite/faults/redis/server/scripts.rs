@@ -50,7 +50,8 @@ async fn a_flush_while_held_is_not_noticed() {
     let keeper = redis
         .behind_proxy_with(Keeper::builder().clock(clock.clone()), "")
         .await;
-    let (other, lease) = (redis.direct().await, Lease::renewed(HOUR));
+    let other = redis.direct().await;
+    let lease = Lease::renewed(HOUR);
     let guard = redis.mutex(&keeper, "flushed").lease(lease).lock().await.unwrap();
     let flush = async || redis.ask::<()>(cmd("SCRIPT").arg("FLUSH")).await;
     flush().await;
@@ -70,10 +71,8 @@ async fn a_flush_while_held_is_not_noticed() {
 #[test(wire, multi_thread)]
 async fn flushes_all_the_time_are_not_noticed() {
     let redis = ProxiedRedis::new(Layout::Redisson);
-    let (keepers, connection) = (
-        [redis.direct().await, redis.direct().await],
-        redis.server().connection().await,
-    );
+    let keepers = [redis.direct().await, redis.direct().await];
+    let connection = redis.server().connection().await;
     join_all((0..4).map(async |task| {
         let mutex = keepers[task % 2].mutex(format!("flushes{}", task / 2)).max_wait(SOON);
         for round in 0..60 {

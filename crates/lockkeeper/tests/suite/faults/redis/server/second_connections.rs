@@ -22,7 +22,8 @@ async fn a_holder_finds_out_at_once_that_a_restart_has_lost_its_lock() {
 
 /// Counts a latch down from 5, and runs `meanwhile` between the unanswered first request and its hedge.
 async fn hedged_count_down(meanwhile: impl AsyncFnOnce(&RedisServer, &SteeredClock)) -> (u64, Option<Effect>) {
-    let (server, clock) = (RedisServer::start(), SteeredClock::running());
+    let server = RedisServer::start();
+    let clock = SteeredClock::running();
     let proxy = Proxy::start(server.address());
     let keeper = Keeper::builder().clock(clock.clone()).connect(&proxy.url()).await;
     let latch = keeper.unwrap().latch("steps");

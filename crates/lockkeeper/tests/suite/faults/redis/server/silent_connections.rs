@@ -67,7 +67,8 @@ async fn the_next_hold_survives(redis: &ProxiedRedis, outage: impl FnOnce(), len
     drop(guard);
     tokio::time::sleep(length).await;
     let hellos = || redis.proxy().requests_of("HELLO");
-    let (attempts, before) = (redis.proxy().connections(), hellos());
+    let attempts = redis.proxy().connections();
+    let before = hellos();
     let has_failed = || hellos() > before || redis.proxy().open_connections() == 0;
     wait_until("an attempt", SOON, async || {
         redis.proxy().connections() > attempts && has_failed()
@@ -141,10 +142,8 @@ async fn calls_find_their_way_around_a_silent_connection() {
 async fn a_silent_connection_is_replaced_though_nobody_waits_long() {
     let redis = ProxiedRedis::new(Layout::Redisson);
     let keeper = redis.behind_proxy().await;
-    let (brief, dropped) = (
-        redis.mutex(&keeper, "brief").max_wait(ms(5)),
-        redis.mutex(&keeper, "dropped"),
-    );
+    let brief = redis.mutex(&keeper, "brief").max_wait(ms(5));
+    let dropped = redis.mutex(&keeper, "dropped");
     silence(&redis);
     wait_until("an answer on a new connection", SOON, async || {
         brief.lock().await.map(drop)

@@ -46,7 +46,8 @@ async fn a_lost_reply_costs_no_token(layout: Layout) {
     assert_eq!(redis.grants("lost"), 1);
     assert_eq!(redis.writes(CLOCK_KEY, "ZADD"), tokens + 1, "one token");
     let seen = keeper.inspect("lost").await.unwrap();
-    assert_eq!((seen.token, seen.holders[0].holds), (Some(guard.token()), 1));
+    assert_eq!(seen.token, Some(guard.token()));
+    assert_eq!(seen.holders[0].holds, 1);
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     redis.wait_for_cleanup("lost").await;
 }
@@ -84,7 +85,8 @@ async fn an_acquire_that_arrives_after_its_own_release_is_undone() {
 #[test(wire, multi_thread)]
 async fn a_lost_reply_of_a_release_is_no_theft() {
     let redis = ProxiedRedis::new(Layout::Redisson);
-    let (keeper, other) = (redis.behind_proxy().await, redis.direct().await);
+    let keeper = redis.behind_proxy().await;
+    let other = redis.direct().await;
     let guard = redis.mutex(&keeper, "theft").lock().await.unwrap();
     let lost = redis.proxy().on(releases("theft")).swallow_reply_then_reset();
     assert_eq!(soon("the release", guard.unlock()).await.unwrap(), Unlocked::Ended);
@@ -112,7 +114,8 @@ async fn a_lost_reply_of_a_release_is_no_theft() {
 #[test(multi_thread, wire = LAYOUTS)]
 async fn a_repeated_request_has_one_effect(layout: Layout) {
     let redis = ProxiedRedis::recorded(layout);
-    let (keeper, other) = (redis.behind_proxy().await, redis.direct().await);
+    let keeper = redis.behind_proxy().await;
+    let other = redis.direct().await;
     let steps = async || redis.server().calls("evalsha").await + redis.server().calls("hdel").await;
     let ran = steps().await;
     let twice = redis
@@ -120,7 +123,8 @@ async fn a_repeated_request_has_one_effect(layout: Layout) {
         .on(Matcher::commands(["EVALSHA", "HDEL"]).containing("twice"))
         .times(1_000)
         .repeat_request();
-    let (mutex, tokens) = (redis.mutex(&keeper, "twice"), redis.writes(CLOCK_KEY, "ZADD"));
+    let mutex = redis.mutex(&keeper, "twice");
+    let tokens = redis.writes(CLOCK_KEY, "ZADD");
     for round in 1..=5 {
         let guard = soon("the lock", mutex.lock()).await.unwrap();
         assert_eq!(redis.grants("twice"), round);
@@ -168,5 +172,6 @@ async fn a_reply_slower_than_the_drivers_default_is_awaited() {
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     assert!(slow.times_fired() >= 2);
     let Traffic { acquires, releases, .. } = traffic(redis.proxy(), "patient");
-    assert_eq!((acquires, releases), (1, 1), "neither was sent again");
+    assert_eq!(acquires, 1, "neither was sent again");
+    assert_eq!(releases, 1, "neither was sent again");
 }

@@ -102,10 +102,8 @@ async fn an_invalid_token_is_replaced_with_current_credentials() {
     let builder =
         Keeper::builder().credentials(move |_| std::future::ready(Ok(Credentials::password(*current.lock().unwrap()))));
     let url = format!("etcd://shop@{}/locks", server.address(0));
-    let (holder, other) = (
-        builder.clone().connect(&url).await.unwrap(),
-        builder.connect(&url).await.unwrap(),
-    );
+    let holder = builder.clone().connect(&url).await.unwrap();
+    let other = builder.connect(&url).await.unwrap();
     let guard = holder.multi_lock(["a", "b"]).lock().await.unwrap();
     let for_a = enqueue(&other, "a").await;
     wait_for_watches(&server, 3).await;
@@ -134,8 +132,10 @@ async fn an_invalid_token_is_replaced_with_current_credentials() {
 
 #[test(stores)]
 async fn tls_checks_both_certificates() {
-    let (authority, stranger) = (Authority::new(), Authority::new());
-    let (identity, client) = (authority.issue(&["etcd.test"]), authority.issue(&["shop"]));
+    let authority = Authority::new();
+    let stranger = Authority::new();
+    let identity = authority.issue(&["etcd.test"]);
+    let client = authority.issue(&["shop"]);
     let server = Ensemble::builder(Store::Etcd)
         .tls(&identity, &authority)
         .client_certificates()
@@ -188,11 +188,9 @@ async fn tls_checks_both_certificates() {
 
 #[test(stores)]
 async fn a_wrong_port_is_explained() {
-    let (redis, plain, authority) = (
-        RedisServer::start(),
-        Ensemble::shared(Store::Etcd).await,
-        Authority::new(),
-    );
+    let redis = RedisServer::start();
+    let plain = Ensemble::shared(Store::Etcd).await;
+    let authority = Authority::new();
     let closed = [free_address(), free_address()];
     for (url, advice) in [
         (format!("etcd://{}", redis.address()), "etcd's client port"),

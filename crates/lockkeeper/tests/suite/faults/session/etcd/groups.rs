@@ -55,14 +55,16 @@ async fn transactions_with(server: &Ensemble, code: &str) -> u64 {
 #[test(timed)]
 async fn locks_and_unlocks_share_transactions_and_a_busy_name_costs_no_resend() {
     let namespace = RelayedNamespace::on(Store::Etcd).await;
-    let (keeper, other) = (namespace.keeper().await, namespace.keeper().await);
+    let keeper = namespace.keeper().await;
+    let other = namespace.keeper().await;
     open_session(&keeper, Lease::default()).await.unlock().await.unwrap();
     wait_until("a group around the busy name", LONG_TIMEOUT, async || {
         let names = new_names();
         let _held = other.mutex(&names[ODD]).lock().await.unwrap();
         let before = keeper.round_trips();
         let mut results = try_lock_all(&keeper, &names).await;
-        let (locked, busy) = (keeper.round_trips(), results.remove(ODD));
+        let locked = keeper.round_trips();
+        let busy = results.remove(ODD);
         assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
         let guards = unwrap_all(results);
         // The busy attempt may have been a request of its own.
@@ -83,7 +85,8 @@ async fn a_forbidden_name_is_refused_and_costs_the_others_one_resend() {
     let [keeper] = keepers(&format!("etcd://shop:hunter2@{}", server.address(0))).await;
     open_session(&keeper, Lease::default()).await.unlock().await.unwrap();
     wait_until("a group with the forbidden name", LONG_TIMEOUT, async || {
-        let (before, denied) = (keeper.round_trips(), transactions_with(&server, "Denied").await);
+        let before = keeper.round_trips();
+        let denied = transactions_with(&server, "Denied").await;
         let mut results = try_lock_all(&keeper, &new_names()).await;
         assert!(keeper.round_trips() - before <= CALLERS as u64 + 1);
         assert_denied(&results.remove(ODD).unwrap_err(), "readwrite");

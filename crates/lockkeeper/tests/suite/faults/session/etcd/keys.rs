@@ -11,7 +11,8 @@ use super::*;
 use crate::fixture::{HOUR, LONG_TIMEOUT};
 
 pub(super) async fn scanned(keeper: &Keeper, pattern: &str) -> BTreeSet<String> {
-    let (mut scan, mut names) = (keeper.scan(pattern).unwrap(), BTreeSet::new());
+    let mut scan = keeper.scan(pattern).unwrap();
+    let mut names = BTreeSet::new();
     let mut next = async || match scan.next().await {
         Err(error) if error.is_unreachable() => Err(error),
         answer => Ok(answer.unwrap()),
@@ -182,7 +183,8 @@ async fn a_candidate_does_not_queue_behind_a_mutex_that_waits_for_a_peer() {
     let granted = etcdctl(server, "lease grant 3600");
     let lease = granted.split(' ').nth(1).unwrap();
     etcdctl(server, &format!("put --lease={lease} {root}/mixed/{lease} peer"));
-    let (mutex, election) = (keeper.mutex("mixed"), keeper.election("mixed"));
+    let mutex = keeper.mutex("mixed");
+    let election = keeper.election("mixed");
     let is_rejected = async || matches!(election.try_campaign().await, Err(Error::WrongKind { .. }));
     let rejection = wait_until("another kind", LONG_TIMEOUT, is_rejected);
     tokio::select! {

@@ -15,15 +15,14 @@ use crate::fixture::LONG_TIMEOUT;
 #[test(timed)]
 async fn a_short_session_moves_past_silent_and_dead_members() {
     let (server, root, [other]) = shared().await;
-    let (first, silent) = (server.relay(0), server.relay(0));
+    let first = server.relay(0);
+    let silent = server.relay(0);
     silent.hold();
     let url = server.url_of(&[first.address(), silent.address(), free_address(), server.address(0)]);
     let [keeper] = keepers(&format!("{url}{root}")).await;
     let lease = Lease::renewed(Duration::from_secs(4));
-    let (held, wanted) = (
-        keeper.mutex("a").lease(lease).lock().await.unwrap(),
-        other.mutex("b").lock().await.unwrap(),
-    );
+    let held = keeper.mutex("a").lease(lease).lock().await.unwrap();
+    let wanted = other.mutex("b").lock().await.unwrap();
     let waiter = enqueue_for(&keeper, "b", lease).await;
     first.hold();
     wanted.unlock().await.unwrap();
@@ -82,14 +81,16 @@ async fn after_an_election_all_entries_move_to_a_new_lease() {
         let names = (0..100).map(|number| format!("{set}{number}"));
         guards.push(keeper.multi_lock(names).lock().await.unwrap());
     }
-    let (held, waiter) = (other.mutex("a").lock().await.unwrap(), enqueue(&keeper, "a").await);
+    let held = other.mutex("a").lock().await.unwrap();
+    let waiter = enqueue(&keeper, "a").await;
     let entries =
         || ["a/", "leader/", "m", "n"].map(|prefix| stored_keys(&server, prefix).into_iter().collect::<BTreeSet<_>>());
     let before = entries();
     replace_all_leases(&server, || ()).await;
     assert_eq!(entries(), before);
     let leader = other.election("leader").leader().await.unwrap().unwrap();
-    assert_eq!((&*leader.candidate, leader.term), ("me", Some(leadership.token())));
+    assert_eq!(&*leader.candidate, "me");
+    assert_eq!(leader.term, Some(leadership.token()));
     held.unlock().await.unwrap();
     waiter.await.unwrap().unwrap().unlock().await.unwrap();
     for guard in guards {

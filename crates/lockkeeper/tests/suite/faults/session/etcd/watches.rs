@@ -32,7 +32,8 @@ async fn a_waiter_whose_lease_is_revoked_goes_to_the_end_of_the_queue() {
     let (server, root, [holder, first, second]) = shared().await;
     let queue = || stored_keys(server, &format!("{root}/a/"));
     let guard = holder.mutex("a").lock().await.unwrap();
-    let (first, second) = (enqueue(&first, "a").await, enqueue(&second, "a").await);
+    let first = enqueue(&first, "a").await;
+    let second = enqueue(&second, "a").await;
     revoke(server, &queue()[1]);
     wait_until("a new entry", LONG_TIMEOUT, async || queue().len() == 3).await;
     assert!(!first.is_finished() && !second.is_finished());
@@ -57,11 +58,10 @@ async fn waiters_survive_a_compaction_and_leave_no_watch() {
     let relay = server.relay(0);
     let [holder] = keepers(&server.url()).await;
     let [other] = keepers(&server.url_of(&[relay.address()])).await;
-    let (a, b) = (
-        holder.mutex("a").lock().await.unwrap(),
-        holder.mutex("b").lock().await.unwrap(),
-    );
-    let (for_a, for_b) = (enqueue(&other, "a").await, enqueue(&other, "b").await);
+    let a = holder.mutex("a").lock().await.unwrap();
+    let b = holder.mutex("b").lock().await.unwrap();
+    let for_a = enqueue(&other, "a").await;
+    let for_b = enqueue(&other, "b").await;
     wait_for_watches(&server, 4).await;
     assert_eq!(metric(&server, &["mvcc_watch_stream_total"]).await, 2);
 

@@ -20,7 +20,8 @@ fn assert_tls_fault(result: Result<Keeper, Error>, expected: &str) {
 /// The server accepts only TLS, and its certificate has the name `localhost` but no address.
 #[test(stores, multi_thread)]
 async fn each_sslmode_checks_what_libpq_checks() {
-    let (authority, stranger) = (Authority::new(), Authority::new());
+    let authority = Authority::new();
+    let stranger = Authority::new();
     let rules = "hostssl all certified 127.0.0.1/32 trust clientcert=verify-ca\n\
         hostssl all bound 127.0.0.1/32 scram-sha-256\nhostssl all postgres 127.0.0.1/32 trust";
     let builder = PostgresServer::builder().tls(&authority.issue(&["localhost"]), &authority);
@@ -32,7 +33,8 @@ async fn each_sslmode_checks_what_libpq_checks() {
     let connect = async |parameters: &str| try_connect(&with_parameters(&server.url(), parameters)).await;
     let port = server.address().port();
     let client = authority.issue(&["certified"]);
-    let (certificate, key) = (client.certificate().display(), client.key().display());
+    let certificate = client.certificate().display();
+    let key = client.key().display();
 
     for accepted in [
         "application_name=default".to_owned(),
@@ -96,7 +98,8 @@ async fn a_certificate_from_the_manuals_commands_is_accepted() {
         // rustls follows no chain from such a certificate.
         let chained = format!("sslmode=verify-ca&sslrootcert={}", authority.file().display());
         let error = try_connect(&with_parameters(&server.url(), &chained)).await;
-        let (error, text) = (error.unwrap_err().to_string(), read_to_string(files[1]).unwrap());
+        let error = error.unwrap_err().to_string();
+        let text = read_to_string(files[1]).unwrap();
         assert_eq!(error.contains("version 3"), text.contains("Version: 1"), "{error}");
     }
 }
@@ -159,8 +162,10 @@ async fn a_changed_password_is_fetched_for_the_next_connection() {
 async fn each_form_of_the_url_leads_to_the_same_locks() {
     let namespace = namespace().await;
     let _guard = lock(&quiet(&namespace.url()).await, "a").await;
-    let (server, schema) = (namespace.postgres(), &namespace.root);
-    let (folder, port) = (server.folder().to_str().unwrap(), server.address().port());
+    let server = namespace.postgres();
+    let schema = &namespace.root;
+    let folder = server.folder().to_str().unwrap();
+    let port = server.address().port();
     for url in [
         format!("postgresql:///postgres?host={folder}&port={port}&user=postgres"),
         format!("postgres://postgres@{}:{port}/postgres", folder.replace('/', "%2F")),

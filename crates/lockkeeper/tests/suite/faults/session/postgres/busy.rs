@@ -183,7 +183,8 @@ async fn a_live_holder_keeps_its_lock_after_the_clock_steps_back() {
 #[test(long, multi_thread)]
 async fn a_waiter_for_any_of_many_names_wakes_promptly() {
     let namespace = namespace().await;
-    let (holder, other) = (quiet(&namespace.url()).await, quiet(&namespace.url()).await);
+    let holder = quiet(&namespace.url()).await;
+    let other = quiet(&namespace.url()).await;
     let names = Vec::from_iter((0..1_024).map(|number| format!("slot{number}")));
     let mut guards = join_all(names.iter().map(|name| lock(&holder, name))).await;
     let mut delays = Vec::new();

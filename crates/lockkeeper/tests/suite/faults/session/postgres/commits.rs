@@ -27,10 +27,8 @@ async fn a_condition_is_checked_only_after_the_change_before_it() {
         namespace.has_blocked_backends(2).await;
         drop(stall);
     });
-    assert_eq!(
-        (one.unwrap() + two.unwrap(), latches[0].count().await.unwrap()),
-        (4 + 3, 3)
-    );
+    assert_eq!(one.unwrap() + two.unwrap(), 4 + 3);
+    assert_eq!(latches[0].count().await.unwrap(), 3);
 }
 
 /// Forwards traffic up to an addition, which loses its closing `Sync` message. Then all connections stay open and
@@ -38,7 +36,8 @@ async fn a_condition_is_checked_only_after_the_change_before_it() {
 async fn relay_until_addition(listener: TcpListener, server: SocketAddr, is_silent: &AtomicBool) {
     let serve = async |mut client: TcpStream| {
         let mut server = TcpStream::connect(server).await.unwrap();
-        let ((mut from_client, mut to_client), (mut from_server, mut to_server)) = (client.split(), server.split());
+        let (mut from_client, mut to_client) = client.split();
+        let (mut from_server, mut to_server) = server.split();
         let requests = async {
             let mut bytes = Vec::new();
             while from_client.read_buf(&mut bytes).await.is_ok_and(|count| count > 0) {
@@ -67,13 +66,13 @@ async fn relay_until_addition(listener: TcpListener, server: SocketAddr, is_sile
 /// A function would commit only at the `Sync`, and keep the name's slot locked. From liquibase/liquibase#872.
 #[test(long, multi_thread)]
 async fn a_link_that_falls_silent_within_a_request_costs_one_session_timeout() {
-    let (namespace, listener) = (namespace().await, TcpListener::bind("127.0.0.1:0").await.unwrap());
-    let (url, is_silent) = (
-        namespace.url_of(&[listener.local_addr().unwrap()]),
-        AtomicBool::new(false),
-    );
+    let namespace = namespace().await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = namespace.url_of(&[listener.local_addr().unwrap()]);
+    let is_silent = AtomicBool::new(false);
     let test = async {
-        let (other, vanishing) = (quiet(&namespace.url()).await, try_connect(&url).await.unwrap());
+        let other = quiet(&namespace.url()).await;
+        let vanishing = try_connect(&url).await.unwrap();
         let _call = spawn(async move {
             vanishing
                 .mutex("a")
@@ -167,7 +166,8 @@ async fn contention_logs_nothing_whatever_the_default_isolation() {
     let server = PostgresServer::start().await;
     for isolation in ["read committed", "serializable"] {
         server.set("default_transaction_isolation", isolation).await;
-        let (logged, url) = (server.log().len(), server.fresh_url());
+        let logged = server.log().len();
+        let url = server.fresh_url();
         let keepers = join_all((0..4).map(|_| quiet(&url))).await;
         let is_inside = AtomicBool::new(false);
         join_all(keepers.iter().map(async |keeper| {
@@ -206,7 +206,8 @@ async fn contention_logs_nothing_whatever_the_default_isolation() {
 #[test(stores, multi_thread)]
 async fn a_contended_lock_lets_an_index_be_built_concurrently() {
     let server = PostgresServer::start().await;
-    let (holder, other) = (quiet(&server.url()).await, quiet(&server.url()).await);
+    let holder = quiet(&server.url()).await;
+    let other = quiet(&server.url()).await;
     server.sql("CREATE TABLE t (n integer)").await;
     let guard = mutex(&holder, "migration").lock().await.unwrap();
     let waiter = enqueue(&other, "migration").await;
@@ -223,7 +224,8 @@ async fn a_step_gives_up_on_a_locked_table_and_blames_no_standby((table, step): 
         .postgres()
         .sql(&lockkeeper::postgres::schema(&namespace.root).unwrap())
         .await;
-    let (vacuum, client) = (namespace.postgres().client().await, namespace.postgres().client().await);
+    let vacuum = namespace.postgres().client().await;
+    let client = namespace.postgres().client().await;
     vacuum.sql(&format!("BEGIN; LOCK {}.{table}", namespace.root)).await;
     let request = r#"{"ms": 1, "locks": [], "reads": [{"name": "a"}]}"#;
     let call = format!(

@@ -19,7 +19,8 @@ enum Route {
 }
 
 async fn metered_keepers(address: SocketAddr, count: u32) -> (StatementRelay, Vec<Keeper>) {
-    let (relay, mut keepers) = (StatementRelay::start(address).await, Vec::new());
+    let relay = StatementRelay::start(address).await;
+    let mut keepers = Vec::new();
     for _ in 0..count {
         keepers.push(Keeper::connect(&url_for(SUPERUSER, relay.address())).await.unwrap());
     }
@@ -96,7 +97,8 @@ async fn connections_end_with_terminate(ending: Ending) {
     };
     let before = abandoned().await;
     let mut keepers = vec![database.keeper(OWNER).await, database.keeper(OWNER).await];
-    let (guard, waiter) = (lock(&keepers[0], "a").await, enqueue(&keepers[1], "a").await);
+    let guard = lock(&keepers[0], "a").await;
+    let waiter = enqueue(&keepers[1], "a").await;
     guard.unlock().await.unwrap();
     waiter.await.unwrap().unwrap().unlock().await.unwrap();
     match ending {
@@ -118,10 +120,8 @@ async fn one_connection_is_enough_to_hold_and_to_wait() {
     database.admin.sql(&roles).await;
     let wanted = lock(&database.keeper(OWNER).await, "wanted").await;
     let keeper = Keeper::connect(&database.url("limited")).await.unwrap();
-    let (guard, waiter) = (
-        keeper.mutex("a").lock().await.unwrap(),
-        enqueue(&keeper, "wanted").await,
-    );
+    let guard = keeper.mutex("a").lock().await.unwrap();
+    let waiter = enqueue(&keeper, "wanted").await;
     // Heartbeats, polls and the listener all want the next connection.
     let terminate = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'limited'";
     database.admin.sql(terminate).await;

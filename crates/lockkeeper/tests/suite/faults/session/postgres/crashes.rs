@@ -23,7 +23,8 @@ async fn forgetful() -> (PostgresServer, Relay, String) {
 #[test(stores, multi_thread)]
 async fn each_answered_write_but_a_release_survives_a_crash() {
     let (server, _relay, url) = forgetful().await;
-    let (keeper, other) = (quiet(&url).await, quiet(&url).await);
+    let keeper = quiet(&url).await;
+    let other = quiet(&url).await;
     let crash = async || {
         server.restart().await;
         server.freeze_log_writer().await;
@@ -66,8 +67,10 @@ async fn a_confirmed_heartbeat_survives_a_crash() {
 #[test(stores, multi_thread)]
 async fn a_writers_token_survives_a_crash() {
     let (server, _relay, url) = forgetful().await;
-    let (keeper, other) = (quiet(&url).await, quiet(&url).await);
-    let (reader, lock) = (other.rwlock("a").read().await.unwrap(), keeper.rwlock("a"));
+    let keeper = quiet(&url).await;
+    let other = quiet(&url).await;
+    let reader = other.rwlock("a").read().await.unwrap();
+    let lock = keeper.rwlock("a");
     let writer = spawn(async move { lock.max_wait(LONG_TIMEOUT).write().await });
     let is_queued = async || other.inspect("a").await.unwrap().waiting.len() == 1;
     wait_until("the writer", LONG_TIMEOUT, is_queued).await;
@@ -106,8 +109,10 @@ async fn a_keeper_removes_its_entries_that_a_crash_has_restored() {
 #[test(timed, multi_thread)]
 async fn holds_survive_an_outage_only_within_their_session_timeout() {
     let (server, relay, url) = forgetful().await;
-    let (keeper, other) = (quiet(&server.url()).await, quiet(&server.url()).await);
-    let (long, released) = (lock(&keeper, "long").await, lock(&keeper, "released").await);
+    let keeper = quiet(&server.url()).await;
+    let other = quiet(&server.url()).await;
+    let long = lock(&keeper, "long").await;
+    let released = lock(&keeper, "released").await;
     let waiter = enqueue(&other, "long").await;
     let short = beating(&url, "short", 4).await;
     let queue = "SELECT state, token FROM lockkeeper.holders WHERE name = 'long'";
@@ -133,7 +138,8 @@ async fn holds_survive_an_outage_only_within_their_session_timeout() {
 async fn tokens_rise_and_holds_stay_when_the_clock_steps_back() {
     needs!(Need::CCompiler);
     let server = PostgresServer::builder().own_clock().start().await;
-    let (keeper, other) = (quiet(&server.url()).await, quiet(&server.url()).await);
+    let keeper = quiet(&server.url()).await;
+    let other = quiet(&server.url()).await;
     let _held = lock(&keeper, "held").await;
     let token = async || {
         let guard = lock(&keeper, "a").await;
@@ -155,10 +161,8 @@ async fn tokens_rise_and_holds_stay_when_the_clock_steps_back() {
 async fn a_keeper_removes_its_entries_that_a_backup_has_restored() {
     let namespace = namespace().await;
     let keeper = lockkeeper::Keeper::connect(&namespace.url()).await.unwrap();
-    let (_kept, released) = (
-        keeper.mutex("kept").lock().await.unwrap(),
-        keeper.mutex("released").lock().await.unwrap(),
-    );
+    let _kept = keeper.mutex("kept").lock().await.unwrap();
+    let released = keeper.mutex("released").lock().await.unwrap();
     namespace
         .sql("CREATE TABLE lockkeeper.backup AS SELECT * FROM lockkeeper.entry WHERE name = 'released'")
         .await;
@@ -178,7 +182,8 @@ async fn a_keeper_removes_its_entries_that_a_backup_has_restored() {
 #[test(stores, multi_thread)]
 async fn an_undone_move_does_not_block_the_name() {
     let namespace = namespace().await;
-    let (keeper, other) = (namespace.keeper().await, namespace.keeper().await);
+    let keeper = namespace.keeper().await;
+    let other = namespace.keeper().await;
     let _keeps_the_session_open = keeper.mutex("b").lock().await.unwrap();
     let held = lock(&other, "a").await;
     let waiting = mutex(&keeper, "a");

@@ -46,10 +46,8 @@ async fn it_says_whether_a_failover_can_give_two_holders() {
     primary.set("synchronous_standby_names", "*").await;
     let both = PostgresServer::url_of(&[standby.address(), primary.address()]);
     let diagnoses = diagnose(&both, None).await;
-    assert_eq!(
-        (promise(&diagnoses), found(&diagnoses, "asynchronous-standby")),
-        ("P13", None)
-    );
+    assert_eq!(promise(&diagnoses), "P13");
+    assert_eq!(found(&diagnoses, "asynchronous-standby"), None);
     assert!(diagnoses[0].guarantee.unwrap().breaks.contains("old primary"));
     assert_eq!(diagnoses[0].server, primary.address().to_string());
     assert!(diagnoses[1].version.ends_with("standby"), "{diagnoses:#?}");
@@ -65,7 +63,8 @@ async fn it_says_whether_a_failover_can_give_two_holders() {
 /// From rails/rails#31190.
 #[test(stores, multi_thread)]
 async fn it_reports_a_pooler_and_finds_that_all_objects_work_through_it() {
-    let (url, namespace) = (PgBouncer::shared().await.fresh_url(), namespace().await);
+    let url = PgBouncer::shared().await.fresh_url();
+    let namespace = namespace().await;
     assert!(!is_busy(&quiet(&url).await, "a").await);
     namespace
         .sql(&format!(

@@ -35,8 +35,10 @@ async fn a_late_heartbeat_revives_no_session() {
 #[test(wire, multi_thread)]
 async fn a_lock_stays_while_its_timely_heartbeat_is_committing() {
     let namespace = namespace().await;
-    let (holder, other) = (quiet(&namespace.relayed_url()).await, quiet(&namespace.url()).await);
-    let (_guard, heartbeat) = (lock(&holder, "a").await, namespace.postgres().client().await);
+    let holder = quiet(&namespace.relayed_url()).await;
+    let other = quiet(&namespace.url()).await;
+    let _guard = lock(&holder, "a").await;
+    let heartbeat = namespace.postgres().client().await;
     die(&namespace).await;
     let extend = namespace.localized(&RUN_OUT.replace("now()", "now() + '1h'"));
     heartbeat.sql(&format!("BEGIN; {extend}")).await;
@@ -53,7 +55,8 @@ async fn a_lock_stays_while_its_timely_heartbeat_is_committing() {
 #[test(stores, multi_thread)]
 async fn one_attempt_gets_a_dead_holders_lock() {
     let namespace = namespace().await;
-    let (holder, other) = (quiet(&namespace.relayed_url()).await, quiet(&namespace.url()).await);
+    let holder = quiet(&namespace.relayed_url()).await;
+    let other = quiet(&namespace.url()).await;
     let _others = join_all((0..250).map(async |number| lock(&holder, &format!("b{number}")).await)).await;
     let guard = lock(&holder, "a").await;
     die(&namespace).await;
@@ -65,7 +68,8 @@ async fn one_attempt_gets_a_dead_holders_lock() {
 #[test(stores, multi_thread)]
 async fn a_waiter_gets_a_dead_holders_lock() {
     let namespace = namespace().await;
-    let (holder, other) = (quiet(&namespace.relayed_url()).await, quiet(&namespace.url()).await);
+    let holder = quiet(&namespace.relayed_url()).await;
+    let other = quiet(&namespace.url()).await;
     let _guard = lock(&holder, "a").await;
     namespace.relay.hold();
     namespace.sql(&RUN_OUT.replace("now()", "now() + '2s'")).await;
@@ -119,7 +123,8 @@ async fn clients_in_different_time_zones_agree() {
         let options = format!("options=-cTimeZone%3D{zone}%20-cDateStyle%3DGerman");
         quiet(&with_parameters(&namespace.url(), &options)).await
     };
-    let (east, west) = (in_zone("EAST-12").await, in_zone("WEST12").await);
+    let east = in_zone("EAST-12").await;
+    let west = in_zone("WEST12").await;
     for (one, other, name) in [(&east, &west, "a"), (&west, &east, "b")] {
         let is_held = async { is_busy(other, name).await && other.inspect(name).await.unwrap().is_held() };
         assert_eq!(
@@ -141,7 +146,8 @@ async fn holds_are_lost_with_their_rows_and_locking_goes_on() {
         let keeper = quiet(&namespace.url()).await;
         let guard = lock(&keeper, "a").await;
         let drop_schema = format!("DROP SCHEMA {} CASCADE", namespace.root);
-        let (client, removal) = (namespace.postgres().client().await, namespace.localized(truncate));
+        let client = namespace.postgres().client().await;
+        let removal = namespace.localized(truncate);
         // The statement may lose a deadlock with the holder's poll.
         let remove = async || client.try_sql(if is_dropped { &drop_schema } else { &removal }).await;
         wait_until("the removal", LONG_TIMEOUT, remove).await;

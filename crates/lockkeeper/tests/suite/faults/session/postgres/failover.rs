@@ -19,10 +19,8 @@ async fn pair(replication: Replication) -> (PostgresServer, PostgresServer) {
 
 /// Waits until a keeper's commit waits for the standby, and cancels that. The server then reports success.
 async fn cancel_wait(primary: &PostgresServer) {
-    let (client, cancel) = (
-        primary.client().await,
-        format!("SELECT pg_cancel_backend(pid) {WAITING}"),
-    );
+    let client = primary.client().await;
+    let cancel = format!("SELECT pg_cancel_backend(pid) {WAITING}");
     wait_until("a commit", LONG_TIMEOUT, async || !client.sql(&cancel).await.is_empty()).await;
 }
 
@@ -31,11 +29,10 @@ async fn a_keeper_finds_the_primary_and_follows_a_failover() {
     let (primary, standby) = pair(Replication::Synchronous).await;
     assert_refused(try_connect(&standby.url()).await, Refusal::ReadOnly, "name the primary");
     let url = PostgresServer::url_of(&[free_address(), standby.address(), primary.address()]);
-    let (keeper, other) = (
-        quiet(&url).await,
-        quiet(&format!("{url}?target_session_attrs=any")).await,
-    );
-    let (guard, waiter) = (lock(&keeper, "a").await, enqueue(&other, "a").await);
+    let keeper = quiet(&url).await;
+    let other = quiet(&format!("{url}?target_session_attrs=any")).await;
+    let guard = lock(&keeper, "a").await;
+    let waiter = enqueue(&other, "a").await;
     primary.kill();
     standby.promote().await;
 
@@ -72,8 +69,11 @@ async fn a_cancelled_wait_for_the_standby_is_no_grant() {
 async fn a_confirmed_waiter_needs_no_standby_and_stays_the_only_holder() {
     let (primary, standby) = pair(Replication::Synchronous).await;
     let url = PostgresServer::url_of(&[primary.address(), standby.address()]);
-    let (first, second, late) = (quiet(&url).await, quiet(&url).await, quiet(&primary.url()).await);
-    let (guard, waiter) = (lock(&first, "a").await, enqueue(&second, "a").await);
+    let first = quiet(&url).await;
+    let second = quiet(&url).await;
+    let late = quiet(&primary.url()).await;
+    let guard = lock(&first, "a").await;
+    let waiter = enqueue(&second, "a").await;
     // Its flush comes after that of the waiter's entry.
     drop(lock(&second, "b").await);
     standby.upstream().hold();
@@ -102,7 +102,8 @@ async fn a_deposed_primary_expires_no_session() {
     let relay = primary.relay();
     let holder = quiet(&PostgresServer::url_of(&[relay.address(), standby.address()])).await;
     let guard = lock(&holder, "a").await;
-    let (stranded, reaper) = (quiet(&primary.url()).await, quiet(&primary.url()).await);
+    let stranded = quiet(&primary.url()).await;
+    let reaper = quiet(&primary.url()).await;
     let waiter = enqueue(&stranded, "a").await;
     drop(lock(&stranded, "b").await);
     standby.upstream().hold();
@@ -163,7 +164,8 @@ async fn heartbeats_leave_a_deposed_primary_on_which_their_session_is_locked() {
 #[test(long, multi_thread)]
 async fn retries_leave_few_backends_waiting_for_the_standby() {
     let (primary, standby) = pair(Replication::Synchronous).await;
-    let (keeper, client) = (quiet(&primary.url()).await, primary.client().await);
+    let keeper = quiet(&primary.url()).await;
+    let client = primary.client().await;
     standby.upstream().hold();
     let before = keeper.round_trips();
     let locking = lock(&keeper, "a");
@@ -191,7 +193,8 @@ async fn an_asynchronous_failover_gives_a_second_holder_whom_fence_orders() {
 
     let successor = quiet(&standby.url()).await;
     let second = successor.mutex("a").try_lock().await.unwrap();
-    assert_eq!((first.state(), second.state()), (HoldState::Held, HoldState::Held));
+    assert_eq!(first.state(), HoldState::Held);
+    assert_eq!(second.state(), HoldState::Held);
     assert!(second.token() > first.token());
 
     let client = standby.client().await;
@@ -208,7 +211,8 @@ async fn an_asynchronous_failover_gives_a_second_holder_whom_fence_orders() {
 #[test(long, multi_thread)]
 async fn the_heartbeats_of_each_session_leave_one_backend_waiting_for_the_standby() {
     let (primary, standby) = pair(Replication::Synchronous).await;
-    let (keeper, mut guards) = (try_connect(&primary.url()).await.unwrap(), Vec::new());
+    let keeper = try_connect(&primary.url()).await.unwrap();
+    let mut guards = Vec::new();
     for seconds in 4..10 {
         let lease = Lease::renewed(Duration::from_secs(seconds));
         guards.push(mutex(&keeper, &seconds.to_string()).lease(lease).lock().await.unwrap());

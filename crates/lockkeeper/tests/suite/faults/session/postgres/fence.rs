@@ -34,7 +34,8 @@ async fn installed() -> RelayedNamespace {
 }
 
 async fn client(namespace: &RelayedNamespace) -> SqlClient {
-    let (client, name) = (namespace.postgres().client().await, &namespace.root);
+    let client = namespace.postgres().client().await;
+    let name = &namespace.root;
     client
         .sql(&format!("SET search_path = {name}; SET application_name = {name}"))
         .await;
@@ -75,7 +76,8 @@ async fn a_value_that_cannot_be_a_token_is_rejected() {
 #[test(stores, multi_thread)]
 async fn a_successor_waits_for_the_open_transaction() {
     let namespace = installed().await;
-    let (first, second) = (client(&namespace).await, client(&namespace).await);
+    let first = client(&namespace).await;
+    let second = client(&namespace).await;
     // Above READ COMMITTED its snapshot lacks the first one's writes, so it must start again.
     let cases = [
         (1, "READ COMMITTED", Ok(())),
@@ -115,7 +117,8 @@ async fn fenced_transactions_never_overlap_and_commit_in_token_order() {
 #[test(stores, multi_thread)]
 async fn an_idle_transaction_is_ended_and_commits_nothing() {
     let namespace = installed().await;
-    let (frozen, successor) = (client(&namespace).await, client(&namespace).await);
+    let frozen = client(&namespace).await;
+    let successor = client(&namespace).await;
     frozen
         .sql("BEGIN; SELECT fence('a', 1, 200); INSERT INTO writes VALUES (1)")
         .await;
@@ -130,7 +133,8 @@ async fn an_idle_transaction_is_ended_and_commits_nothing() {
 
 #[test(stores, multi_thread)]
 async fn the_idle_timeout_is_never_loosened_and_ends_with_the_transaction() {
-    let (client, timeout) = (client(&installed().await).await, "idle_in_transaction_session_timeout");
+    let client = client(&installed().await).await;
+    let timeout = "idle_in_transaction_session_timeout";
     for (own, third, expected) in [("0", "", "30s"), ("1min", ", 40000", "40s"), ("20s", "", "20s")] {
         client.sql(&format!("SET {timeout} = '{own}'")).await;
         let during = client
@@ -145,7 +149,8 @@ async fn the_idle_timeout_is_never_loosened_and_ends_with_the_transaction() {
 #[test(stores, multi_thread)]
 async fn a_role_needs_only_the_right_to_call_it() {
     let namespace = installed().await;
-    let (name, client) = (&namespace.root, client(&namespace).await);
+    let name = &namespace.root;
+    let client = client(&namespace).await;
     namespace
         .sql(&format!("CREATE ROLE {name}; GRANT USAGE ON SCHEMA {name} TO {name}"))
         .await;

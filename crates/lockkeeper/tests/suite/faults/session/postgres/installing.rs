@@ -28,7 +28,8 @@ async fn the_owner_can_lock_and_fence_after_an_administrator_has_installed() {
 async fn a_publisher_gets_the_schema_only_after_its_subscriber() {
     let database = Database::on(PostgresServer::builder().setting("wal_level", "logical")).await;
     let subscriber = PostgresServer::builder().setting("wal_retrieve_retry_interval", "100ms");
-    let (subscriber, publisher) = (subscriber.start().await, &database.admin);
+    let subscriber = subscriber.start().await;
+    let publisher = &database.admin;
     publisher
         .sql("CREATE TABLE orders (id integer); CREATE PUBLICATION warehouse FOR ALL TABLES")
         .await;

@@ -139,7 +139,8 @@ impl RelayedNamespace {
 
     /// Stops each transaction that inserts into or updates `table`, until the returned client is dropped.
     async fn stall_writes(&self, table: &str) -> SqlClient {
-        let (client, key) = (self.postgres().client().await, format!("hashtext('{}')", self.root));
+        let client = self.postgres().client().await;
+        let key = format!("hashtext('{}')", self.root);
         let statements = format!(
             "CREATE FUNCTION lockkeeper.stall() RETURNS trigger LANGUAGE plpgsql SET lock_timeout = 0
                 AS 'BEGIN PERFORM pg_advisory_xact_lock_shared({}); RETURN NULL; END';

@@ -57,7 +57,8 @@ async fn a_role_without_rights_is_told_the_statements_that_it_needs() {
         .sql(&format!("GRANT{}", grants.replace("TO app", &format!("TO {role}"))))
         .await;
     let keeper = quiet(&url).await;
-    let (guard, waiter) = (lock(&keeper, "a").await, enqueue(&quiet(&url).await, "a").await);
+    let guard = lock(&keeper, "a").await;
+    let waiter = enqueue(&quiet(&url).await, "a").await;
     guard.unlock().await.unwrap();
     drop(waiter.await.unwrap().unwrap());
     assert!(keeper.latch("l").try_set_count(1).await.unwrap());
@@ -89,10 +90,8 @@ async fn a_schema_that_no_longer_serves_this_version_stays_untouched() {
 #[test(stores, multi_thread)]
 async fn installing_leaves_the_settings_of_a_migration_as_they_were() {
     let namespace = namespace().await;
-    let (before, after) = (
-        "SET LOCAL search_path = app; SET LOCAL lock_timeout = '1h'",
-        "SHOW search_path; SHOW lock_timeout",
-    );
+    let before = "SET LOCAL search_path = app; SET LOCAL lock_timeout = '1h'";
+    let after = "SHOW search_path; SHOW lock_timeout";
     let migration = format!("{before};\n{}{after}", schema(&namespace.root).unwrap());
     assert_eq!(namespace.postgres().sql(&migration).await, ["app", "1h"]);
 }
@@ -107,7 +106,8 @@ async fn names_with_any_bytes_stay_distinct_in_any_encoding() {
         ))
         .await;
     let url = namespace.url().replace("/postgres?", &format!("/{database}?"));
-    let (keeper, other) = (quiet(&url).await, quiet(&url).await);
+    let keeper = quiet(&url).await;
+    let other = quiet(&url).await;
     let longest = "🔒".repeat(128);
     let mut names = [
         "a",
@@ -129,7 +129,8 @@ async fn names_with_any_bytes_stay_distinct_in_any_encoding() {
         &longest,
     ];
     let guards = join_all(names.map(async |name| keeper.mutex(name).try_lock().await.unwrap())).await;
-    let (mut scan, mut listed) = (other.scan("*").unwrap(), Vec::new());
+    let mut scan = other.scan("*").unwrap();
+    let mut listed = Vec::new();
     while let Some(found) = scan.next().await.unwrap() {
         listed.push(found.name);
     }
@@ -147,7 +148,8 @@ async fn names_with_any_bytes_stay_distinct_in_any_encoding() {
 #[test(stores, multi_thread)]
 async fn names_of_one_slot_stay_distinct() {
     let namespace = namespace().await;
-    let (keeper, other) = (quiet(&namespace.url()).await, quiet(&namespace.url()).await);
+    let keeper = quiet(&namespace.url()).await;
+    let other = quiet(&namespace.url()).await;
     let neighbour = "SELECT n FROM generate_series(1, 100000) n WHERE lockkeeper.slot(n::text) = lockkeeper.slot('a')";
     let neighbour = namespace.sql(neighbour).await.remove(0);
     let _guard = lock(&keeper, "a").await;
@@ -159,15 +161,18 @@ async fn names_of_one_slot_stay_distinct() {
 async fn the_view_shows_who_holds_and_who_waits() {
     let namespace = namespace().await;
     let named = async |name| quiet(&with_parameters(&namespace.url(), &format!("client-name={name}"))).await;
-    let (shop, report) = (named("shop").await, named("report").await);
-    let (guard, _waiter) = (lock(&shop, "a").await, enqueue(&report, "a").await);
+    let shop = named("shop").await;
+    let report = named("report").await;
+    let guard = lock(&shop, "a").await;
+    let _waiter = enqueue(&report, "a").await;
     assert!(runs(&hourly(&shop, "job")).await.unwrap());
     let _permit = shop.semaphore("pool").permits(1).acquire().await.unwrap();
     let _readers = (
         shop.rwlock("rw").read().await.unwrap(),
         shop.rwlock("rw").read().await.unwrap(),
     );
-    let (pool, rwlock) = (report.semaphore("pool"), report.rwlock("rw"));
+    let pool = report.semaphore("pool");
+    let rwlock = report.rwlock("rw");
     let _applicant = spawn(async move { pool.acquire().await });
     let _writer = spawn(async move { rwlock.write().await });
     let expected = [
@@ -194,8 +199,10 @@ async fn no_step_scans_a_whole_table() {
     namespace
         .sql("ANALYZE lockkeeper.session, lockkeeper.entry, lockkeeper.record, lockkeeper.counter")
         .await;
-    let (keeper, other) = (quiet(&namespace.url()).await, quiet(&namespace.url()).await);
-    let (guard, waiter) = (lock(&keeper, "a").await, enqueue(&other, "a").await);
+    let keeper = quiet(&namespace.url()).await;
+    let other = quiet(&namespace.url()).await;
+    let guard = lock(&keeper, "a").await;
+    let waiter = enqueue(&other, "a").await;
     guard.unlock().await.unwrap();
     waiter.await.unwrap().unwrap().unlock().await.unwrap();
     keeper.latch("l").try_set_count(2).await.unwrap();
@@ -242,8 +249,10 @@ async fn a_waiter_reads_neither_its_whole_queue_nor_its_whole_session() {
 #[test(stores, multi_thread)]
 async fn the_age_of_a_hold_counts_from_its_grant() {
     let namespace = namespace().await;
-    let (holder, other) = (quiet(&namespace.url()).await, quiet(&namespace.url()).await);
-    let (guard, waiter) = (lock(&holder, "a").await, enqueue(&other, "a").await);
+    let holder = quiet(&namespace.url()).await;
+    let other = quiet(&namespace.url()).await;
+    let guard = lock(&holder, "a").await;
+    let waiter = enqueue(&other, "a").await;
     namespace
         .sql("UPDATE lockkeeper.entry SET since = since - interval '1h'")
         .await;
@@ -263,7 +272,8 @@ async fn the_age_of_a_hold_counts_from_its_grant() {
 #[test(wire, multi_thread)]
 async fn the_permits_of_others_are_counted_until_their_session_is_overdue() {
     let namespace = namespace().await;
-    let (holder, other) = (quiet(&namespace.relayed_url()).await, quiet(&namespace.url()).await);
+    let holder = quiet(&namespace.relayed_url()).await;
+    let other = quiet(&namespace.url()).await;
     let pool = |keeper: &Keeper| {
         keeper
             .semaphore("pool")

@@ -55,10 +55,8 @@ async fn no_grant_ends_the_holds_of_the_schemas_owner() {
         second.unlock().await.unwrap();
         wait_until("a renewal", LONG_TIMEOUT, async || guard.extend(HOUR).await).await;
         assert!(is_busy(&database.keeper(OWNER).await, "a").await, "two holders");
-        assert_eq!(
-            (guard.state(), look(&keeper).await.map(Result::unwrap)),
-            (HoldState::Held, HELD)
-        );
+        assert_eq!(guard.state(), HoldState::Held);
+        assert_eq!(look(&keeper).await.map(Result::unwrap), HELD);
         let found = warning(&database.url(OWNER)).await;
         assert!(found.as_ref().is_some_and(|found| found.contains(named)), "{found:?}");
     }

@@ -85,7 +85,8 @@ impl Plant {
 
 #[test(stores = Plant::ALL.map(|plant| (OWNER, plant)), long = Plant::ALL.map(|plant| (TENANT, plant)), multi_thread)]
 async fn code_in_a_lesser_roles_schema_never_runs(row: (&'static str, Plant)) {
-    let ((author, plant), database) = (row, Database::start().await);
+    let (author, plant) = row;
+    let database = Database::start().await;
     let relay = database.server.relay();
     let _guard = lock(&quiet(&url_for(author, relay.address())).await, "a").await;
     relay.hold();
@@ -109,7 +110,8 @@ async fn code_in_a_lesser_roles_schema_never_runs(row: (&'static str, Plant)) {
         assert!(seen.clone().unwrap_or(may_fail), "{looks:?}");
     }
 
-    let (forced, locked) = (early.force_unlock("a").await, early.mutex("b").try_lock().await);
+    let forced = early.force_unlock("a").await;
+    let locked = early.mutex("b").try_lock().await;
     database.assert_no_alarm("writing");
     if plant == Plant::Views {
         assert!(forced.is_err() && locked.is_err(), "{forced:?}, {locked:?}");
@@ -131,7 +133,8 @@ async fn a_superuser_trusts_no_schema_that_appears_after_it_has_connected() {
     for statements in [ALARM, &schema(DEFAULT_SCHEMA).unwrap(), &Plant::Functions.statements()] {
         database.sql_as(TENANT, statements).await;
     }
-    let (seen, locked) = (look(&keeper).await, keeper.mutex("a").try_lock().await);
+    let seen = look(&keeper).await;
+    let locked = keeper.mutex("a").try_lock().await;
     database.assert_no_alarm("looking or locking");
     assert_eq!(seen.map(Result::unwrap), FREE);
     assert_refused(locked, Refusal::Permission, "");
@@ -167,7 +170,8 @@ async fn a_superuser_locks_again_after_the_advised_revocation() {
     let database = Database::start().await;
     database.admin.sql(&schema(DEFAULT_SCHEMA).unwrap()).await;
     for role in [OWNER, "PUBLIC"] {
-        let (tables, schema) = ("ON ALL TABLES IN SCHEMA lockkeeper", "ON SCHEMA lockkeeper");
+        let tables = "ON ALL TABLES IN SCHEMA lockkeeper";
+        let schema = "ON SCHEMA lockkeeper";
         let grant = format!("GRANT ALL {tables} TO {role}; GRANT ALL {schema} TO {role}");
         database.admin.sql(&grant).await;
         let refused = database.lock_as(SUPERUSER, "a").await;
@@ -220,7 +224,8 @@ async fn a_superusers_login_is_refused_whatever_role_it_takes() {
     database.admin.sql(&member).await;
     let try_with = async |login, parameter: &str| {
         let url = with_parameters(&database.url(login), parameter);
-        let (seen, locked) = (look_at(&url).await, try_start(&url).await);
+        let seen = look_at(&url).await;
+        let locked = try_start(&url).await;
         database.assert_no_alarm(parameter);
         assert_eq!(seen.map(Result::unwrap), FREE, "{url}");
         assert_refused(locked, Refusal::Permission, "superuser");
@@ -265,10 +270,12 @@ async fn no_name_is_resolved_through_the_search_path(user: &'static str) {
     database.assert_no_alarm("installing");
     installed.unwrap();
 
-    let (keeper, other) = (database.keeper(user).await, database.keeper(user).await);
+    let keeper = database.keeper(user).await;
+    let other = database.keeper(user).await;
     let locked = keeper.mutex("a").lock().await;
     database.assert_no_alarm("locking");
-    let (guard, waiter) = (locked.unwrap(), enqueue(&other, "a").await);
+    let guard = locked.unwrap();
+    let waiter = enqueue(&other, "a").await;
     guard.unlock().await.unwrap();
     let guard = waiter.await.unwrap().unwrap();
     for role in [SUPERUSER, READER] {
@@ -289,8 +296,10 @@ async fn no_name_is_resolved_through_the_search_path(user: &'static str) {
 #[test(timed, multi_thread)]
 async fn a_notification_with_all_that_the_table_shows_grants_nothing() {
     let database = Database::on(PostgresServer::builder().setting("log_statement", "all")).await;
-    let (holder, other) = (database.keeper(OWNER).await, database.keeper(OWNER).await);
-    let (guard, waiter) = (lock(&holder, "a").await, enqueue(&other, "a").await);
+    let holder = database.keeper(OWNER).await;
+    let other = database.keeper(OWNER).await;
+    let guard = lock(&holder, "a").await;
+    let waiter = enqueue(&other, "a").await;
     wait_until("a listener", LONG_TIMEOUT, async || {
         database.server.log().contains("LISTEN ")
     })

@@ -11,8 +11,10 @@ use crate::fixture::{soon, spawn};
 async fn polling_finds_a_release_that_sent_no_notification() {
     let namespace = namespace().await;
     namespace.spy_on_listeners().await;
-    let (holder, other) = (quiet(&namespace.url()).await, quiet(&namespace.url()).await);
-    let (guard, waiter) = (lock(&holder, "a").await, enqueue(&other, "a").await);
+    let holder = quiet(&namespace.url()).await;
+    let other = quiet(&namespace.url()).await;
+    let guard = lock(&holder, "a").await;
+    let waiter = enqueue(&other, "a").await;
     namespace.wait_for_rows(&namespace.listeners(), &["1"]).await;
     namespace
         .sql(&format!("DELETE FROM lockkeeper.entry WHERE token = {}", guard.token()))
@@ -26,7 +28,8 @@ async fn polling_finds_a_release_that_sent_no_notification() {
 async fn only_the_next_waiter_is_notified_and_never_in_a_flushed_commit() {
     let namespace = namespace().await;
     namespace.spy_on_listeners().await;
-    let (spy, url) = (&namespace.root, namespace.url());
+    let spy = &namespace.root;
+    let url = namespace.url();
     // The keepers find this function before the built-in one.
     namespace
         .sql(&format!(
@@ -38,14 +41,17 @@ async fn only_the_next_waiter_is_notified_and_never_in_a_flushed_commit() {
         ALTER FUNCTION {spy}.send SET search_path = {spy}, pg_catalog"
         ))
         .await;
-    let (operator, next, last) = (quiet(&url).await, quiet(&url).await, quiet(&url).await);
+    let operator = quiet(&url).await;
+    let next = quiet(&url).await;
+    let last = quiet(&url).await;
     for _ in 0..3 {
         lock(&next, "a").await.unlock().await.unwrap();
     }
     assert_eq!(namespace.sql(&format!("TABLE {spy}.sent")).await, [""; 0]);
 
     let _guard = lock(&operator, "a").await;
-    let (first, _second) = (enqueue(&next, "a").await, enqueue(&last, "a").await);
+    let first = enqueue(&next, "a").await;
+    let _second = enqueue(&last, "a").await;
     // This removal is flushed before anyone sees it.
     let holder = operator.inspect("a").await.unwrap().holders.remove(0).owner;
     assert!(last.force_unlock_holder("a", &holder).await.unwrap());
@@ -61,8 +67,10 @@ async fn only_the_next_waiter_is_notified_and_never_in_a_flushed_commit() {
 async fn a_keeper_listens_only_while_callers_wait() {
     let namespace = namespace().await;
     namespace.spy_on_listeners().await;
-    let (holder, other) = (quiet(&namespace.url()).await, quiet(&namespace.url()).await);
-    let (guard, waiter) = (lock(&holder, "a").await, enqueue(&other, "a").await);
+    let holder = quiet(&namespace.url()).await;
+    let other = quiet(&namespace.url()).await;
+    let guard = lock(&holder, "a").await;
+    let waiter = enqueue(&other, "a").await;
     namespace.wait_for_rows(&namespace.listeners(), &["1"]).await;
     guard.unlock().await.unwrap();
     let _held = waiter.await.unwrap().unwrap();
@@ -79,7 +87,8 @@ async fn a_thousand_holds_and_a_thousand_waiters_use_four_connections() {
     };
     let other = quiet(&namespace.url().replace("application_name=", "application_name=other_")).await;
     let keeper = quiet(&namespace.url()).await;
-    let (_held, wanted) = (lock_all(&keeper, "held").await, lock_all(&other, "wanted").await);
+    let _held = lock_all(&keeper, "held").await;
+    let wanted = lock_all(&other, "wanted").await;
     let waiters = Vec::from_iter(wanted.iter().map(|guard| {
         let mutex = mutex(&keeper, guard.name());
         spawn(async move { mutex.lock().await })

@@ -58,10 +58,8 @@ async fn new_nodes_get_the_acl_of_the_root() {
         .mkdir(&namespace.root, &CreateMode::Persistent.with_acls(Acls::new(&acl)))
         .await
         .unwrap();
-    let (shop, office) = (
-        connect(&url_with(&namespace, "shop:sesame@")).await,
-        connect(&url_with(&namespace, "office:sesame@")).await,
-    );
+    let shop = connect(&url_with(&namespace, "shop:sesame@")).await;
+    let office = connect(&url_with(&namespace, "office:sesame@")).await;
     assert!(runs(&hourly(&shop, "a")).await.unwrap());
 
     let reader = Keeper::connect(&namespace.url()).await.unwrap();
@@ -83,10 +81,8 @@ async fn an_operator_inspects_and_unlocks_beyond_the_quota() {
     let _guard = keeper.mutex("a").lock().await.unwrap();
     assert!(runs(&hourly(&keeper, "b")).await.unwrap());
     // These are the nodes that `setquota -N 1` creates.
-    let (quota, options) = (
-        format!("/zookeeper/quota{}", namespace.root),
-        CreateMode::Persistent.with_acls(Acls::anyone_all()),
-    );
+    let quota = format!("/zookeeper/quota{}", namespace.root);
+    let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
     client.mkdir(&quota, &options).await.unwrap();
     for (node, text) in [
         ("limits", "count=-1,bytes=-1=;byteHardLimit=-1;countHardLimit=1"),
@@ -109,8 +105,10 @@ async fn an_operator_inspects_and_unlocks_beyond_the_quota() {
 
 #[test(stores)]
 async fn tls_checks_both_certificates() {
-    let (authority, stranger) = (Authority::new(), Authority::new());
-    let (server, client) = (authority.issue(&["127.0.0.1"]), authority.issue(&["client"]));
+    let authority = Authority::new();
+    let stranger = Authority::new();
+    let server = authority.issue(&["127.0.0.1"]);
+    let client = authority.issue(&["client"]);
     let ensemble = Ensemble::builder(Store::ZooKeeper)
         .tls(&server, &authority)
         .client_certificates()

@@ -30,15 +30,15 @@ fn heap_kib() -> i32 {
 #[test(worker)]
 async fn enqueue_waiters() {
     let url = env::var(URL_VARIABLE).unwrap();
-    let (keeper, client) = (
-        connect(&url).await,
-        Client::connector().with_session_timeout(LONG_TIMEOUT),
-    );
+    let keeper = connect(&url).await;
+    let client = Client::connector().with_session_timeout(LONG_TIMEOUT);
     let client = client.connect(url.trim_start_matches("zookeeper://")).await.unwrap();
-    let (name, path) = (long_name(), format!("/{}", long_name()));
+    let name = long_name();
+    let path = format!("/{}", long_name());
     let _guard = keeper.fair_mutex(&name).lock().await.unwrap();
     let children = async || client.check_stat(&path).await.unwrap().unwrap().num_children;
-    let (first, before) = (children().await, heap_kib());
+    let first = children().await;
+    let before = heap_kib();
     for count in 1..=WAITERS {
         let mutex = keeper.fair_mutex(&name);
         spawn(async move { mutex.lock().await });

@@ -28,7 +28,8 @@ async fn wait_for_watches(namespace: &RelayedNamespace, count: usize) {
 #[test(stores)]
 async fn tokens_rise_although_a_deleted_container_restarts_its_numbers() {
     let (namespace, client) = eager_namespace().await;
-    let (keeper, mut last) = (connect(&namespace.url()).await, None);
+    let keeper = connect(&namespace.url()).await;
+    let mut last = None;
     for _ in 0..3 {
         let guard = keeper.mutex("a").try_lock().await.unwrap();
         let children = client.list_children(&namespace.path("a")).await.unwrap();
@@ -45,7 +46,8 @@ async fn tokens_rise_although_a_deleted_container_restarts_its_numbers() {
 #[test(stores)]
 async fn the_next_number_under_a_new_container_does_not_grant_the_lock() {
     let (namespace, client) = eager_namespace().await;
-    let (keeper, other) = (connect(&namespace.url()).await, connect(&namespace.url()).await);
+    let keeper = connect(&namespace.url()).await;
+    let other = connect(&namespace.url()).await;
     keeper.mutex("a").try_lock().await.unwrap().unlock().await.unwrap();
     wait_for_no_nodes(&namespace, &client).await;
     let _guard = other.mutex("a").try_lock().await.unwrap();
@@ -55,7 +57,8 @@ async fn the_next_number_under_a_new_container_does_not_grant_the_lock() {
 #[test(wire)]
 async fn odd_names_are_separate_locks() {
     let namespace = RelayedNamespace::on(Store::ZooKeeper).await;
-    let (keeper, other) = (connect(&namespace.url()).await, connect(&namespace.url()).await);
+    let keeper = connect(&namespace.url()).await;
+    let other = connect(&namespace.url()).await;
     let mut names = [
         "a",
         "a/locks",
@@ -72,7 +75,8 @@ async fn odd_names_are_separate_locks() {
         guards.push(keeper.mutex(name).try_lock().await.unwrap());
         assert!(matches!(other.mutex(name).try_lock().await, Err(Error::Busy { .. })));
     }
-    let (mut scan, mut found) = (other.scan("*").unwrap(), Vec::new());
+    let mut scan = other.scan("*").unwrap();
+    let mut found = Vec::new();
     while let Some(inspection) = scan.next().await.unwrap() {
         found.push(inspection.name);
     }
@@ -84,10 +88,12 @@ async fn odd_names_are_separate_locks() {
 #[test(stores)]
 async fn waiters_and_observers_leave_no_watch_and_no_node() {
     let (namespace, client) = eager_namespace().await;
-    let (keeper, other) = (connect(&namespace.url()).await, connect(&namespace.url()).await);
+    let keeper = connect(&namespace.url()).await;
+    let other = connect(&namespace.url()).await;
     let guard = keeper.mutex("a").lock().await.unwrap();
     let third = connect(&namespace.url()).await;
-    let (cancelled, granted) = (spawn_waiter(&third, "a"), spawn_waiter(&other, "a"));
+    let cancelled = spawn_waiter(&third, "a");
+    let granted = spawn_waiter(&other, "a");
     wait_for_watches(&namespace, 3).await;
     cancelled.abort();
     wait_for_watches(&namespace, 2).await;
@@ -112,7 +118,9 @@ async fn a_node_of_another_program_keeps_its_data_and_children() {
     let keeper = connect(&namespace.url()).await;
     keeper.mutex("a").try_lock().await.unwrap().unlock().await.unwrap();
     let (data, stat) = client.get_data(&namespace.path("a")).await.unwrap();
-    assert_eq!((&data[..], stat.version, stat.num_children), (&b"data"[..], 1, 1));
+    assert_eq!(&data[..], &b"data"[..]);
+    assert_eq!(stat.version, 1);
+    assert_eq!(stat.num_children, 1);
 }
 
 #[test(stores)]

@@ -24,7 +24,8 @@ const SESSION_EXPIRED: [i32; 5] = [16, 0, 0, 0, -112];
 /// Connects to a member whose first probes expire. Also returns how many connections the keeper has made.
 async fn connect_after(expiries: &[Expiry]) -> (Result<Keeper, Error>, usize) {
     let namespace = RelayedNamespace::on(Store::ZooKeeper).await;
-    let (listener, connections) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Cell::new(0));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let connections = Cell::new(0);
     let serve = async |mut client: TcpStream| {
         let Some(expiry) = expiries.get(connections.replace(connections.get() + 1)) else {
             let mut server = TcpStream::connect(namespace.ensemble().address(0)).await.unwrap();
@@ -68,7 +69,8 @@ async fn a_member_that_closes_twice_is_given_up() {
 
 #[test(stores)]
 async fn each_unusable_member_is_named_with_its_reason() {
-    let (namespace, dead) = (RelayedNamespace::on(Store::ZooKeeper).await, free_address());
+    let namespace = RelayedNamespace::on(Store::ZooKeeper).await;
+    let dead = free_address();
     let silent = namespace.ensemble().relay(0);
     silent.hold();
     let members = [dead, silent.address(), namespace.ensemble().address(0)];
