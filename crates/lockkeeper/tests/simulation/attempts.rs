@@ -6,12 +6,12 @@ use lockkeeper::{Error, Keeper, Layout, Polling};
 use tokio::time::sleep;
 
 use crate::fixture::fleet::{Fleet, STORES, Store};
-use crate::fixture::{SimulatedRedis, locking, ms, secs, timed};
+use crate::fixture::{SimulatedRedis, locking, ms, secs, timed, within_an_hour};
 
 const FOUR: Polling = Polling::every(ms(200)).attempts(4);
 
 /// Asserts that a call gives up after the three pauses of [`FOUR`], their jitter and a few round trips.
-async fn gives_up<T>(call: impl Future<Output = Result<T, Error>>) {
+async fn assert_gives_up<T>(call: impl Future<Output = Result<T, Error>>) {
     let (result, took) = timed(call).await;
     let error = result.err();
     assert!(
@@ -21,11 +21,19 @@ async fn gives_up<T>(call: impl Future<Output = Result<T, Error>>) {
     assert!((ms(600)..ms(690)).contains(&took), "{took:?}");
 }
 
+async fn assert_each_object_gives_up(keeper: &Keeper) {
+    assert_gives_up(keeper.mutex("mutex").polling(FOUR).lock()).await;
+    assert_gives_up(keeper.fair_mutex("fair").polling(FOUR).lock()).await;
+    assert_gives_up(keeper.rwlock("rwlock").polling(FOUR).read()).await;
+    assert_gives_up(keeper.rwlock("rwlock").polling(FOUR).write()).await;
+    assert_gives_up(keeper.semaphore("permit").polling(FOUR).acquire()).await;
+}
+
 #[test(paused, model = STORES)]
 async fn all_callers_give_up_together(store: Store) {
     for is_held_locally in [false, true] {
         let fleet = Fleet::on(store, 1);
-        let [keeper, other] = [(); 2].map(|()| fleet.process(Keeper::builder()).1);
+        let [keeper, other] = [(); 2].map(|()| fleet.keeper());
         let holder = if is_held_locally { &keeper } else { &other };
         let _held = (
             holder.mutex("mutex").lock().await.unwrap(),
@@ -33,14 +41,8 @@ async fn all_callers_give_up_together(store: Store) {
             holder.rwlock("rwlock").write().await.unwrap(),
             holder.semaphore("permit").permits(1).acquire().await.unwrap(),
         );
-        let caller = async |_| {
-            gives_up(keeper.mutex("mutex").polling(FOUR).lock()).await;
-            gives_up(keeper.fair_mutex("fair").polling(FOUR).lock()).await;
-            gives_up(keeper.rwlock("rwlock").polling(FOUR).read()).await;
-            gives_up(keeper.rwlock("rwlock").polling(FOUR).write()).await;
-            gives_up(keeper.semaphore("permit").polling(FOUR).acquire()).await;
-        };
-        join_all((0..8).map(caller)).await;
+
+        join_all((0..8).map(|_| assert_each_object_gives_up(&keeper))).await;
     }
 }
 
@@ -51,10 +53,13 @@ async fn a_caller_gives_up_behind_one_that_keeps_waiting() {
     let mutex = redis.client().mutex("a");
     let patient = locking(&mutex);
     redis.wait_for_subscriber("a").await;
-    gives_up(mutex.polling(FOUR).lock()).await;
+
+    assert_gives_up(mutex.polling(FOUR).lock()).await;
+
     held.unlock().await.unwrap();
     let (served, took) = timed(patient).await;
-    assert!(served.unwrap().is_ok() && took < ms(10), "{took:?}");
+    assert!(served.unwrap().is_ok(), "{took:?}");
+    assert!(took < ms(10), "{took:?}");
 }
 
 #[test(paused)]
@@ -62,19 +67,21 @@ async fn the_members_of_a_multi_lock_share_the_attempts() {
     let redis = SimulatedRedis::new(Layout::Redisson);
     redis.server().occupy("a", redis.layout, Some(ms(380)));
     redis.server().occupy("b", redis.layout, Some(secs(60)));
-    gives_up(redis.client().multi_lock(["a", "b"]).polling(FOUR).lock()).await;
+    assert_gives_up(redis.client().multi_lock(["a", "b"]).polling(FOUR).lock()).await;
 }
 
 #[test(paused, model = STORES)]
 async fn the_last_attempt_acquires_a_lock_that_has_just_become_free(store: Store) {
     for seed in 0..5 {
         let fleet = Fleet::on(store, seed);
-        let [mutex, other] = [(); 2].map(|()| fleet.process(Keeper::builder()).1.mutex("a").polling(FOUR));
+        let [mutex, other] = [(); 2].map(|()| fleet.keeper().mutex("a").polling(FOUR));
         let held = other.lock().await.unwrap();
+
         let waiter = locking(&mutex);
         sleep(ms(580)).await;
         held.unlock().await.unwrap();
-        drop(timed(waiter).await.0.unwrap().unwrap());
+
+        drop(within_an_hour(waiter).await.unwrap().unwrap());
     }
 }
 
@@ -84,14 +91,11 @@ async fn the_last_attempt_waits_for_a_slow_server(store: Store) {
     let (link, keeper) = fleet.process(Keeper::builder());
     let _session = keeper.mutex("other").lock().await.unwrap();
     let _slow = link.on(Matcher::any()).delay_replies(ms(2_650));
+
     // The second call is queued, because the release of the first is still in flight.
     for attempts in [1, 1, 4] {
-        drop(
-            timed(keeper.mutex("a").polling(FOUR.attempts(attempts)).lock())
-                .await
-                .0
-                .unwrap(),
-        );
+        let mutex = keeper.mutex("a").polling(FOUR.attempts(attempts));
+        drop(within_an_hour(mutex.lock()).await.unwrap());
     }
 }
 
@@ -100,7 +104,9 @@ async fn the_shorter_of_attempts_and_wait_timeout_wins() {
     let redis = SimulatedRedis::new(Layout::Redisson);
     let mutex = redis.client().mutex("a").polling(FOUR);
     let _held = mutex.lock().await.unwrap();
-    gives_up(mutex.clone().max_wait(ms(700)).lock()).await;
+
+    assert_gives_up(mutex.clone().max_wait(ms(700)).lock()).await;
+
     let (result, took) = timed(mutex.max_wait(ms(300)).lock()).await;
     assert!(matches!(result, Err(Error::TimedOut { .. })), "{result:?}");
     assert_eq!(took, ms(300));
@@ -111,6 +117,7 @@ async fn a_silent_server_is_not_reported_as_busy(attempts: u32) {
     let redis = SimulatedRedis::new(Layout::Redisson);
     redis.network.freeze(0);
     let mutex = redis.client().mutex("a").polling(FOUR.attempts(attempts));
+
     let (result, took) = timed(mutex.lock()).await;
     assert!(result.as_ref().is_err_and(Error::is_unreachable), "{result:?}");
     assert!(took < secs(11), "{took:?}");

@@ -8,7 +8,9 @@ use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, MutexGuard, Unlocked};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use crate::fixture::{ROUND_TRIP, SimulatedRedis, acquires, hour, ms, releases, runs, secs, spawn, timed};
+use crate::fixture::{
+    ROUND_TRIP, SimulatedRedis, acquires, hour, ms, releases, runs, secs, spawn, timed, within_an_hour,
+};
 
 /// It takes the server longer than a response timeout.
 const BURST: usize = 1_000;
@@ -43,6 +45,7 @@ async fn keepers(network: &Network, family: Family) -> [Keeper; 2] {
     network.keep_log(false);
     network.set_service_time(SERVICE_TIME);
     let links = [network.link(), network.link()];
+
     match family {
         Family::Redis => {
             let model = RedisModel::new(network);
@@ -66,7 +69,7 @@ async fn unrelated_hold(keeper: &Keeper) -> MutexGuard {
     mutex.lock().await.unwrap()
 }
 
-async fn stays_held(guard: &MutexGuard, length: Duration) {
+async fn assert_stays_held(guard: &MutexGuard, length: Duration) {
     for _ in 0..length.as_millis() / 50 {
         sleep(ms(50)).await;
         assert_eq!(guard.state(), HoldState::Held);
@@ -82,19 +85,23 @@ fn tries(keeper: &Keeper, prefix: &str, count: usize) -> Vec<JoinHandle<(Result<
 
 /// The waiters use a hundred names, because the models copy a whole queue for each request.
 #[test(paused, model = bursts_of(BURST), long = bursts_of(LARGE_BURST))]
-async fn fair_waiters_queue_and_an_unrelated_hold_stays_held((family, count): (Family, usize)) {
+async fn fair_waiters_queue_and_an_unrelated_hold_assert_stays_held((family, count): (Family, usize)) {
     let _seeded = seed(1);
     let network = Network::new();
     let [keeper, other] = keepers(&network, family).await;
     let name = |number: usize| format!("hot{}", number % 100);
     let held = join_all((0..100).map(async |number| other.fair_mutex(name(number)).lock().await.unwrap())).await;
     let unrelated = unrelated_hold(&keeper).await;
+
     let mutexes = (0..count).map(|number| keeper.fair_mutex(name(number)));
-    let waiters = Vec::from_iter(mutexes.map(|mutex| spawn(async move { mutex.lock().await?.unlock().await })));
-    stays_held(&unrelated, time_for(count * 2)).await;
+    let waiters: Vec<_> = mutexes
+        .map(|mutex| spawn(async move { mutex.lock().await?.unlock().await }))
+        .collect();
+    assert_stays_held(&unrelated, time_for(count * 2)).await;
     assert_eq!(waiters.iter().filter(|waiter| waiter.is_finished()).count(), 0);
+
     drop(held);
-    for ended in timed(join_all(waiters)).await.0 {
+    for ended in within_an_hour(join_all(waiters)).await {
         ended.unwrap().unwrap();
     }
     assert_eq!(unrelated.unlock().await.unwrap(), Unlocked::Freed);
@@ -107,19 +114,20 @@ async fn every_try_on_a_free_name_succeeds_and_delays_no_release((family, count)
     let [keeper, _] = keepers(&network, family).await;
     let unrelated = unrelated_hold(&keeper).await;
     let released = keeper.mutex("released").lock().await;
+
     let tries = tries(&keeper, "row", count);
     sleep(ms(100)).await;
     let (unlocked, took) = timed(released.unwrap().unlock()).await;
-    let (tries, ()) = tokio::join!(join_all(tries), stays_held(&unrelated, time_for(count)));
-    let guards = Vec::from_iter(tries.into_iter().filter_map(|tried| tried.unwrap().0.ok()));
+    let (tries, ()) = tokio::join!(join_all(tries), assert_stays_held(&unrelated, time_for(count)));
+
+    let guards: Vec<_> = tries.into_iter().filter_map(|tried| tried.unwrap().0.ok()).collect();
     assert_eq!(guards.len(), count);
-    assert!(
-        matches!(unlocked, Ok(Unlocked::Freed)) && took < SHORT_QUEUE,
-        "{unlocked:?}, {took:?}"
-    );
+    assert!(matches!(unlocked, Ok(Unlocked::Freed)), "{unlocked:?}");
+    assert!(took < SHORT_QUEUE, "{took:?}");
+
     // The clean-up is a burst too.
     drop(guards);
-    stays_held(&unrelated, time_for(count)).await;
+    assert_stays_held(&unrelated, time_for(count)).await;
 }
 
 #[test(paused, model = bursts_of(BURST * 3 / 2), long = bursts_of(LARGE_BURST))]
@@ -129,8 +137,13 @@ async fn a_burst_of_unlocks_delays_no_renewal((family, count): (Family, usize)) 
     let [keeper, _] = keepers(&network, family).await;
     let tries = join_all(tries(&keeper, "row", count)).await;
     let unrelated = unrelated_hold(&keeper).await;
-    let unlocks = Vec::from_iter(tries.into_iter().map(|tried| spawn(tried.unwrap().0.unwrap().unlock())));
-    stays_held(&unrelated, time_for(count)).await;
+
+    let unlocks: Vec<_> = tries
+        .into_iter()
+        .map(|tried| spawn(tried.unwrap().0.unwrap().unlock()))
+        .collect();
+    assert_stays_held(&unrelated, time_for(count)).await;
+
     for unlocked in join_all(unlocks).await {
         assert_eq!(unlocked.unwrap().unwrap(), Unlocked::Freed);
     }
@@ -141,14 +154,17 @@ async fn queued_callers_report_a_frozen_server_on_time(family: Family) {
     let _seeded = seed(1);
     let network = Network::new();
     let [keeper, _] = keepers(&network, family).await;
+
     network.freeze(0);
     let tries = tries(&keeper, "row", BURST);
     sleep(ms(1)).await;
     let bounded = keeper.mutex("limited").max_wait(ms(700));
     let unbounded = keeper.mutex("unlimited");
     let (bounded, unbounded) = tokio::join!(timed(bounded.lock()), timed(unbounded.lock()));
+
     let tries = join_all(tries).await.into_iter().map(|tried| (tried.unwrap(), secs(2)));
-    for ((ended, took), expected) in tries.chain([(bounded, ms(700)), (unbounded, secs(10))]) {
+    let locks = [(bounded, ms(700)), (unbounded, secs(10))];
+    for ((ended, took), expected) in tries.chain(locks) {
         assert!(ended.as_ref().is_err_and(Error::is_unreachable), "{ended:?}");
         assert_eq!(took, expected);
     }
@@ -163,9 +179,11 @@ async fn a_timeout_covers_the_queue_and_leaves_nothing_behind(family: Family) {
     let _first = join_all(tries(&keeper, "first", 1)).await;
     let _tries = tries(&keeper, "row", BURST);
     sleep(ms(1)).await;
+
     let (ended, took) = timed(keeper.mutex("last").max_wait(ms(2_500)).lock()).await;
     assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");
     assert_eq!(took, ms(2_500));
+
     sleep(time_for(BURST)).await;
     drop(other.mutex("last").try_lock().await.unwrap());
 }
@@ -181,7 +199,9 @@ async fn a_silent_shard_delays_no_other_and_is_not_hidden_by_it() {
     let client = redis.client_with(Keeper::builder(), options);
     let is_silent = Matcher::any().when(|call| call.names.iter().any(|name| name.starts_with("silent")));
     client.link.on(is_silent).black_hole();
+
     let silent = tries(&client, "silent", BURST);
+
     // The later rounds meet the clean-up of the tries.
     for _ in 0..10 {
         sleep(ms(300)).await;
@@ -191,6 +211,7 @@ async fn a_silent_shard_delays_no_other_and_is_not_hidden_by_it() {
         assert_eq!(took, ROUND_TRIP);
         assert!(!redis.server().exists("healthy"));
     }
+
     for (ended, took) in join_all(silent).await.into_iter().map(Result::unwrap) {
         assert!(ended.unwrap_err().is_unreachable());
         assert_eq!(took, secs(2));
@@ -201,13 +222,16 @@ async fn a_silent_shard_delays_no_other_and_is_not_hidden_by_it() {
 #[test(paused)]
 async fn callers_that_are_not_polled_block_no_other() {
     let client = SimulatedRedis::new(Layout::Redisson).client();
-    let mutexes = Vec::from_iter((0..1_000).map(|number| client.mutex(&format!("row{number}"))));
-    let mut stalled = Vec::from_iter(mutexes.iter().map(|mutex| Box::pin(mutex.lock())));
+    let mutexes: Vec<_> = (0..1_000).map(|number| client.mutex(&format!("row{number}"))).collect();
+    let mut stalled: Vec<_> = mutexes.iter().map(|mutex| Box::pin(mutex.lock())).collect();
+
     for locking in &mut stalled {
         assert!(poll_immediate(locking).await.is_none());
     }
+
     let (guard, took) = timed(client.mutex("other").try_lock()).await;
-    assert!(guard.is_ok() && took <= ROUND_TRIP * 10, "{guard:?}, {took:?}");
+    assert!(guard.is_ok(), "{guard:?}");
+    assert!(took <= ROUND_TRIP * 10, "{took:?}");
 }
 
 /// The first request is lost, and the renewals of another hold show that the server works.
@@ -217,6 +241,7 @@ async fn a_try_is_retried_while_the_server_answers_others() {
     let _chatty = chatty_hold(&client).await;
     client.link.on(acquires("a")).times(1).black_hole();
     drop(client.mutex("a").try_lock().await.unwrap());
+
     client.link.on(acquires("b")).black_hole();
     let (ended, took) = timed(client.mutex("b").try_lock()).await;
     assert!(ended.unwrap_err().is_unreachable());
@@ -232,10 +257,12 @@ async fn a_burst_of_awaited_releases_delays_no_renewal((family, count): (Family,
     let [keeper, _] = keepers(&network, family).await;
     let first_round = join_all(tries(&keeper, "row", count)).await;
     let unrelated = unrelated_hold(&keeper).await;
+
     drop(first_round);
     let second_round = join_all(tries(&keeper, "row", count));
-    let (tried, ()) = tokio::join!(second_round, stays_held(&unrelated, time_for(count * 2)));
-    let guards = Vec::from_iter(tried.into_iter().filter_map(|tried| tried.unwrap().0.ok()));
+    let (tried, ()) = tokio::join!(second_round, assert_stays_held(&unrelated, time_for(count * 2)));
+
+    let guards: Vec<_> = tried.into_iter().filter_map(|tried| tried.unwrap().0.ok()).collect();
     assert_eq!(guards.len(), count);
 }
 
@@ -245,9 +272,13 @@ async fn a_burst_of_operations_delays_no_renewal((family, count): (Family, usize
     let network = Network::new();
     let [keeper, _] = keepers(&network, family).await;
     let unrelated = unrelated_hold(&keeper).await;
+
     let latches = (0..count).map(|number| keeper.latch(format!("latch{number}")));
-    let calls = Vec::from_iter(latches.map(|latch| spawn(async move { latch.count_down().await.is_ok() })));
-    stays_held(&unrelated, time_for(count * 2)).await;
+    let calls: Vec<_> = latches
+        .map(|latch| spawn(async move { latch.count_down().await.is_ok() }))
+        .collect();
+    assert_stays_held(&unrelated, time_for(count * 2)).await;
+
     assert!(join_all(calls).await.into_iter().all(Result::unwrap));
 }
 
@@ -264,13 +295,16 @@ async fn an_unlock_that_is_not_polled_blocks_no_later_caller(waits: bool) {
     let mutex = client.mutex("a");
     let mut stalled = Box::pin(mutex.lock().await.unwrap().unlock());
     assert!(poll_immediate(&mut stalled).await.is_none());
+
     let (guard, took) = if waits {
         timed(mutex.lock()).await
     } else {
         timed(mutex.try_lock()).await
     };
+
     let limit = if waits { secs(11) } else { secs(3) };
-    assert!(guard.is_ok() && took < limit, "{guard:?}, {took:?}");
+    assert!(guard.is_ok(), "{guard:?}");
+    assert!(took < limit, "{took:?}");
 }
 
 #[test(paused)]
@@ -278,6 +312,7 @@ async fn reading_a_leader_ends_although_the_server_answers_others() {
     let client = SimulatedRedis::new(Layout::Redisson).client();
     let _chatty = chatty_hold(&client).await;
     client.link.on(Matcher::requests().named("seat")).black_hole();
+
     let (leader, took) = timed(client.election("seat").leader()).await;
     assert!(leader.is_err_and(|error| error.is_unreachable()));
     assert!((ms(9_500)..=secs(10)).contains(&took), "{took:?}");
@@ -291,10 +326,12 @@ async fn a_job_that_queues_beyond_its_period_does_not_run_again(family: Family) 
     let [keeper, other] = keepers(&network, family).await;
     let [late, early] = [&keeper, &other].map(|keeper| keeper.job("job").once_per(secs(1)).due(hour(0)));
     assert!(runs(&early).await.unwrap());
+
     // This opens the session of the tries.
     let _first = join_all(tries(&keeper, "first", 1)).await;
     let _tries = tries(&keeper, "row", BURST);
     sleep(ms(1)).await;
+
     assert!(!runs(&late).await.unwrap());
 }
 
@@ -308,10 +345,12 @@ async fn a_refused_release_is_retried_during_a_burst() {
         .on(releases("dropped"))
         .times(1)
         .refuse(lockkeeper::Refusal::ReadOnly);
+
     let _tries = tries(&keeper, "row", BURST * 2);
     sleep(ms(10)).await;
     drop(guard);
     sleep(SHORT_QUEUE * 2).await;
+
     drop(other.mutex("dropped").try_lock().await.unwrap());
 }
 
@@ -325,7 +364,10 @@ async fn a_waiter_does_not_queue_behind_a_burst() {
     let mutex = keeper.mutex("a");
     let waiter = spawn(async move { timed(mutex.lock()).await });
     sleep(ms(100)).await;
+
     let _tries = tries(&keeper, "row", BURST * 2);
+
     let (guard, took) = waiter.await.unwrap();
-    assert!(guard.is_ok() && took <= secs(1) + SHORT_QUEUE, "{guard:?}, {took:?}");
+    assert!(guard.is_ok(), "{guard:?}");
+    assert!(took <= secs(1) + SHORT_QUEUE, "{took:?}");
 }

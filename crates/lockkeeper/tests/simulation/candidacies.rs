@@ -30,11 +30,16 @@ async fn each_candidate_outlasts_an_outage(store: Store) {
         (Fault::Lose, 120),
     ] {
         let fleet = Fleet::on(store, 1);
-        let mut candidates = Vec::from_iter((0..3).map(|_| stand(&fleet.process(Keeper::builder()).1)));
+        let mut candidates: Vec<_> = (0..3).map(|_| stand(&fleet.keeper())).collect();
         assert!(has_leader_after(1, &candidates).await);
+
         let outage = fleet.network.on(Matcher::any()).inject(fault);
+        // The term survives an outage that is shorter than its lease.
         assert_eq!(has_leader_after(seconds, &candidates).await, seconds < 30);
+
         outage.remove();
+
+        // Each candidate leads in turn, when the one before it is dropped.
         while !candidates.is_empty() {
             assert!(has_leader_after(40, &candidates).await, "{fault:?} for {seconds} s");
             candidates.retain(|candidate| !candidate.is_leader());
@@ -48,14 +53,19 @@ async fn a_leader_that_is_cut_off_steps_down_first_and_stands_by(store: Store) {
     let (link, keeper) = fleet.process(Keeper::builder());
     let mut first = stand(&keeper);
     let term = first.changed().await.unwrap();
-    let both = [first, stand(&fleet.process(Keeper::builder()).1)];
+    let both = [first, stand(&fleet.keeper())];
+
     link.partition();
-    assert!(has_leader_after(60, &both).await && both[1].term() > term);
+    assert!(has_leader_after(60, &both).await);
+    assert!(both[1].term() > term);
     assert!(soon("an error", both[0].next_error()).await.is_unreachable());
+
     link.heal();
     assert!(has_leader_after(15, &both).await);
+
     both[1].resign().await.unwrap();
-    assert!(has_leader_after(1, &both).await && both[0].is_leader());
+    assert!(has_leader_after(1, &both).await);
+    assert!(both[0].is_leader());
 }
 
 /// No task runs between the jump of the clock and the question.
@@ -65,8 +75,10 @@ async fn the_clock_alone_ends_a_term(store: Store) {
     let clock = SteeredClock::running();
     let mut candidacy = stand(&fleet.process(Keeper::builder().clock(clock.clone())).1);
     candidacy.changed().await.unwrap();
+
     clock.put_forward(candidacy.hold().unwrap().remaining() - ms(1));
     assert!(candidacy.is_leader());
+
     clock.put_forward(ms(1));
     assert!(!candidacy.is_leader());
     assert_eq!(candidacy.term(), None);
@@ -76,11 +88,14 @@ async fn the_clock_alone_ends_a_term(store: Store) {
 async fn a_lasting_error_is_reported_and_retried_slowly(store: Store) {
     let fleet = Fleet::on(store, 1);
     let refusing = fleet.network.on(Matcher::requests()).refuse(Refusal::Permission);
-    let mut candidacy = stand(&fleet.process(Keeper::builder()).1);
+    let mut candidacy = stand(&fleet.keeper());
+
     let error = soon("an error", candidacy.next_error()).await;
     assert!(matches!(error, Error::Refused { .. }), "{error:?}");
+
     sleep(secs(60)).await;
     assert!(refusing.times_fired() <= 4 * 60, "{}", refusing.times_fired());
+
     refusing.remove();
     assert!(soon("a term", candidacy.changed()).await.unwrap().is_some());
 }
@@ -88,17 +103,20 @@ async fn a_lasting_error_is_reported_and_retried_slowly(store: Store) {
 #[test(paused, model = STORES)]
 async fn a_standby_resigns_in_time_without_its_server(store: Store) {
     let fleet = Fleet::on(store, 1);
-    let mut leader = stand(&fleet.process(Keeper::builder()).1);
+    let mut leader = stand(&fleet.keeper());
     leader.changed().await.unwrap();
     let (link, keeper) = fleet.process(Keeper::builder());
     let standby = stand(&keeper);
     sleep(secs(1)).await;
+
     link.partition();
     let (resigned, took) = timed(standby.resign()).await;
+
     // Redis stores nothing for a waiting candidate.
     let is_expected = matches!(
-        (store, &resigned),
+        (store.flavour(), &resigned),
         (None, Ok(())) | (Some(_), Err(Error::ReleaseUnconfirmed { .. }))
     );
-    assert!(is_expected && took <= ms(2_010), "{resigned:?} after {took:?}");
+    assert!(is_expected, "{resigned:?}");
+    assert!(took <= ms(2_010), "{resigned:?}, {took:?}");
 }

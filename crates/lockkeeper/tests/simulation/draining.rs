@@ -13,7 +13,10 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
 use crate::fixture::fleet::{Fleet, STORES, Store};
-use crate::fixture::{WallClock, Warnings, hourly, locking, ms, runs, secs, soon, spawn, succeeding, timed, utc};
+use crate::fixture::{
+    WallClock, Warnings, duration_of, hourly, locking, ms, runs, secs, soon, spawn, succeeding, timed, utc,
+    within_an_hour,
+};
 use crate::jobs::mark_writes;
 use crate::winding_down::{assert_just_after, stop_slowly};
 use crate::world::in_virtual_time;
@@ -98,17 +101,20 @@ async fn assert_drains(store: Store, fault: Option<(u64, Fault)>) -> u64 {
     pair.abandon_payment().await;
     sleep(secs(1)).await;
     let standby = pair.repeat(job(&pair.other));
+
     let requests = Matcher::any().when(|call| !Matcher::signals().matches(call));
     let earlier = pair.link.count(&requests);
     if let Some((number, fault)) = fault {
         pair.link.on(requests.clone()).nth(number).inject(fault);
     }
-    let report = timed(pair.closing.close()).await.0;
+
+    let report = within_an_hour(pair.closing.close()).await;
     assert!(report.unconfirmed.is_empty(), "{fault:?}: {report:?}");
     pair.link.crash();
     for task in loops {
         soon("the end of a loop", task).await.unwrap().unwrap();
     }
+
     sleep(secs(1)).await;
     assert_eq!(
         pair.events(),
@@ -119,6 +125,7 @@ async fn assert_drains(store: Store, fault: Option<(u64, Fault)>) -> u64 {
     for name in ["job", "order", "leader"] {
         assert!(!pair.other.inspect(name).await.unwrap().is_held(), "{fault:?}: {name}");
     }
+
     standby.abort();
     (pair.link.count(&requests) - earlier) as u64
 }
@@ -126,10 +133,13 @@ async fn assert_drains(store: Store, fault: Option<(u64, Fault)>) -> u64 {
 #[test(paused, model = STORES)]
 async fn running_work_finishes_once_whichever_reply_is_lost(store: Store) {
     let log = Warnings::collect();
+
     let requests = assert_drains(store, None).await;
     assert_eq!(log.count_info(r#"count=2 names=["job", "order"]"#), 1);
     assert_eq!(log.count_info("a run of a job has succeeded"), 1);
-    assert_eq!(log.count(""), 0);
+    assert_eq!(log.total(), 0);
+
+    // The same again, with each of these requests or its reply lost.
     for number in 1..=requests {
         for fault in [Fault::LoseReply, Fault::Lose] {
             assert_drains(store, Some((number, fault))).await;
@@ -145,10 +155,12 @@ async fn terms_end_at_once_and_no_job_starts_but_other_calls_are_served(store: S
     let candidacy = keeper.election("standing").stand().unwrap();
     let _due_during_the_drain = pair.repeat(keeper.job("job").once_per(secs(7)).at_most_once());
     pair.abandon_payment().await;
+
     let closed = pair.close();
     for name in ["leader", "standing"] {
-        assert_just_after(timed(pair.other.election(name).campaign()).await.1, Duration::ZERO);
+        assert_just_after(duration_of(pair.other.election(name).campaign()).await, Duration::ZERO);
     }
+
     assert!(matches!(candidacy.next_error().await, Error::Closed));
     assert!(matches!(keeper.election("new").stand(), Err(Error::Closed)));
     assert!(matches!(keeper.election("new").campaign().await, Err(Error::Closed)));
@@ -158,6 +170,7 @@ async fn terms_end_at_once_and_no_job_starts_but_other_calls_are_served(store: S
     let (endless, took) = timed(keeper.mutex("row").run(|_| pending::<Result<(), Error>>())).await;
     assert_lost!(endless, LossReason::KeeperClosed);
     assert!(took > WORK - secs(2), "{took:?}");
+
     assert_eq!(closed.await.unwrap().freed, ["leader", "row", "standing"]);
     assert_eq!(pair.events(), "payment starts, payment ends");
     assert_eq!(pair.other.inspect("job").await.unwrap().mark, None);
@@ -167,9 +180,11 @@ async fn terms_end_at_once_and_no_job_starts_but_other_calls_are_served(store: S
 async fn at_most_once_runs_if_the_keeper_closes_during_the_write_of_its_mark(store: Store) {
     let pair = Pair::on(store);
     let write = pair.link.on(mark_writes()).nth(1).inject(Fault::LoseReply);
+
     pair.repeat(job(&pair.closing).at_most_once());
     write.fired().await;
-    timed(pair.closing.close()).await;
+    within_an_hour(pair.closing.close()).await;
+
     assert_eq!(pair.events(), "job starts, job ends");
 }
 
@@ -181,12 +196,15 @@ async fn the_loops_return_when_a_dropped_close_has_finished(store: Store) {
     let _guard = pair.closing.mutex("row").lock().await.unwrap();
     sleep(secs(2)).await;
     pair.abandon_payment().await;
+
     for _ in 0..2 {
         assert_eq!(pair.closing.close().now_or_never(), None);
     }
-    let (first_to_end, ..) = timed(futures_util::future::select_all(loops)).await.0;
+
+    let (first_to_end, ..) = within_an_hour(futures_util::future::select_all(loops)).await;
     pair.link.crash();
     first_to_end.unwrap().unwrap();
+
     assert_eq!(pair.events(), "job starts, payment starts, job ends, payment ends");
     drop(pair.other.mutex("row").try_lock().await.unwrap());
     assert_eq!(log.count_info("waiting for running"), 1);
@@ -199,6 +217,7 @@ async fn draining_work_may_close_its_keeper_and_start_more_work(store: Store) {
         let keeper = pair.closing.clone();
         let events = Arc::clone(&pair.events);
         let leading = lead(&pair.closing);
+
         let closing = async move |_| {
             let inner_loop = keeper.election("inner").lead(|_| pending::<Result<(), Error>>());
             keeper.close().await;
@@ -206,13 +225,15 @@ async fn draining_work_may_close_its_keeper_and_start_more_work(store: Store) {
             runs(&hourly(&keeper, "inner job")).await?;
             keeper.mutex("order").carry(|_| work(events, "payment")).await
         };
+
         let job = job(&pair.closing).due(utc("2027-01-10 10:00:00"));
         let result = match caller {
-            "repeat" => timed(job.repeat(closing)).await.0,
-            "run" => timed(job.run(closing)).await.0.map(drop),
-            _ => timed(job.carry(closing)).await.0.map(drop),
+            "repeat" => within_an_hour(job.repeat(closing)).await,
+            "run" => within_an_hour(job.run(closing)).await.map(drop),
+            _ => within_an_hour(job.carry(closing)).await.map(drop),
         };
         result.unwrap();
+
         soon("the close", leading).await.unwrap().unwrap();
         assert_eq!(pair.events(), "payment starts, payment ends", "{caller}");
         assert!(pair.is_marked().await, "{caller}");
@@ -225,7 +246,7 @@ async fn a_leader_may_close_its_keeper(store: Store) {
     pair.abandon_payment().await;
     let election = pair.closing.election("leader");
     let leading = election.lead(|_| succeeding(pair.closing.close().map(drop)));
-    timed(leading).await.0.unwrap();
+    within_an_hour(leading).await.unwrap();
     assert_eq!(pair.events(), "payment starts, payment ends");
 }
 
@@ -238,6 +259,7 @@ async fn each_keeper_drains_the_work_under_its_own_locks() {
         sleep(WORK).await;
         Ok::<_, Error>(unrelated.close().await.freed)
     });
+
     let (freed, _) = tokio::join!(working, sleep(secs(1)).then(|()| second.close()));
     assert_eq!(freed.unwrap(), ["c"]);
 }
@@ -251,21 +273,23 @@ async fn close_within_cancels_hung_work_in_time_for_its_margin_and_release(store
         pending::<Result<(), Error>>().await
     }));
     sleep(secs(2)).await;
+
     let unlimited = pair.close();
     let standby = locking(&pair.other.mutex("job"));
     sleep(secs(600)).await;
-    assert!(!unlimited.is_finished() && !standby.is_finished());
+    assert!(!unlimited.is_finished());
+    assert!(!standby.is_finished());
 
     let (report, took) = timed(pair.closing.close_within(secs(20))).await;
     assert_just_after(took, secs(19));
     assert_eq!(report.freed, ["job"]);
     assert!(!report.timed_out);
+
     soon("the first call", unlimited).await.unwrap();
     drop(soon("the lock", standby).await.unwrap().unwrap());
-    assert_eq!(
-        ["cancelling work", "has not stopped", ""].map(|text| log.count(text)),
-        [1, 1, 2]
-    );
+    assert_eq!(log.count("cancelling work"), 1);
+    assert_eq!(log.count("has not stopped"), 1);
+    assert_eq!(log.total(), 2);
     assert!(!pair.is_marked().await);
 }
 
@@ -274,9 +298,11 @@ async fn close_within_cancels_hung_work_in_time_for_its_margin_and_release(store
 async fn max_hold_bounds_the_drain_of_work_that_never_yields(store: Store) {
     let pair = Pair::on(store);
     let job = job(&pair.closing).max_hold(secs(60));
+
     let mut repeating = pin!(job.repeat(|_| pending::<Result<(), Error>>()));
     timeout(secs(2), &mut repeating).await.unwrap_err();
-    assert_just_after(timed(pair.closing.close()).await.1, secs(60));
+
+    assert_just_after(duration_of(pair.closing.close()).await, secs(60));
 }
 
 #[test(paused, model = STORES)]
@@ -284,8 +310,10 @@ async fn an_outage_ends_the_drain_with_the_lease(store: Store) {
     let pair = Pair::on(store);
     let repeating = pair.repeat(job(&pair.closing));
     sleep(secs(2)).await;
+
     pair.link.partition();
-    let took = timed(pair.closing.close()).await.1;
+    let took = duration_of(pair.closing.close()).await;
+
     assert!(took < secs(40), "{took:?}");
     soon("the end of the loop", repeating).await.unwrap().unwrap();
     assert_eq!(pair.events(), "job starts");
@@ -293,14 +321,17 @@ async fn an_outage_ends_the_drain_with_the_lease(store: Store) {
 
 #[test(paused)]
 async fn only_a_loop_that_is_called_after_close_fails_and_not_at_once() {
-    let pair = Pair::on(None);
+    let pair = Pair::on(Store::Redis);
     let log = Warnings::collect();
     let loops = || [lead(&pair.closing), pair.repeat(job(&pair.closing))];
+
     let not_yet_polled = loops();
     pair.closing.close().await;
     for task in not_yet_polled {
         task.await.unwrap().unwrap();
     }
+
+    // A loop that begins after the close fails, but only after a second.
     let late = loops();
     sleep(ms(999)).await;
     assert!(!late.iter().any(Task::is_finished));
@@ -317,7 +348,8 @@ async fn an_idle_loop_inside_carried_work_does_not_delay_the_drain(store: Store)
     let job = job(&pair.closing);
     let carrying: Task = spawn(async move { mutex.carry(|_| job.repeat(|_| succeeding(async {}))).await });
     sleep(secs(5)).await;
-    assert!(timed(pair.closing.close()).await.1 < secs(1));
+
+    assert!(duration_of(pair.closing.close()).await < secs(1));
     carrying.await.unwrap().unwrap();
 }
 
@@ -334,11 +366,12 @@ async fn the_tasks_of_a_draining_job_may_carry(store: Store) {
             charges.spawn(async move { mutex.carry(|_| work(events, "charge")).await });
             sleep(secs(1)).await;
         }
+
         charges.join_all().await.into_iter().collect::<Result<(), Error>>()
     }));
     sleep(secs(17)).await;
 
-    timed(pair.closing.close()).await;
+    within_an_hour(pair.closing.close()).await;
 
     assert_eq!(pair.events().matches("charge ends").count(), 40);
     assert!(pair.is_marked().await);
@@ -358,7 +391,7 @@ async fn consumers_whose_work_overlaps_do_not_keep_the_drain_going(store: Store)
         sleep(secs(10)).await;
     }
 
-    let took = timed(pair.closing.close()).await.1;
+    let took = duration_of(pair.closing.close()).await;
 
     assert!(took < WORK * 2, "{took:?}");
     for consumer in consumers {
@@ -392,7 +425,7 @@ async fn a_fixed_lease_bounds_the_drain_of_work_that_never_yields(store: Store) 
     let mut repeating = pin!(job.repeat(|_| pending::<Result<(), Error>>()));
     timeout(secs(2), &mut repeating).await.unwrap_err();
 
-    let took = timed(pair.closing.close()).await.1;
+    let took = duration_of(pair.closing.close()).await;
 
     assert!(secs(55) < took && took < secs(60), "{took:?}");
 }

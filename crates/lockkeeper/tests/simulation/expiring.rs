@@ -13,7 +13,7 @@ const LEASE: Duration = secs(10);
 const FIXED: Lease = Lease::fixed(LEASE);
 
 /// Asserts that a wait lasts for `expected`, apart from a few round trips.
-async fn takes<T>(expected: Duration, wait: impl Future<Output = T>) -> T {
+async fn assert_takes<T>(expected: Duration, wait: impl Future<Output = T>) -> T {
     let (output, waited) = timed(wait).await;
     assert!(waited.abs_diff(expected) <= ms(20), "{waited:?}");
     output
@@ -31,7 +31,7 @@ async fn assert_local_waiters_get_one_lease_each(mutex: Mutex) {
     for waiter in waiters {
         let token = guard.token();
         guard.leave_to_expire().unwrap();
-        guard = takes(LEASE, waiter).await.unwrap().unwrap().0;
+        guard = assert_takes(LEASE, waiter).await.unwrap().unwrap().0;
         assert!(guard.token() > token);
     }
     guard.unlock().await.unwrap();
@@ -41,10 +41,12 @@ async fn assert_local_waiters_get_one_lease_each(mutex: Mutex) {
 async fn local_waiters_wait_for_the_expiry_and_nothing_is_logged(store: Store) {
     let warnings = Warnings::collect();
     let fleet = Fleet::on(store, 1);
-    let (_, keeper) = fleet.process(Keeper::builder());
+    let keeper = fleet.keeper();
+
     assert_local_waiters_get_one_lease_each(keeper.mutex("a")).await;
     assert_local_waiters_get_one_lease_each(keeper.fair_mutex("b")).await;
-    assert_eq!(warnings.count(""), 0);
+
+    assert_eq!(warnings.total(), 0);
     assert_eq!(keeper.stats().lost, 0);
 }
 
@@ -62,36 +64,40 @@ async fn a_lock_that_was_handed_off_lasts_a_whole_lease(store: Store) {
     let guard = own.lock().await.unwrap();
     let [second, third] = [(); 2].map(|()| locking(&own));
     sleep(secs(1)).await;
+
     guard.unlock().await.unwrap();
     let (guard, _) = second.await.unwrap().unwrap();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::HandedOff);
     third.await.unwrap().unwrap().0.leave_to_expire().unwrap();
-    let guard = takes(LEASE, other.lock()).await.unwrap();
+    let guard = assert_takes(LEASE, other.lock()).await.unwrap();
 
     // On Redis, a remote hand-off starts with a third of the lease.
     let remote = locking(&own);
     sleep(secs(1)).await;
     guard.unlock().await.unwrap();
     remote.await.unwrap().unwrap().0.leave_to_expire().unwrap();
-    drop(takes(LEASE, other.lock()).await.unwrap());
+    drop(assert_takes(LEASE, other.lock()).await.unwrap());
 }
 
 #[test(paused, model = STORES)]
 async fn an_extended_lock_outlasts_its_dropped_keeper(store: Store) {
     let fleet = Fleet::on(store, 1);
-    let [own, other] = [(); 2].map(|()| fleet.process(Keeper::builder()).1.mutex("a").lease(FIXED));
+    let [own, other] = [(); 2].map(|()| fleet.keeper().mutex("a").lease(FIXED));
     let guard = own.lock().await.unwrap();
     guard.extend(3 * LEASE).await.unwrap();
     guard.leave_to_expire().unwrap();
+
     drop(own);
-    drop(takes(3 * LEASE, other.lock()).await.unwrap());
+
+    drop(assert_takes(3 * LEASE, other.lock()).await.unwrap());
 }
 
 #[test(paused, model = STORES)]
 async fn expired_locks_leave_no_task(store: Store) {
     let fleet = Fleet::on(store, 1);
-    let (_, keeper) = fleet.process(Keeper::builder());
+    let keeper = fleet.keeper();
     let mut tasks = Vec::new();
+
     for count in [1, 20] {
         for number in 0..count {
             let mutex = keeper.mutex(format!("form:{number}")).lease(FIXED);
@@ -100,6 +106,7 @@ async fn expired_locks_leave_no_task(store: Store) {
         sleep(6 * LEASE).await;
         tasks.push(Handle::current().metrics().num_alive_tasks());
     }
+
     assert_eq!(tasks[0], tasks[1]);
 }
 
@@ -108,6 +115,7 @@ async fn a_lost_guard_comes_back() {
     let redis = SimulatedRedis::new(Layout::Redisson);
     let guard = redis.client().mutex("a").lease(FIXED).lock().await.unwrap();
     sleep(LEASE).await;
+
     let (guard, error) = guard.leave_to_expire().unwrap_err().into_parts();
     assert!(error.is_lost(), "{error:?}");
     assert!(guard.unlock().await.unwrap_err().is_lost());

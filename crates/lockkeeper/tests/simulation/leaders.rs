@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::fixture::fleet::{Fleet, STORES, Store};
-use crate::fixture::{SteeredClock, Warnings, ms, secs, soon, spawn, timed};
+use crate::fixture::{SteeredClock, Warnings, duration_of, ms, secs, soon, spawn};
 use crate::winding_down::{assert_just_after, stop_slowly};
 
 /// What only one leader may use at a time.
@@ -50,17 +50,20 @@ async fn leaders_outlast_outages_and_log_each_once(store: Store) {
         let fleet = Fleet::on(store, 1);
         let desk = Desk::default();
         let warnings = Warnings::collect();
-        let keepers = [(); 2].map(|()| fleet.process(Keeper::builder()).1);
+        let keepers = [(); 2].map(|()| fleet.keeper());
         let candidates = keepers.each_ref().map(|keeper| desk.candidate(keeper));
+
         for earlier_outages in 0..2 {
             let outage = fleet.network.on(Matcher::any()).inject(fault);
             assert!(!desk.is_taken_after(28).await);
             assert_eq!(warnings.count("lock lost"), earlier_outages);
             assert!(!desk.is_taken_after(120).await);
             assert_eq!(warnings.count("; retrying"), 2 * (earlier_outages + 1), "{fault:?}");
+
             outage.remove();
             assert!(desk.is_taken_after(40).await);
         }
+
         for (keeper, candidate) in keepers.iter().zip(candidates) {
             keeper.close().await;
             soon("the end", candidate).await.unwrap().unwrap();
@@ -73,13 +76,15 @@ async fn leaders_outlast_outages_and_log_each_once(store: Store) {
 async fn a_missing_permission_ends_only_a_candidate_that_was_never_served(store: Store) {
     let fleet = Fleet::on(store, 1);
     let desk = Desk::default();
-    let candidate = || desk.candidate(&fleet.process(Keeper::builder()).1);
+    let candidate = || desk.candidate(&fleet.keeper());
     let leader_and_standby = [candidate(), candidate()];
     assert!(desk.is_taken_after(1).await);
+
     let refusing = fleet.network.on(Matcher::any()).refuse(Refusal::Permission);
     let newcomer = soon("the error", candidate()).await.unwrap();
     assert!(matches!(newcomer, Err(Error::Refused { .. })), "{newcomer:?}");
     assert!(!desk.is_taken_after(120).await);
+
     refusing.remove();
     assert!(desk.is_taken_after(40).await);
     assert!(!leader_and_standby.iter().any(JoinHandle::is_finished));
@@ -91,17 +96,19 @@ async fn the_standby_leads_only_when_the_old_work_has_stopped(store: Store) {
         let fleet = Fleet::on(store, 1);
         let desk = Desk::default();
         let warnings = Warnings::collect();
-        let [keeper, standby] = [(); 2].map(|()| fleet.process(Keeper::builder()).1);
+        let [keeper, standby] = [(); 2].map(|()| fleet.keeper());
         let leader = desk.candidate(&keeper);
         assert!(desk.is_taken_after(1).await);
+
         if is_cancelled {
             leader.abort();
         }
         if is_closed {
             spawn(async move { keeper.close().await });
         }
-        assert_just_after(timed(standby.election("jobs").campaign()).await.1, ms(500));
-        assert_eq!(warnings.count(""), 0);
+
+        assert_just_after(duration_of(standby.election("jobs").campaign()).await, ms(500));
+        assert_eq!(warnings.total(), 0);
     }
 }
 
@@ -112,6 +119,7 @@ async fn work_that_returns_because_its_term_is_lost_gets_another(store: Store) {
     let terms = Cell::new(0);
     let keeper = fleet.process(Keeper::builder().clock(clock.clone())).1;
     let warnings = Warnings::collect();
+
     let leading = keeper.election("jobs").lead(async |hold| {
         terms.update(|count| count + 1);
         if terms.get() == 1 {
@@ -121,6 +129,7 @@ async fn work_that_returns_because_its_term_is_lost_gets_another(store: Store) {
         pending().await
     });
     timeout(secs(60), leading).await.unwrap_err();
+
     assert_eq!(terms.get(), 2);
     assert_eq!(warnings.count("has returned"), 0);
 }
@@ -130,7 +139,8 @@ async fn any_end_of_the_work_is_logged_and_followed_by_a_growing_pause(store: St
     let fleet = Fleet::on(store, 1);
     let warnings = Warnings::collect();
     let starts = RefCell::new(Vec::new());
-    let keeper = fleet.process(Keeper::builder()).1;
+    let keeper = fleet.keeper();
+
     let leading = keeper.election("jobs").lead(async |_hold| {
         starts.borrow_mut().push(Instant::now());
         let term = starts.borrow().len();
@@ -144,26 +154,32 @@ async fn any_end_of_the_work_is_logged_and_followed_by_a_growing_pause(store: St
         Ok(())
     });
     timeout(secs(60), leading).await.unwrap_err();
-    let mut pauses = Vec::from_iter(starts.borrow().windows(2).map(|pair| pair[1] - pair[0]));
+
+    let mut pauses: Vec<_> = starts.borrow().windows(2).map(|pair| pair[1] - pair[0]).collect();
+    // The seventh term lasted for ten seconds, which resets the pause.
     pauses[6] -= secs(10);
     for (pause, longest) in pauses.iter().zip([1, 2, 4, 8, 10, 10, 1].map(secs)) {
         assert!((longest / 2..longest + ms(100)).contains(pause), "{pauses:?}");
     }
-    let logged = ["no route", "it panicked: no rows", "has returned", ""].map(|text| warnings.count(text));
-    assert_eq!(logged, [2, 2, 3, 7]);
+
+    assert_eq!(warnings.count("no route"), 2);
+    assert_eq!(warnings.count("it panicked: no rows"), 2);
+    assert_eq!(warnings.count("has returned"), 3);
+    assert_eq!(warnings.total(), 7);
 }
 
 #[test(paused, model = STORES)]
 async fn the_standby_takes_over_from_failed_work_when_its_tasks_have_stopped(store: Store) {
     let fleet = Fleet::on(store, 1);
-    let [keeper, standby] = [(); 2].map(|()| fleet.process(Keeper::builder()).1);
+    let [keeper, standby] = [(); 2].map(|()| fleet.keeper());
     spawn(keeper.election("jobs").lead::<Error, _>(async |hold| {
         stop_slowly(hold, ms(300));
         sleep(secs(2)).await;
         panic!("no rows")
     }));
+
     sleep(secs(1)).await;
-    assert_just_after(timed(standby.election("jobs").campaign()).await.1, ms(1_300));
+    assert_just_after(duration_of(standby.election("jobs").campaign()).await, ms(1_300));
 }
 
 #[test(paused)]
@@ -174,14 +190,17 @@ async fn a_panic_while_the_work_is_cancelled_ends_no_loop() {
             panic!("not committed");
         }
     }
+
     let keeper = Keeper::embedded();
     let warnings = Warnings::collect();
     let leading = spawn(keeper.election("jobs").max_hold(secs(5)).lead(async |_hold| {
         let _transaction = PanicOnDrop;
         pending::<Result<(), Error>>().await
     }));
+
     sleep(secs(12)).await;
     assert_eq!(warnings.count("not committed"), 2);
+
     keeper.close().await;
     leading.await.unwrap().unwrap();
 }
@@ -192,6 +211,7 @@ async fn work_that_fails_because_the_keeper_is_closing_ends_the_loop_cleanly() {
     let keeper = Keeper::embedded();
     let warnings = Warnings::collect();
     let seen = Cell::new(None);
+
     let leading = keeper.election("jobs").lead(async |_hold| {
         let report = keeper.close().now_or_never();
         let locked = keeper.mutex("row").lock().await.map(drop);
@@ -199,6 +219,7 @@ async fn work_that_fails_because_the_keeper_is_closing_ends_the_loop_cleanly() {
         locked
     });
     soon("the end", leading).await.unwrap();
+
     assert!(matches!(seen.take(), Some((None, Err(Error::Closed)))));
-    assert_eq!(warnings.count(""), 0);
+    assert_eq!(warnings.total(), 0);
 }

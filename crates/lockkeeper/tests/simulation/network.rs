@@ -6,16 +6,20 @@ use lockkeeper::simulation::{CallKind, Fault, Matcher, ModelOptions};
 use lockkeeper::{Error, Keeper, Layout, Lease, Refusal, Unlocked};
 use tokio::time::{Instant, sleep};
 
-use crate::fixture::{ROUND_TRIP, SimulatedRedis, acquires, locking, ms, releases, secs, soon, timed};
+use crate::fixture::{
+    ROUND_TRIP, SimulatedRedis, Traffic, acquires, duration_of, locking, ms, releases, secs, soon, timed,
+};
 
 /// The events of one acquire under a fault, each with its time.
 async fn events_under(fault: Fault) -> String {
     let redis = SimulatedRedis::new(Layout::Redisson);
     let client = redis.client();
     redis.network.choose(move |call| (call.number == 0).then_some(fault));
+
     let locked = locking(&client.mutex("a"));
     sleep(secs(1)).await;
     drop(locked);
+
     let events = redis.network.trace().into_iter().filter_map(|line| {
         let (at, event) = line.split_once(" #0 link 0 node 0 Acquire ")?;
         (!event.starts_with(['[', 's'])).then(|| format!("{event} {at}"))
@@ -49,29 +53,34 @@ async fn a_rule_fires_at_its_match_and_holds_until_it_is_released() {
     let client = redis.client();
     let other = redis.client();
     let held = client.link.on(acquires("a")).nth(2).hold_requests();
+
+    // These acquires are of another process, of another name, and the first that matches.
     for mutex in [other.mutex("a"), client.mutex("b"), client.mutex("a")] {
         let (unlocked, took) = timed(async { mutex.lock().await?.unlock().await }).await;
         assert_eq!(unlocked.unwrap(), Unlocked::Freed);
         assert_eq!(took, ROUND_TRIP * 2);
     }
+
     let locked = locking(&client.mutex("a"));
     held.fired().await;
     sleep(secs(1)).await;
     assert!(!redis.server().exists("a"));
+
     let released = Instant::now();
     held.release();
     let (guard, at) = locked.await.unwrap().unwrap();
     assert_eq!(at - released, ROUND_TRIP);
+
     assert_eq!(redis.server().holder("a").as_deref(), Some(guard.owner()));
     assert_eq!(held.times_fired(), 1);
-    assert_eq!(client.traffic("a"), [2, 0, 1]);
+    assert_eq!(client.traffic("a"), Traffic::NONE.acquires(2).releases(1));
 }
 
 #[test(paused)]
 async fn without_latency_a_request_takes_no_time() {
     let redis = SimulatedRedis::new(Layout::Redisson);
     redis.network.set_latency(Duration::ZERO);
-    assert_eq!(timed(redis.client().mutex("a").lock()).await.1, Duration::ZERO);
+    assert_eq!(duration_of(redis.client().mutex("a").lock()).await, Duration::ZERO);
 }
 
 #[test(paused)]
@@ -85,6 +94,7 @@ async fn a_request_after_its_use_by_is_refused() {
         .on(acquires("a").when(|call| call.at >= ms(100)))
         .black_hole();
     client.link.on(releases("a")).black_hole();
+
     drop(locking(&client.mutex("a")));
     sleep(secs(1)).await;
     assert!(!redis.server().exists("a"));
@@ -99,10 +109,12 @@ async fn a_crashed_process_sends_nothing_and_loses_its_subscriptions() {
     let guard = client.mutex("own").lock().await.unwrap();
     drop(locking(&client.mutex("theirs")));
     redis.wait_for_subscriber("theirs").await;
+
     client.link.crash();
     redis.network.clear_log();
     drop(guard);
     sleep(secs(20)).await;
+
     assert_eq!(client.link.log(), vec![]);
     assert_eq!(redis.server().channels(), [""; 0]);
     assert!(redis.server().exists("own"));
@@ -115,8 +127,10 @@ async fn a_waiter_subscribes_again_after_a_partition() {
     let guard = redis.lock_after_waiting("a").await;
     let waiting = locking(&client.mutex("a"));
     sleep(ROUND_TRIP * 4).await;
+
     client.link.partition_for(secs(3));
     sleep(secs(7)).await;
+
     let unlocked = Instant::now();
     guard.unlock().await.unwrap();
     let (_guard, at) = waiting.await.unwrap().unwrap();
@@ -128,6 +142,7 @@ async fn keys_expire_by_the_clock_of_the_server() {
     let server = SimulatedRedis::new(Layout::Plain).server().clone();
     server.set_text("short", "", Some(secs(1)));
     server.set_text("long", "", Some(secs(10)));
+
     server.step_clock_forward(secs(2));
     server.step_clock_back(secs(5));
     assert_eq!(server.ttl("short"), None);
@@ -143,13 +158,16 @@ async fn a_quorum_needs_a_majority_and_waits_out_a_restart() {
     };
     let client = redis.client_with(Keeper::builder(), options);
     let mutex = client.mutex("a").lease(Lease::fixed(secs(5)));
+
     redis.network.stop(0);
     let guard = soon("a majority", mutex.lock()).await.unwrap();
     assert_eq!(redis.count("a"), 2);
     guard.unlock().await.unwrap();
+
     redis.node(1).restart();
     let failed = mutex.try_lock().await;
     assert!(matches!(failed, Err(Error::NoQuorum { .. })), "{failed:?}");
+
     sleep(secs(60)).await;
     drop(mutex.try_lock().await.unwrap());
     assert_eq!(client.link.count(&Matcher::kind(CallKind::Connect).on_node(1)), 2);
@@ -160,6 +178,7 @@ async fn a_holder_keeps_its_name_after_a_crash() {
     let redis = SimulatedRedis::new(Layout::Redisson);
     let holder = redis.connect(Keeper::builder()).await;
     let _guard = holder.mutex("a").lock().await.unwrap();
+
     for ending in ["connected", "not connected"] {
         let operator = redis.client();
         let mut found = operator.inspect("a").await.unwrap();

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Error, Keeper, Layout, Lease, Polling};
+use lockkeeper::{Error, Layout, Lease, Polling};
 use tokio::time::{sleep, timeout};
 
 use crate::fixture::fleet::{Fleet, STORES, Store};
-use crate::fixture::{SimulatedRedis, Warnings, hourly, locking, ms, runs, secs, spawn, succeeding, timed};
+use crate::fixture::{SimulatedRedis, Warnings, hourly, locking, ms, runs, secs, spawn, succeeding, within_an_hour};
 
 const ADVICE: &str = "if this caller already holds it, use a Scope";
 
 async fn blames_own_process<T>(call: impl Future<Output = Result<T, Error>>) -> bool {
-    let error = timed(call).await.0.err().expect("the lock is held");
+    let error = within_an_hour(call).await.err().expect("the lock is held");
     assert!(error.is_busy(), "{error:?}");
     error.to_string().contains("held by this process")
 }
@@ -19,7 +19,7 @@ async fn blames_own_process<T>(call: impl Future<Output = Result<T, Error>>) -> 
 #[test(paused, model = STORES)]
 async fn only_the_holders_own_errors_name_this_process(store: Store) {
     let fleet = Fleet::on(store, 1);
-    let [holder, other] = [(); 2].map(|()| fleet.process(Keeper::builder()).1);
+    let [holder, other] = [(); 2].map(|()| fleet.keeper());
     let _held = (
         holder.mutex("mutex").lock().await.unwrap(),
         holder.fair_mutex("fair").lock().await.unwrap(),
@@ -27,6 +27,7 @@ async fn only_the_holders_own_errors_name_this_process(store: Store) {
         holder.rwlock("written").write().await.unwrap(),
     );
     let polling = Polling::every(ms(200)).attempts(3);
+
     for (keeper, is_own) in [(&holder, true), (&other, false)] {
         // These end with `Busy`, `TimedOut` and `AttemptsExhausted`.
         for wait in [Duration::ZERO, ms(300), secs(1)] {
@@ -39,6 +40,7 @@ async fn only_the_holders_own_errors_name_this_process(store: Store) {
             ];
             assert_eq!(blamed, [is_own; 5], "{wait:?}");
         }
+
         let job = keeper.job("mutex").once_per(secs(1));
         assert_eq!(blames_own_process(job.run(|_| async { Ok(()) })).await, is_own);
     }
@@ -52,11 +54,14 @@ async fn an_expired_hold_or_one_of_several_names_is_not_blamed() {
     let fair = client.fair_mutex("fair").lease(Lease::fixed(secs(1)));
     let _own = (fair.lock().await.unwrap(), client.mutex("a").lock().await.unwrap());
     sleep(secs(2)).await;
+
     let _others = (
         other.fair_mutex("fair").lock().await.unwrap(),
         other.mutex("b").lock().await.unwrap(),
     );
+
     assert!(!blames_own_process(fair.try_lock()).await);
+
     // Each call waits for a random one of the names.
     for _ in 0..8 {
         assert!(!blames_own_process(client.any_mutex(["a", "b"]).max_wait(ms(50)).lock()).await);
@@ -76,7 +81,7 @@ async fn assert_warns_once<T>(call: impl Future<Output = T>) {
 #[test(paused, model = STORES)]
 async fn a_lease_of_waiting_behind_an_own_hold_is_logged_once_for_that_hold(store: Store) {
     let fleet = Fleet::on(store, 1);
-    let [keeper, other] = [(); 2].map(|()| fleet.process(Keeper::builder()).1);
+    let [keeper, other] = [(); 2].map(|()| fleet.keeper());
     for mutex in [keeper.mutex("a"), keeper.mutex("a"), keeper.fair_mutex("b")] {
         let _guard = mutex.lock().await.unwrap();
         sleep(secs(20)).await;
@@ -100,19 +105,21 @@ async fn a_lease_of_waiting_behind_an_own_hold_is_logged_once_for_that_hold(stor
 async fn a_long_wait_behind_several_holds_is_not_logged(store: Store) {
     let warnings = Warnings::collect();
     let fleet = Fleet::on(store, 1);
-    let (_, keeper) = fleet.process(Keeper::builder());
+    let keeper = fleet.keeper();
+
     for mutex in [keeper.mutex("a"), keeper.fair_mutex("b")] {
         let turn = || mutex.run(|_| succeeding(sleep(secs(28))));
         tokio::try_join!(turn(), turn(), turn(), turn()).unwrap();
     }
+
     assert_eq!(warnings.count(ADVICE), 0);
 }
 
 #[test(paused)]
 async fn waits_that_no_scope_would_end_are_not_logged() {
     let warnings = Warnings::collect();
-    let fleet = Fleet::on(None, 1);
-    let [keeper, other] = [(); 2].map(|()| fleet.process(Keeper::builder()).1);
+    let fleet = Fleet::on(Store::Redis, 1);
+    let [keeper, other] = [(); 2].map(|()| fleet.keeper());
     let election = keeper.election("election");
     let semaphore = keeper.semaphore("semaphore").permits(1);
     let [running, blocked] = ["running", "blocked"].map(|name| hourly(&keeper, name));

@@ -20,11 +20,13 @@ async fn a_paused_caller_does_not_retry_a_change_that_the_server_has_forgotten()
     link.set_latency(Duration::ZERO);
     let latch = keeper.latch("a");
     assert!(latch.try_set_count(5).await.unwrap());
+
     let _lost = link.on(Matcher::requests().named("a")).nth(1).lose_replies();
     let mut counting = pin!(latch.count_down());
     // The request has just timed out, and its retry is due.
     timeout(ms(2_001), &mut counting).await.unwrap_err();
     sleep(PAUSE).await;
+
     let result = counting.await;
     assert_eq!(latch.count().await.unwrap(), 4);
     assert_eq!(result.unwrap_err().effect(), Effect::Possible);
@@ -35,11 +37,13 @@ async fn the_pause_of_a_caller_is_no_silence_of_the_server(store: SlowStore) {
     let _seeded = seed(1);
     let network = Network::new();
     let [(keeper, link), _] = keepers(&network, store);
+
     // After a real pause, the timer can fire before the reply is read.
     let lost = link.on(Matcher::requests().named("a")).lose_replies();
     let mutex = keeper.mutex("a");
     let mut locking = pin!(mutex.lock());
     timeout(secs(1), &mut locking).await.unwrap_err();
+
     lost.remove();
     advance(PAUSE).await;
     drop(soon("the lock", locking).await.unwrap());
@@ -52,6 +56,7 @@ async fn a_request_that_a_pause_has_made_late_is_no_outage() {
     let _late = client.link.on(acquires("a")).nth(1).delay_requests(secs(3));
     let mutex = client.mutex("a");
     let mut locking = pin!(mutex.lock());
+
     timeout(secs(1), &mut locking).await.unwrap_err();
     sleep(PAUSE).await;
     drop(soon("the lock", locking).await.unwrap());
@@ -69,9 +74,11 @@ async fn permits_without_a_lease_are_still_good_after_a_pause(permits: u32) {
     let client = redis.client();
     let semaphore = counter(&client, permits).await;
     let _slow = client.link.on(acquires("a")).delay_replies(ms(100));
+
     let mut acquiring = pin!(semaphore.acquire());
     timeout(ms(50), &mut acquiring).await.unwrap_err();
     sleep(PAUSE).await;
+
     soon("the permit", acquiring).await.unwrap();
     assert_eq!(semaphore.available_permits().await.unwrap(), i64::from(permits) - 1);
 }
@@ -82,14 +89,16 @@ async fn permits_are_taken_back_from_a_waiter_only_while_the_server_can_undo_the
     let semaphore = counter(&redis.client(), 0).await;
     let mut acquiring = pin!(semaphore.acquire());
     timeout(secs(1), &mut acquiring).await.unwrap_err();
+
     semaphore.release(3).await.unwrap();
     sleep(ms(10)).await;
     advance(pause).await;
     sleep(secs(1)).await;
-    assert_eq!(
-        semaphore.available_permits().await.unwrap(),
-        2 + i64::from(pause < PAUSE)
-    );
+
+    let was_taken_back = pause < PAUSE;
+    let expected = if was_taken_back { 3 } else { 2 };
+    assert_eq!(semaphore.available_permits().await.unwrap(), expected);
+
     soon("the permit", acquiring).await.unwrap();
     assert_eq!(semaphore.available_permits().await.unwrap(), 2);
 }
@@ -100,14 +109,17 @@ async fn an_unanswered_request_for_permits_is_undone_or_reported(is_outage: bool
         let redis = SimulatedRedis::new(Layout::Redisson);
         let client = redis.client();
         let semaphore = counter(&client, 3).await.max_wait(secs(600));
+
         let _lost = client.link.on(acquires("a")).nth(1).lose_replies();
         let mut acquiring = pin!(semaphore.acquire());
         timeout(secs(1), &mut acquiring).await.unwrap_err();
+
         if is_outage {
             client.link.partition_for(length);
         } else {
             sleep(length).await;
         }
+
         let result = acquiring.await.map_err(|error| error.effect());
         sleep(PAUSE).await;
         assert_eq!(semaphore.available_permits().await.unwrap(), 2, "{length:?}");
@@ -120,14 +132,18 @@ async fn a_pause_between_two_attempts_does_not_take_permits_twice() {
     let redis = SimulatedRedis::new(Layout::Redisson);
     let client = redis.client();
     let semaphore = counter(&client, 3).await.max_wait(secs(600));
+
     let _lost = client.link.on(acquires("a")).nth(1).lose_replies();
     let mut acquiring = pin!(semaphore.acquire());
     timeout(secs(1), &mut acquiring).await.unwrap_err();
+
     let _silent = client.link.on(Matcher::any()).black_hole();
     // The first attempt has just failed.
     timeout(ms(9_001), &mut acquiring).await.unwrap_err();
+
     redis.network.clear();
     advance(PAUSE).await;
+
     assert_eq!(acquiring.await.unwrap_err().effect(), Effect::Possible);
     assert_eq!(semaphore.available_permits().await.unwrap(), 2);
 }
@@ -139,6 +155,7 @@ async fn the_unanswered_request_of_one_waiter_does_not_fail_the_next() {
     let long_wait = counter(&client, 3).await.max_wait(secs(600));
     let short_wait = long_wait.clone().max_wait(secs(15));
     let _lost = client.link.on(acquires("a")).nth(1).lose_replies();
+
     let second = async {
         sleep(secs(1)).await;
         let refusing = client.link.on(Matcher::any()).refuse_connections();
@@ -148,6 +165,7 @@ async fn the_unanswered_request_of_one_waiter_does_not_fail_the_next() {
         refusing.remove();
         acquiring.await
     };
+
     let results = tokio::join!(short_wait.acquire(), second);
     assert!(matches!(results, (Err(_), Ok(()))), "{results:?}");
 }
@@ -160,12 +178,15 @@ async fn the_grant_of_another_caller_after_a_suspend_ends_no_doubt() {
     let client = redis.client_from(Keeper::builder().clock(clock.clone()));
     client.link.set_latency(Duration::ZERO);
     let semaphore = counter(&client, 3).await.max_wait(secs(600));
+
     let lost = client.link.on(acquires("a")).lose_replies();
     let mut acquiring = pin!(semaphore.acquire());
     // The first attempt has just failed.
     timeout(ms(10_001), &mut acquiring).await.unwrap_err();
+
     lost.remove();
     clock.put_forward(PAUSE);
+
     semaphore.try_acquire().await.unwrap();
     assert_eq!(acquiring.await.unwrap_err().effect(), Effect::Possible);
 }

@@ -21,7 +21,7 @@ async fn drop_slowly<G>(fleet: &Fleet, guard: G) {
 
 fn connect(store: Store) -> (Fleet, Keeper) {
     let fleet = Fleet::on(store, 1);
-    let (_, keeper) = fleet.process(Keeper::builder());
+    let keeper = fleet.keeper();
     (fleet, keeper)
 }
 

@@ -7,7 +7,7 @@ use lockkeeper::simulation::{Flavour, Link, Matcher, ModelOptions, Network, Redi
 use lockkeeper::{Effect, Error, HoldState, Keeper, Lease, Refusal};
 use tokio::time::{sleep, timeout};
 
-use crate::fixture::{locking, ms, secs, succeeding, timed};
+use crate::fixture::{locking, ms, secs, succeeding, timed, within_an_hour};
 
 const DELAY: Duration = ms(2_650);
 
@@ -49,17 +49,20 @@ async fn a_slow_server_costs_no_hold_and_serves_a_waiter(store: SlowStore) {
         let network = Network::new();
         let [(holder, _), (other, _)] = keepers(&network, store);
         let guard = holder.mutex("a").lock().await.unwrap();
+
         let faults = network.on(Matcher::any());
         let _slow = if delays_requests {
             faults.delay_requests(DELAY)
         } else {
             faults.delay_replies(DELAY)
         };
-        let free = timed(other.mutex("b").lock()).await.0.unwrap();
+
+        let free = within_an_hour(other.mutex("b").lock()).await.unwrap();
         let waiter = locking(&other.mutex("a"));
         sleep(secs(120)).await;
         assert_eq!(guard.state(), HoldState::Held);
         assert_eq!(free.state(), HoldState::Held);
+
         guard.unlock().await.unwrap();
         let (next, _) = timeout(secs(20), waiter).await.unwrap().unwrap().unwrap();
         sleep(secs(60)).await;
@@ -73,8 +76,10 @@ async fn a_request_with_a_longer_timeout_is_still_revoked(store: SlowStore) {
         let _seeded = seed(1);
         let network = Network::new();
         let [(caller, link), (other, _)] = keepers(&network, store);
+
         let slow = link.on(Matcher::any()).delay_requests(DELAY);
         drop(timeout(cancelled_after, caller.mutex("a").lock()).await);
+
         // The release overtakes the requests that are on their way.
         slow.remove();
         sleep(secs(6)).await;
@@ -87,6 +92,7 @@ async fn a_long_lease_bears_a_slower_server_but_an_outage_does_not_prolong_its_r
     let _seeded = seed(1);
     let network = Network::new();
     let [(keeper, link), _] = keepers(&network, store);
+
     let slow = link.on(Matcher::any()).delay_requests(secs(5));
     let guard = keeper
         .mutex("a")
@@ -94,9 +100,11 @@ async fn a_long_lease_bears_a_slower_server_but_an_outage_does_not_prolong_its_r
         .lock()
         .await
         .unwrap();
+
     slow.remove();
     link.partition_for(secs(1_900));
     sleep(secs(1_901)).await;
+
     drop(guard);
     assert!(!keeper.close_within(secs(16)).await.timed_out);
 }
@@ -106,6 +114,7 @@ async fn a_participant_with_a_long_lease_bears_a_slower_server(store: SlowStore)
     let _seeded = seed(1);
     let network = Network::new();
     let [(keeper, link), _] = keepers(&network, store);
+
     // With the default lease, a request times out after 3.75 seconds at most.
     let _slow = link.on(Matcher::any()).delay_requests(secs(5));
     let barrier = keeper.barrier("a", 1).lease(Lease::renewed(secs(120)));
@@ -123,6 +132,7 @@ async fn a_last_retry_that_has_too_little_time_does_not_hide_a_refusal(store: Sl
     let network = Network::new();
     let [(keeper, link), _] = keepers(&network, store);
     let _guard = keeper.mutex("first").lock().await.unwrap();
+
     link.set_latency(ms(350));
     let _refusing = link.on(Matcher::requests()).refuse(Refusal::ReadOnly);
     let result = keeper.mutex("a").try_lock().await;
@@ -147,6 +157,7 @@ async fn a_read_that_always_takes_longer_than_its_timeout_ends(store: SlowStore)
         let _seeded = seed(1);
         let network = Network::new();
         let [(keeper, link), _] = keepers(&network, store);
+
         let _slow = link.on(Matcher::requests().named("slow")).delay_replies(delay);
         let result = beside_quick_calls(&keeper, keeper.latch("slow").wait()).await;
         assert_eq!(result.is_ok(), succeeds, "{delay:?}: {result:?}");
@@ -160,12 +171,12 @@ async fn an_unanswered_wait_times_out_only_at_its_own_timeout() {
     let link = network.link();
     let builder = Keeper::builder().unreachable_after(Duration::MAX);
     let keeper = RedisModel::new(&network).keeper_with(&link, builder, ModelOptions::default());
+
     let _silent = link.on(Matcher::requests().named("a")).black_hole();
     let (result, took) = beside_quick_calls(&keeper, timed(keeper.latch("a").max_wait(secs(400)).wait())).await;
-    assert!(
-        matches!(result, Err(Error::TimedOut { .. })) && took >= secs(400),
-        "{result:?}"
-    );
+    assert!(matches!(result, Err(Error::TimedOut { .. })), "{result:?}");
+    assert!(took >= secs(400), "{result:?}");
+
     let result = beside_quick_calls(&keeper, keeper.latch("a").wait()).await;
     assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
 }
@@ -175,10 +186,12 @@ async fn a_retried_query_gets_the_answer_that_came_too_late(flavour: Flavour) {
     let _seeded = seed(1);
     let network = Network::new();
     let [(keeper, link), _] = keepers(&network, SlowStore::Session(flavour));
+
     // Opening the session and reading the latch take longer together than the first request may.
     let _slow = link.on(Matcher::requests()).delay_replies(ms(1_500));
     let (end, took) = timed(keeper.latch("a").wait()).await;
-    assert!(end.is_ok() && took < secs(5), "{end:?} after {took:?}");
+    assert!(end.is_ok(), "{end:?}");
+    assert!(took < secs(5), "{took:?}");
 }
 
 #[test(paused, model = [SlowStore::Redis, SlowStore::Session(Flavour::Postgres)])]
@@ -188,6 +201,7 @@ async fn a_long_outage_does_not_count_one_arrival_in_two_rounds(store: SlowStore
         let network = Network::new();
         let [(cut_off, link), (other, _)] = keepers(&network, store);
         let [once, twice] = [&cut_off, &other].map(|keeper| keeper.barrier("a", 2).max_wait(secs(600)));
+
         let _lost = link.on(Matcher::requests().named("a")).nth(1).lose_replies();
         let cutting = async {
             sleep(secs(1)).await;
@@ -195,6 +209,7 @@ async fn a_long_outage_does_not_count_one_arrival_in_two_rounds(store: SlowStore
         };
         let rounds = async { [twice.wait().await, twice.wait().await] };
         let (rounds, own, ()) = tokio::join!(rounds, once.wait(), cutting);
+
         assert!(rounds[1].is_err(), "{outage:?}: {rounds:?}");
         match own {
             Ok(own) => assert_eq!(own.round, rounds[0].as_ref().unwrap().round),
@@ -210,6 +225,7 @@ async fn an_arrival_that_cannot_have_run_is_retried_for_as_long_as_the_caller_al
     let builder = Keeper::builder().unreachable_after(secs(if has_timeout { 10 } else { 600 }));
     let link = network.link();
     let keeper = RedisModel::new(&network).keeper_with(&link, builder, ModelOptions::default());
+
     let refusing = link.on(Matcher::any()).refuse_connections();
     let barrier = keeper.barrier("a", 1);
     let barrier = if has_timeout {
@@ -217,6 +233,7 @@ async fn an_arrival_that_cannot_have_run_is_retried_for_as_long_as_the_caller_al
     } else {
         barrier
     };
+
     let mut waiting = pin!(barrier.wait());
     timeout(secs(300), &mut waiting).await.unwrap_err();
     refusing.remove();
@@ -229,6 +246,7 @@ async fn a_participant_retries_within_its_lease_while_other_calls_are_answered()
     let network = Network::new();
     let [(keeper, link), (other, _)] = keepers(&network, SlowStore::Redis);
     let [early, late] = [&keeper, &other].map(|keeper| keeper.barrier("a", 2).lease(Lease::renewed(secs(12))));
+
     let arriving_late = async {
         sleep(secs(3)).await;
         let silent = link.on(Matcher::requests().named("a")).black_hole();
@@ -237,6 +255,7 @@ async fn a_participant_retries_within_its_lease_while_other_calls_are_answered()
         sleep(secs(6)).await;
         late.wait().await
     };
+
     let rounds = tokio::join!(beside_quick_calls(&keeper, early.wait()), arriving_late);
     assert!(matches!(rounds, (Ok(_), Ok(_))), "{rounds:?}");
 }
@@ -247,8 +266,10 @@ async fn a_silent_server_does_not_withhold_the_result_of_run(store: SlowStore) {
     let network = Network::new();
     let [(keeper, link), (other, _)] = keepers(&network, store);
     let guard = keeper.mutex("a").lock().await.unwrap();
+
     let (result, took) = timed(guard.run(|_| succeeding(async { link.partition_for(secs(6)) }))).await;
-    assert!(result.is_ok() && took < secs(3), "{result:?} after {took:?}");
+    assert!(result.is_ok(), "{result:?}");
+    assert!(took < secs(3), "{took:?}");
     // The release goes on in the background.
     drop(other.mutex("a").max_wait(secs(15)).lock().await.unwrap());
 }
@@ -258,12 +279,10 @@ async fn an_arrival_with_a_long_lease_that_alone_is_unanswered_ends() {
     let _seeded = seed(1);
     let network = Network::new();
     let [(keeper, link), _] = keepers(&network, SlowStore::Redis);
+
     let _silent = link.on(Matcher::requests().named("a")).black_hole();
-    let result = beside_quick_calls(
-        &keeper,
-        keeper.barrier("a", 2).lease(Lease::renewed(secs(3_600))).wait(),
-    )
-    .await;
+    let barrier = keeper.barrier("a", 2).lease(Lease::renewed(secs(3_600)));
+    let result = beside_quick_calls(&keeper, barrier.wait()).await;
     assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
 }
 
@@ -274,13 +293,16 @@ async fn the_window_of_an_arrival_begins_with_the_first_request_that_may_have_ru
     let link = network.link();
     let builder = Keeper::builder().unreachable_after(secs(600));
     let keeper = RedisModel::new(&network).keeper_with(&link, builder, ModelOptions::default());
+
     let refusing = link.on(Matcher::any()).refuse_connections();
     let barrier = keeper.barrier("a", 1);
     let mut waiting = pin!(barrier.wait());
     timeout(secs(55), &mut waiting).await.unwrap_err();
+
     refusing.remove();
     let lost = link.on(Matcher::requests().named("a")).lose_replies();
     timeout(secs(20), &mut waiting).await.unwrap_err();
+
     lost.remove();
     waiting.await.unwrap();
 }
@@ -291,10 +313,12 @@ async fn an_error_gives_the_whole_silence_of_the_server(store: SlowStore) {
     let network = Network::new();
     let [(keeper, link), _] = keepers(&network, store);
     let _guard = keeper.mutex("first").lock().await.unwrap();
+
     let _silent = link.on(Matcher::requests()).black_hole();
     let mutex = keeper.mutex("a");
     let latch = keeper.latch("b");
     let (locked, counted) = tokio::join!(mutex.lock(), latch.count());
+
     for error in [locked.unwrap_err(), counted.unwrap_err()] {
         assert!(error.to_string().contains("timed out after 10"), "{error}");
     }
@@ -306,14 +330,17 @@ async fn a_server_that_is_slow_after_a_long_outage_serves_a_steady_stream_of_cal
     let _seeded = seed(1);
     let network = Network::new();
     let [(keeper, link), _] = keepers(&network, store);
+
     link.set_latency(ms(400));
     link.partition_for(secs(20));
+
     let mut callers = tokio::task::JoinSet::new();
     for _ in 0..200 {
         let mutex = keeper.mutex("a");
         callers.spawn(async move { mutex.lock().await.map(drop) });
         sleep(ms(200)).await;
     }
+
     let mut results = std::iter::from_fn(|| callers.try_join_next());
     assert!(results.any(|result| result.unwrap().is_ok()));
 }

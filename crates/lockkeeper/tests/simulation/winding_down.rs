@@ -7,7 +7,9 @@ use lockkeeper::{Error, HoldState, HoldView, Keeper, Layout, Lease, LossReason, 
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::fixture::fleet::{Fleet, STORES, Store};
-use crate::fixture::{SimulatedRedis, WallClock, acquires, locking, ms, secs, spawn, timed};
+use crate::fixture::{
+    SimulatedRedis, WallClock, acquires, duration_of, locking, ms, secs, spawn, timed, within_an_hour,
+};
 
 const MARGIN: Duration = secs(2);
 
@@ -38,7 +40,8 @@ enum Closing {
 async fn closing_releases_each_lock_when_its_work_has_stopped(store: Store) {
     for closing in [Closing::Awaited, Closing::Cancelled, Closing::TimedOut] {
         let fleet = Fleet::on(store, 1);
-        let [keeper, standby] = [(); 2].map(|()| fleet.process(Keeper::builder()).1);
+        let [keeper, standby] = [(); 2].map(|()| fleet.keeper());
+
         let mut waiters = Vec::new();
         for (name, time_to_stop) in [("a", secs(60)), ("b", ms(500)), ("c", secs(60)), ("d", ms(0))] {
             let guard = keeper.mutex(name).margin(MARGIN).lock().await.unwrap();
@@ -49,6 +52,7 @@ async fn closing_releases_each_lock_when_its_work_has_stopped(store: Store) {
             waiters.push((locking(&standby.mutex(name)), time_to_stop.min(MARGIN)));
         }
         sleep(secs(1)).await;
+
         let began = Instant::now();
         match closing {
             Closing::Awaited => {
@@ -58,6 +62,7 @@ async fn closing_releases_each_lock_when_its_work_has_stopped(store: Store) {
             Closing::Cancelled => assert!(timeout(ms(100), keeper.close()).await.is_err()),
             Closing::TimedOut => assert_eq!(keeper.close_within(ms(100)).await.unconfirmed, ["a", "b", "c"]),
         }
+
         drop(keeper);
         for (waiter, expected) in waiters {
             assert_just_after(waiter.await.unwrap().unwrap().1 - began, expected);
@@ -68,10 +73,11 @@ async fn closing_releases_each_lock_when_its_work_has_stopped(store: Store) {
 #[test(paused, model = STORES)]
 async fn closing_waits_for_a_guard_with_a_long_margin(store: Store) {
     let fleet = Fleet::on(store, 1);
-    let keeper = fleet.process(Keeper::builder()).1;
+    let keeper = fleet.keeper();
     let mutex = keeper.mutex("a").lease(Lease::renewed(secs(40))).margin(secs(12));
     let guard = mutex.lock().await.unwrap();
     let margin = guard.view().margin();
+
     let (report, took) = timed(keeper.close()).await;
     assert_eq!(report.freed.len(), 1);
     assert!(!report.timed_out);
@@ -82,32 +88,36 @@ async fn closing_waits_for_a_guard_with_a_long_margin(store: Store) {
 #[test(paused, model = STORES)]
 async fn closing_leaves_a_lost_hold_the_rest_of_its_margin(store: Store) {
     let fleet = Fleet::on(store, 1);
-    let [keeper, standby] = [(); 2].map(|()| fleet.process(Keeper::builder()).1);
+    let [keeper, standby] = [(); 2].map(|()| fleet.keeper());
     let guard = keeper.mutex("a").margin(MARGIN).max_hold(secs(5)).lock().await.unwrap();
     let _local = locking(&keeper.mutex("a"));
     let remote = locking(&standby.mutex("a"));
+
     guard.lost().await;
     let lost = Instant::now();
     sleep(ms(500)).await;
     keeper.close().await;
+
     assert_just_after(remote.await.unwrap().unwrap().1 - lost, MARGIN);
 }
 
 #[test(paused, model = STORES)]
 async fn a_downgrade_does_not_cut_the_wait_short(store: Store) {
     let fleet = Fleet::on(store, 1);
-    let [keeper, standby] = [(); 2].map(|()| fleet.process(Keeper::builder()).1);
+    let [keeper, standby] = [(); 2].map(|()| fleet.keeper());
     let guard = keeper.rwlock("a").write().await.unwrap();
     stop_slowly(guard.view(), ms(500));
+
     keeper.close_within(Duration::ZERO).await;
     assert_lost!(guard.downgrade().await, LossReason::KeeperClosed);
-    assert_just_after(timed(standby.rwlock("a").write()).await.1, ms(500));
+    assert_just_after(duration_of(standby.rwlock("a").write()).await, ms(500));
 }
 
 #[test(paused, model = STORES)]
 async fn the_view_of_a_released_guard_says_so(store: Store) {
     let fleet = Fleet::on(store, 1);
-    let keeper = fleet.process(Keeper::builder()).1;
+    let keeper = fleet.keeper();
+
     let mut views = Vec::new();
     let mut ends = Vec::new();
     for caller in [(); 3].map(|()| locking(&keeper.mutex("a"))) {
@@ -119,10 +129,11 @@ async fn the_view_of_a_released_guard_says_so(store: Store) {
             keeper.close().await;
         }
     }
+
     assert_eq!(ends, [Unlocked::Freed, Unlocked::HandedOff]);
     let reasons = [LossReason::Released, LossReason::Released, LossReason::KeeperClosed];
     assert_eq!(
-        Vec::from_iter(views.iter().map(HoldView::state)),
+        views.iter().map(HoldView::state).collect::<Vec<_>>(),
         reasons.map(HoldState::Lost)
     );
 }
@@ -132,12 +143,14 @@ async fn a_job_whose_loop_is_dropped_gets_time_to_stop(store: Store) {
     let fleet = Fleet::on(store, 1);
     let clock = WallClock::at("2027-01-10 09:00:59");
     let [keeper, standby] = [(); 2].map(|()| fleet.process(Keeper::builder().clock(clock.clone())).1);
+
     let repeating = keeper.job("job").once_per(secs(60)).repeat(async |run| {
         stop_slowly(run.hold().clone(), ms(500));
         pending::<Result<(), Error>>().await
     });
+
     assert!(timeout(secs(5), repeating).await.is_err());
-    assert_just_after(timed(standby.mutex("job").lock()).await.1, ms(500));
+    assert_just_after(duration_of(standby.mutex("job").lock()).await, ms(500));
 }
 
 #[test(paused)]
@@ -145,10 +158,12 @@ async fn the_view_of_a_set_reports_a_loss_after_its_other_locks_are_released() {
     let keeper = Keeper::embedded();
     let guard = keeper.multi_lock(["a", "b"]).lock().await.unwrap();
     let view = guard.view();
+
     keeper.force_unlock("b").await.unwrap();
     guard.lost().await;
     drop(guard);
-    assert_eq!(timed(view.lost()).await.0, LossReason::GoneOnServer);
+
+    assert_eq!(within_an_hour(view.lost()).await, LossReason::GoneOnServer);
     assert_eq!(view.state(), HoldState::Lost(LossReason::GoneOnServer));
 }
 
@@ -160,14 +175,17 @@ async fn closing_is_quick_whichever_request_is_in_flight(store: Store) {
         let clock = WallClock::at("2027-01-10 09:00:00");
         let [holder, standby] = [(); 2].map(|()| fleet.process(Keeper::builder().clock(clock.clone())).1);
         let _guard = holder.mutex("job").lock().await.unwrap();
+
         let repeating = spawn(
             standby
                 .job("job")
                 .once_per(secs(60))
                 .repeat(async |_| Ok::<_, Error>(())),
         );
+
         sleep(delay).await;
         let ((_, result), took) = timed(async { tokio::join!(standby.close(), repeating) }).await;
+
         result.unwrap().unwrap();
         assert!(took < ms(300), "{took:?} after {delay:?}");
     }
@@ -185,17 +203,20 @@ async fn closing_is_quick_whichever_attempt_for_permits_is_in_flight() {
             .acquire_many(20)
             .await
             .unwrap();
+
         let client = redis.client();
         for _ in 0..20 {
             let semaphore = client.semaphore("a");
             spawn(async move { semaphore.run(|_| pending::<Result<(), Error>>()).await });
         }
         sleep(ms(100)).await;
+
         let reply = client.link.on(acquires("a")).nth(late).delay_replies(ms(100));
         drop(all);
         reply.fired().await;
         sleep(ms(20)).await;
-        let (_, took) = timed(client.close()).await;
+
+        let took = duration_of(client.close()).await;
         assert!(took < ms(300), "{took:?} with reply {late}");
     }
 }

@@ -49,6 +49,7 @@ pub(crate) fn mark_writes() -> Matcher {
 async fn assert_one_run(fleet: &Fleet, outage: impl Future<Output = ()>, case: &str) {
     let jobs = [(); 3].map(|()| fleet.replica().job);
     let (mut results, ()) = tokio::join!(join_all(jobs.iter().map(runs)), outage);
+
     results.sort_by_key(|run| matches!(run, Ok(true)));
     assert!(
         matches!(results[..], [Ok(false), Ok(false), Ok(true)]),
@@ -66,6 +67,7 @@ async fn one_replica_runs_the_job_after_a_freeze(store: Store) {
             sleep(length).await;
             fleet.network.thaw(0);
         };
+
         assert_one_run(&fleet, outage, &format!("{length:?}")).await;
     }
 }
@@ -77,9 +79,10 @@ async fn one_replica_runs_the_job_after_any_transient_error(store: Store) {
     for fault in refusals.into_iter().chain(losses) {
         let fleet = Fleet::on(store, 1);
         let rule = fleet.network.on(Matcher::requests()).inject(fault);
+
         // The client of a real Redis server opens a second connection beside a silent one, but that of the model does
         // not.
-        let needs_hedging = store.is_none() && matches!(fault, Fault::Lose | Fault::LoseReply);
+        let needs_hedging = store == Store::Redis && matches!(fault, Fault::Lose | Fault::LoseReply);
         let outage = async {
             sleep(secs(if needs_hedging { 1 } else { 4 })).await;
             rule.remove();
@@ -94,6 +97,7 @@ async fn one_replica_runs_the_job_whichever_request_fails(store: Store) {
     assert_one_run(&sound, async {}, "without faults").await;
     let requests = sound.network.count(&Matcher::requests());
     drop(sound);
+
     for fault in [
         Fault::LoseReply,
         Fault::Lose,
@@ -122,6 +126,7 @@ async fn the_job_gets_done_wherever_a_replica_dies(store: Store) {
         let fleet = Fleet::on(store, 1);
         let doomed = fleet.replica();
         let survivor = fleet.replica();
+
         let link = doomed.link.clone();
         let mut sent = 0;
         fleet.network.choose(move |call| {
@@ -131,9 +136,11 @@ async fn the_job_gets_done_wherever_a_replica_dies(store: Store) {
             }
             None
         });
+
         let mut has_worked = false;
         let first = doomed.job.run(|_| succeeding(async { has_worked = true }));
         drop(tokio::time::timeout(ms(100), first).await);
+
         let has_run = runs(&survivor.job).await.unwrap();
         assert!(has_run || has_worked, "no run after a crash at request {number}");
         assert!(!runs(&survivor.job).await.unwrap());

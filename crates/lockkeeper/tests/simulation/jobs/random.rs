@@ -42,6 +42,7 @@ impl History {
         self.holders
             .retain(|other| !matches!(other.state(), HoldState::Lost(_)));
         assert!(self.holders.is_empty(), "two runs at once in period {period}");
+
         assert!(
             self.last_token.replace(hold.token()) < Some(hold.token()),
             "a token fell"
@@ -52,6 +53,7 @@ impl History {
         );
         let is_repeat = self.started.last() >= Some(&period);
         assert!(!(self.is_at_most_once && is_repeat), "period {period} started twice");
+
         self.holders.push(hold.clone());
         self.started.insert(period);
     }
@@ -59,6 +61,7 @@ impl History {
     fn skip(&mut self, period: u32) {
         let own = self.unskipped.iter().position(|other| *other == period);
         self.unskipped.remove(own.unwrap());
+
         let may_be_marked = self.is_at_most_once && self.unskipped.contains(&period);
         let is_justified = self.succeeded.contains(&period) || may_be_marked;
         assert!(is_justified, "period {period} was skipped without a run");
@@ -73,32 +76,38 @@ async fn call(replica: &Replica, history: &RefCell<History>, period: u32) {
     if history.borrow().is_at_most_once {
         job = job.at_most_once();
     }
+
     history.borrow_mut().unskipped.push(period);
     let job = job.due(hour(0) + PERIOD * period);
     let skipped_before = history.borrow().skipped;
+
     let work = async |run: JobRun| {
         let hold = run.hold();
         assert_eq!(run.due(), hour(0) + PERIOD * period);
         assert!(skipped_before < Some(period), "period {period} ran after a skip");
         history.borrow_mut().start(period, hold);
-        // Some runs take longer than the period.
-        sleep(ms(fastrand::u64(
-            ..[30_000, 2_000, 20][fastrand::usize(usize::from(!is_faulty)..3)],
-        )))
-        .await;
+
+        // Some runs take longer than the period, but only while there are faults.
+        let first_choice = usize::from(!is_faulty);
+        let longest_ms = [30_000, 2_000, 20][fastrand::usize(first_choice..3)];
+        sleep(ms(fastrand::u64(..longest_ms))).await;
         if is_faulty && fastrand::u8(..4) == 0 {
             return Err(None);
         }
-        let is_held = !matches!(hold.state(), HoldState::Lost(_));
-        history.borrow_mut().succeeded.extend(is_held.then_some(period));
+
+        if !matches!(hold.state(), HoldState::Lost(_)) {
+            history.borrow_mut().succeeded.insert(period);
+        }
         Ok::<_, Option<Error>>(())
     };
+
     let is_cancelled = is_faulty && fastrand::u8(..4) == 0;
     let time_allowed = if is_cancelled {
         ms(fastrand::u64(..2_100))
     } else {
         secs(600)
     };
+
     match timeout(time_allowed, job.run(work)).await {
         Ok(Ok(None)) => history.borrow_mut().skip(period),
         Ok(Ok(Some(()))) => {
@@ -107,7 +116,8 @@ async fn call(replica: &Replica, history: &RefCell<History>, period: u32) {
         }
         Ok(Err(Some(Error::Superseded { due, mark, .. }))) => {
             let is_called = |other: &u32| hour(0) + PERIOD * *other == mark;
-            assert!(mark > due && history.borrow().unskipped.iter().any(is_called));
+            assert!(mark > due);
+            assert!(history.borrow().unskipped.iter().any(is_called));
         }
         Ok(Err(error)) => assert!(is_faulty, "period {period} failed without a fault: {error:?}"),
         Err(_) => assert!(is_cancelled, "a call of period {period} hangs"),
@@ -117,7 +127,9 @@ async fn call(replica: &Replica, history: &RefCell<History>, period: u32) {
 /// Starts a process for each period, as cron does. Some of them crash.
 async fn follow_schedule(fleet: &Fleet, history: &RefCell<History>, began: Instant) {
     // A clock may be wrong by more than a period.
-    let skew = ms(fastrand::u64(..[30_000, 1_000, 3][fastrand::usize(..3)]));
+    let largest_skew_ms = [30_000, 1_000, 3][fastrand::usize(..3)];
+    let skew = ms(fastrand::u64(..largest_skew_ms));
+
     let calls = (0..FAULTY_PERIODS + 2).map(async |period| {
         // The faults have ended, and their calls too, when the last periods begin.
         let pause = if period < FAULTY_PERIODS {
@@ -126,6 +138,7 @@ async fn follow_schedule(fleet: &Fleet, history: &RefCell<History>, began: Insta
             secs(150)
         };
         sleep_until(began + PERIOD * period + skew + pause).await;
+
         let replica = fleet.replica();
         let crashes = period < FAULTY_PERIODS && fastrand::u8(..6) == 0;
         tokio::select! {
@@ -137,6 +150,26 @@ async fn follow_schedule(fleet: &Fleet, history: &RefCell<History>, began: Insta
     join_all(calls).await;
 }
 
+/// Strikes a random share of the messages during the faulty periods.
+fn inject_random_faults(fleet: &Fleet) {
+    let one_in = fastrand::u8(3..30);
+    fleet.network.keep_log(false);
+
+    fleet.network.choose(move |call| {
+        let delay = ms(fastrand::u64(..8_000));
+        let faults = [
+            Fault::Lose,
+            Fault::LoseReply,
+            Fault::DelayRequest(delay),
+            Fault::DelayReply(delay),
+            Fault::ResetAfterRequest,
+            Fault::ResetInsteadOfReply,
+            Fault::RefuseConnection,
+        ];
+        fastrand::choice(faults).filter(|_| call.at < PERIOD * FAULTY_PERIODS && fastrand::u8(..one_in) == 0)
+    });
+}
+
 /// `LOCKKEEPER_JOB_RUNS` sets the number of seeds.
 #[test(paused, model = STORES)]
 async fn jobs_keep_their_promises_under_random_faults(store: Store) {
@@ -145,26 +178,15 @@ async fn jobs_keep_their_promises_under_random_faults(store: Store) {
         note!("LOCKKEEPER_SEED={seed}");
         let fleet = Fleet::on(store, seed);
         let began = Instant::now();
-        let one_in = fastrand::u8(3..30);
-        fleet.network.keep_log(false);
-        fleet.network.choose(move |call| {
-            let delay = ms(fastrand::u64(..8_000));
-            let faults = [
-                Fault::Lose,
-                Fault::LoseReply,
-                Fault::DelayRequest(delay),
-                Fault::DelayReply(delay),
-                Fault::ResetAfterRequest,
-                Fault::ResetInsteadOfReply,
-                Fault::RefuseConnection,
-            ];
-            fastrand::choice(faults).filter(|_| call.at < PERIOD * FAULTY_PERIODS && fastrand::u8(..one_in) == 0)
-        });
+
+        inject_random_faults(&fleet);
+
         let history = RefCell::new(History {
             is_at_most_once: fastrand::u8(..3) == 0,
             ..History::default()
         });
         join_all([(); REPLICAS].map(|()| follow_schedule(&fleet, &history, began))).await;
+
         assert_eq!(history.borrow().succeeded.last(), Some(&(FAULTY_PERIODS + 1)));
     }
 }

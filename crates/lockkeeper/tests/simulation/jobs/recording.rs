@@ -21,14 +21,17 @@ async fn a_success_is_recorded_before_the_release_even_if_the_caller_leaves(stor
         let running = fleet.replica();
         let waiter = fleet.replica();
         let lost_write = running.link.on(mark_writes()).nth(1).inject(Fault::Lose);
+
         let run = working(&running.job, secs(1));
         sleep(ms(500)).await;
         let next = working(&waiter.job, secs(1));
+
         lost_write.fired().await;
         run.abort();
         if matches!(leaving, Leaving::CancelledAndClosed) {
             assert!(!running.keeper.close().await.timed_out);
         }
+
         let (result, took) = timed(next).await;
         assert!(!result.unwrap().unwrap(), "{leaving:?}");
         assert!(took < secs(10), "the lock was not released: {took:?}");
@@ -44,9 +47,11 @@ async fn a_cancelled_close_still_releases_the_other_locks(store: Store) {
     let lost_writes = running.link.on(mark_writes()).inject(Fault::Lose);
     let _run = working(&running.job, secs(1));
     lost_writes.fired().await;
+
     tokio::time::timeout(ms(10), running.keeper.close_within(secs(2)))
         .await
         .unwrap_err();
+
     sleep(guard.view().margin()).await;
     drop(other.keeper.mutex("other").max_wait(secs(1)).lock().await.unwrap());
 }
@@ -59,6 +64,7 @@ async fn a_mark_that_cannot_be_written_leaves_close_the_time_to_release(store: S
     let refused_writes = running.link.on(mark_writes()).refuse(Refusal::OutOfMemory);
     let _run = working(&running.job, secs(1));
     refused_writes.fired().await;
+
     let report = running.keeper.close_within(secs(10)).await;
     assert_eq!(report.freed, ["job", "other"]);
 }
@@ -88,8 +94,10 @@ async fn a_success_that_cannot_be_recorded_says_that_it_may_run_again(store: Sto
                 None => replica.link.partition(),
             }
         };
+
         let (result, took) = timed(replica.job.run(|_| succeeding(fail))).await;
         let error = result.unwrap_err();
+
         assert!(matches!(error, Error::Unrecorded { .. }), "{error:?}");
         assert!(error.to_string().contains("has finished, but may run again"), "{error}");
         assert_eq!(error.effect(), Effect::Possible);
@@ -105,7 +113,9 @@ async fn a_mark_that_arrives_after_its_lock_was_lost_leaves_the_next_run_alone(s
     let first = fleet.replica();
     let second = fleet.replica();
     let _late = first.link.on(mark_writes()).inject(Fault::DelayRequest(secs(40)));
+
     assert!(matches!(runs(&first.job).await, Err(Error::Unrecorded { .. })));
+
     let outlasting = |_| succeeding(sleep(secs(60)));
     assert_eq!(second.job.run(outlasting).await.unwrap(), Some(()));
     assert!(!runs(&fleet.replica().job).await.unwrap());
@@ -118,6 +128,7 @@ async fn a_run_that_is_recorded_while_its_keeper_closes_has_succeeded(store: Sto
     let slow_write = replica.link.on(mark_writes()).inject(Fault::DelayRequest(ms(300)));
     let run = working(&replica.job, secs(1));
     slow_write.fired().await;
+
     assert_eq!(replica.keeper.close_within(secs(2)).await.freed, ["job"]);
     assert!(run.await.unwrap().unwrap());
 }
@@ -131,12 +142,14 @@ async fn work_does_not_start_if_the_lock_was_lost_while_the_mark_was_read(store:
         call.detail.contains("ReadMark(Current)") || (call.kind == CallKind::Read && call.detail.contains("durable"))
     });
     replica.link.on(deciding_reads).inject(Fault::DelayReply(ms(1_500)));
+
     let job = replica.job.max_hold(secs(1));
     let mut has_started = false;
     let call = job.carry(|_| {
         has_started = true;
         succeeding(async {})
     });
+
     assert_lost!(call.await, lockkeeper::LossReason::MaxHoldReached);
     assert!(!has_started);
 }
@@ -149,7 +162,9 @@ async fn at_most_once_does_not_start_after_its_lock_was_lost(store: Store) {
     let write = slow.link.on(mark_writes()).hold_requests();
     let first = working(&slow.job.at_most_once().lease(Lease::fixed(secs(5))), secs(1));
     write.fired().await;
+
     assert!(runs(&other.job.at_most_once()).await.unwrap());
+
     write.release();
     assert!(first.await.unwrap().is_err());
 }
@@ -160,9 +175,11 @@ async fn at_most_once_warns_if_it_may_have_left_a_mark_without_a_run(store: Stor
     let warnings = Warnings::collect();
     let replica = fleet.replica();
     let _write = replica.link.on(mark_writes()).hold_replies();
+
     runs(&replica.job.at_most_once().lease(Lease::fixed(secs(1))))
         .await
         .unwrap_err();
+
     assert!(!runs(&fleet.replica().job).await.unwrap());
     assert_eq!(warnings.count("may count as run"), 1);
 }
@@ -174,7 +191,8 @@ async fn at_most_once_does_not_start_again_after_a_run_that_outlasts_its_mark(st
         let job = fleet.replica().keeper.job("job").once_per(secs(60));
         working(&job.at_most_once().max_wait(secs(3_600)), secs(660))
     });
-    let results = Vec::from_iter(join_all(calls).await.into_iter().map(Result::unwrap));
+
+    let results: Vec<_> = join_all(calls).await.into_iter().map(Result::unwrap).collect();
     assert!(
         matches!(
             results[..],
@@ -191,6 +209,7 @@ async fn a_late_write_does_not_lower_the_mark(store: Store) {
     let late = replica.link.on(mark_writes()).nth(1).hold_requests();
     assert!(runs(&replica.job).await.unwrap());
     assert!(runs(&replica.job.clone().due(hour(1))).await.unwrap());
+
     late.release();
     sleep(secs(1)).await;
     assert_eq!(replica.keeper.inspect("job").await.unwrap().mark, Some(hour(1)));
@@ -205,11 +224,14 @@ async fn the_clean_up_after_a_late_write_keeps_a_higher_mark(store: Store) {
     let late = slow.link.on(mark_writes()).nth(1).hold_requests();
     let slow_run = working(&slow.job, Duration::ZERO);
     late.fired().await;
+
     next.keeper.force_unlock("job").await.unwrap();
     assert!(runs(&next.job.due(hour(1))).await.unwrap());
+
     late.release();
     drop(slow_run.await);
     sleep(secs(1)).await;
+
     assert_eq!(next.keeper.inspect("job").await.unwrap().mark, Some(hour(1)));
 }
 
@@ -220,8 +242,10 @@ async fn a_mark_expires_after_three_periods_and_not_before_ten_minutes(store: St
         let fleet = Fleet::on(store, 1);
         let job = fleet.replica().keeper.job("job").once_per(period).due(hour(0));
         assert!(runs(&job.clone().due(hour(1_000_000))).await.unwrap());
+
         sleep(ttl - ms(100)).await;
         assert!(matches!(runs(&job).await, Err(Error::MarkInFuture { .. })));
+
         sleep(ms(200)).await;
         assert!(runs(&job).await.unwrap());
         assert!(!runs(&job).await.unwrap());
@@ -233,6 +257,7 @@ async fn a_store_with_sessions_keeps_one_mark_through_a_crash(flavour: Flavour) 
     let network = Network::new();
     let model = SessionModel::new(&network, flavour);
     let keeper = model.keeper(&network.link(), Keeper::builder());
+
     for number in 0..5 {
         let job = hourly(&keeper, "job").due(hour(number));
         assert!(runs(&job).await.unwrap());
@@ -241,6 +266,7 @@ async fn a_store_with_sessions_keeps_one_mark_through_a_crash(flavour: Flavour) 
         assert!(!runs(&job).await.unwrap());
         assert_eq!(model.entries("job:lockkeeper_mark").len(), 1);
     }
+
     // Only a read that no failover can take back may let the work start.
     let durable_reads = Matcher::kind(CallKind::Read)
         .named("job:lockkeeper_mark")

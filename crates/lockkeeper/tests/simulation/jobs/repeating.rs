@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use lockkeeper::Lease;
 
 use super::*;
-use crate::fixture::{WallClock, Warnings, soon, timed, utc};
+use crate::fixture::{WallClock, Warnings, duration_of, soon, utc};
 use crate::winding_down::{assert_just_after, stop_slowly};
 
 const EVERY_FIVE_MINUTES: &str = "*/5 * * * *";
@@ -70,12 +70,15 @@ async fn each_time_runs_once_and_none_at_deployment(store: Store) {
     let service = Service::on(store);
     let warnings = Warnings::collect();
     let replicas = [(); 3].map(|()| service.deploy(EVERY_FIVE_MINUTES));
+
     assert_eq!(service.starts_within(59).await, "");
     assert_eq!(service.starts_within(541).await, "09:05 09:10");
+
     join_all(replicas.map(stop)).await;
     let _changed_schedule = service.deploy("*/4 * * * *");
     assert_eq!(service.starts_within(121).await, "09:16");
-    assert_eq!(warnings.count(""), 0);
+
+    assert_eq!(warnings.total(), 0);
 }
 
 #[test(paused, model = STORES)]
@@ -83,15 +86,18 @@ async fn a_new_replica_finishes_what_the_old_ones_have_left(store: Store) {
     let service = Service::on(store);
     let first = service.deploy(EVERY_FIVE_MINUTES);
     assert_eq!(service.starts_within(70).await, "09:05");
+
     // There is no mark yet, but the lock is held.
     let second = service.deploy(EVERY_FIVE_MINUTES);
     assert_eq!(service.starts_within(1).await, "");
     stop(first).await;
     assert_eq!(service.starts_within(300).await, "09:05 09:10");
+
     // Now the lock is free, and only the older mark shows that a run is missing.
     stop(second).await;
     let third = service.deploy(EVERY_FIVE_MINUTES);
     assert_eq!(service.starts_within(70).await, "09:10");
+
     stop(third).await;
     let _fourth = service.deploy(EVERY_FIVE_MINUTES);
     assert_eq!(service.starts_within(70).await, "");
@@ -102,13 +108,17 @@ async fn a_time_is_tried_through_outages_until_the_next_arrives(store: Store) {
     let service = Service::on(store);
     let warnings = Warnings::collect();
     let (replica, _loop) = service.deploy(EVERY_FIVE_MINUTES);
+
     replica.link.partition_for(secs(100));
     assert_eq!(service.starts_within(115).await, "09:05");
     assert_eq!(warnings.count("; retrying"), 1);
+
     replica.link.partition_for(secs(60));
     assert_eq!(service.starts_within(200).await, "09:05");
+
     replica.link.partition_for(secs(400));
     assert_eq!(service.starts_within(500).await, "09:15");
+
     // The first outage has also kept the replica from learning whether the time before its start had a run.
     assert_eq!(warnings.count("missed a scheduled time"), 2);
     assert_eq!(warnings.count("due=2027-01-10T09:00:00Z"), 1);
@@ -121,12 +131,14 @@ async fn a_start_just_before_a_scheduled_time_is_no_outage(store: Store) {
     let service = Service::on(store);
     let warnings = Warnings::collect();
     sleep(secs(60) - ms(10)).await;
+
     let (replica, _loop) = service.deploy(EVERY_FIVE_MINUTES);
     let slow = replica.link.on(Matcher::requests()).hold_requests();
     sleep(ms(20)).await;
     slow.release();
+
     assert_eq!(service.starts_within(1).await, "09:05");
-    assert_eq!(warnings.count(""), 0);
+    assert_eq!(warnings.total(), 0);
 }
 
 /// The gap ends before any call has given up on the server.
@@ -136,9 +148,11 @@ async fn an_outage_that_costs_a_frequent_job_a_time_is_logged(store: Store) {
     let warnings = Warnings::collect();
     let replica = service.replica("*/5 * * * * *");
     service.repeat(replica.job, secs(1), Ok(()));
+
     sleep(secs(9)).await;
     replica.link.partition();
     sleep(secs(12)).await;
+
     assert_eq!(warnings.count("missed a scheduled time"), 2);
 }
 
@@ -148,13 +162,16 @@ async fn a_hung_run_is_logged_once_and_its_standby_warns_only_of_an_outage(store
     let warnings = Warnings::collect();
     service.repeat(service.replica(EVERY_FIVE_MINUTES).job, secs(9_000), Ok(()));
     assert_eq!(service.starts_within(70).await, "09:05");
+
     let (standby, _loop) = service.deploy(EVERY_FIVE_MINUTES);
     sleep(secs(289)).await;
-    assert_eq!(warnings.count(""), 0);
+    assert_eq!(warnings.total(), 0);
+
     sleep(secs(2)).await;
     assert_eq!(warnings.count("still running"), 1);
     assert_eq!(service.starts_within(700).await, "");
-    assert_eq!(warnings.count(""), 1);
+    assert_eq!(warnings.total(), 1);
+
     standby.link.partition();
     sleep(secs(300)).await;
     assert_eq!(warnings.count("missed a scheduled time"), 1);
@@ -169,8 +186,10 @@ async fn a_panic_is_a_failed_run_whose_tasks_get_time_to_stop(store: Store) {
         stop_slowly(run.hold().clone(), ms(500));
         panic!("no rows in {}", run.hold().name())
     }));
+
     sleep(secs(60) + ms(100)).await;
-    assert_just_after(timed(standby.keeper.mutex("job").lock()).await.1, ms(400));
+    assert_just_after(duration_of(standby.keeper.mutex("job").lock()).await, ms(400));
+
     sleep(secs(300)).await;
     assert_eq!(warnings.count("it panicked: no rows in job"), 2);
     assert_eq!(standby.keeper.inspect("job").await.unwrap().mark, None);
@@ -186,8 +205,9 @@ async fn the_tasks_of_a_cancelled_run_by_hand_get_the_margin_and_then_a_warning(
         stop_slowly(run.hold().clone(), secs(60));
         std::future::pending::<anyhow::Result<()>>().await
     });
+
     tokio::time::timeout(secs(1), call).await.unwrap_err();
-    assert_just_after(timed(standby.keeper.mutex("job").lock()).await.1, secs(1));
+    assert_just_after(duration_of(standby.keeper.mutex("job").lock()).await, secs(1));
     assert_eq!(warnings.count("has not stopped within the margin"), 1);
 }
 
@@ -206,9 +226,11 @@ async fn a_widened_schedule_runs_at_deployment_unless_the_mark_is_cleared(store:
     let service = Service::on(store);
     let hourly = service.replica("0 * * * *");
     assert!(runs(&hourly.job).await.unwrap());
+
     let widened = service.deploy("0,3 * * * *");
     assert_eq!(service.starts_within(5).await, "09:03");
     stop(widened).await;
+
     hourly.keeper.clear_mark("job").await.unwrap();
     let _restarted = service.deploy("0,3 * * * *");
     assert_eq!(service.starts_within(5).await, "");
@@ -235,9 +257,11 @@ async fn each_replica_tries_failing_or_overlong_work_once(store: Store) {
     service.repeat(job(), secs(1), Err("the disk is full"));
     service.repeat(job().max_hold(secs(5)), secs(60), Ok(()));
     service.repeat(job().lease(Lease::fixed(secs(5))), secs(60), Ok(()));
+
     assert_eq!(service.starts_within(359).await, "09:05 09:05 09:05");
     assert_eq!(warnings.count("does not retry"), 3);
     assert_eq!(warnings.count("the disk is full"), 1);
+
     assert_eq!(service.starts_within(60).await, "09:10 09:10 09:10");
 }
 
@@ -256,6 +280,7 @@ async fn a_missing_permission_ends_only_a_loop_that_was_never_served(store: Stor
     let service = Service::on(store);
     let _served = service.deploy(EVERY_FIVE_MINUTES);
     assert_eq!(service.starts_within(1).await, "");
+
     let refusing = service
         .fleet
         .network
@@ -263,8 +288,10 @@ async fn a_missing_permission_ends_only_a_loop_that_was_never_served(store: Stor
         .refuse(Refusal::Permission);
     let newcomer = soon("the error", service.deploy(EVERY_FIVE_MINUTES).1).await.unwrap();
     assert!(matches!(newcomer.unwrap_err().downcast(), Ok(Error::Refused { .. })));
+
     assert_eq!(service.starts_within(120).await, "");
     assert!(refusing.times_fired() <= 4 * 60, "{}", refusing.times_fired());
+
     refusing.remove();
     assert_eq!(service.starts_within(5).await, "09:05");
 }
@@ -275,11 +302,14 @@ async fn the_loop_follows_a_clock_that_steps_a_year_ahead_and_back(store: Store)
     let warnings = Warnings::collect();
     let (replica, _loop) = service.deploy("0 3,4 * * *");
     assert_eq!(service.starts_within(1).await, "");
+
     service.clock.step_to(utc("2028-01-10 09:00:00"));
     assert_eq!(service.starts_within(60).await, "03:00");
+
     service.clock.step_to(utc("2027-01-11 01:58:00"));
     assert_eq!(service.starts_within(200).await, "");
     assert_eq!(warnings.count("is in the future"), 1);
+
     replica.keeper.clear_mark("job").await.unwrap();
     assert_eq!(service.starts_within(2).await, "02:00");
 }
@@ -291,10 +321,12 @@ async fn a_replica_that_finds_a_mark_in_the_future_logs_it_and_does_not_catch_up
     let warnings = Warnings::collect();
     let ahead = service.replica(EVERY_FIVE_MINUTES);
     assert!(runs(&ahead.job).await.unwrap());
+
     service.clock.step_to(utc("2027-01-09 09:04:00"));
     let _replica = service.deploy(EVERY_FIVE_MINUTES);
     assert_eq!(service.starts_within(1).await, "");
     assert_eq!(warnings.count("is in the future"), 1);
+
     ahead.keeper.clear_mark("job").await.unwrap();
     assert_eq!(service.starts_within(70).await, "09:05");
 }

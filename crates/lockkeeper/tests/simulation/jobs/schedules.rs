@@ -3,7 +3,7 @@
 use lockkeeper::InvalidInput;
 
 use super::*;
-use crate::fixture::{WallClock, utc};
+use crate::fixture::{WallClock, timed, utc};
 
 fn nightly(fleet: &Fleet, clock: &WallClock, expression: &str) -> (Keeper, Job) {
     let keeper = fleet.process(Keeper::builder().clock(clock.clone())).1;
@@ -28,12 +28,12 @@ async fn a_run_that_is_repeated_in_the_morning_does_not_take_the_next_night(stor
     let fleet = Fleet::on(store, 1);
     let clock = WallClock::at("2027-03-01 00:00:00");
     let (_, job) = nightly(&fleet, &clock, "0 3 * * *");
+
     for night in nights() {
         clock.step_to(night);
-        assert!(matches!(
-            job.run(async |_| Err::<(), Option<Error>>(None)).await,
-            Err(None)
-        ));
+        let failed = job.run(async |_| Err::<(), Option<Error>>(None)).await;
+        assert!(matches!(failed, Err(None)));
+
         clock.step_to(night + secs(7 * 3_600));
         assert!(runs(&job).await.unwrap());
     }
@@ -44,6 +44,7 @@ async fn calls_with_a_random_delay_cause_one_run_each_night(store: Store) {
     let fleet = Fleet::on(store, 1);
     let clock = WallClock::at("2027-03-01 00:00:00");
     let job = nightly(&fleet, &clock, "30 3 * * *").1.at_most_once();
+
     for night in nights() {
         for is_first in [true, false, false] {
             clock.step_to(night + secs(fastrand::u64(1_800..5_400)));
@@ -58,19 +59,20 @@ async fn a_mark_from_a_wrong_clock_is_an_error_until_it_is_cleared(store: Store)
     let clock = WallClock::at("2028-01-10 09:00:00");
     let (keeper, job) = nightly(&fleet, &clock, "0 3 * * *");
     assert!(runs(&job).await.unwrap());
+
     clock.step_to(utc("2027-01-10 09:00:00"));
     let error = runs(&job).await.unwrap_err();
     assert!(matches!(error, Error::MarkInFuture { .. }), "{error:?}");
     for part in ["2027-01-10T02:00:00Z", "2028-01-10T02:00:00Z", "clear_mark"] {
         assert!(error.to_string().contains(part), "{error}");
     }
+
     assert!(keeper.clear_mark("job").await.unwrap());
     assert!(runs(&job).await.unwrap());
+
     let late = runs(&job.due(utc("2027-01-09 09:00:00"))).await.unwrap_err();
-    assert!(
-        matches!(late, Error::Superseded { .. }) && !late.to_string().contains("clear"),
-        "{late}"
-    );
+    assert!(matches!(late, Error::Superseded { .. }), "{late}");
+    assert!(!late.to_string().contains("clear"), "{late}");
 }
 
 #[test(paused, model = STORES)]
@@ -80,8 +82,11 @@ async fn the_mark_and_the_wait_follow_uneven_gaps(store: Store) {
     let (keeper, job) = nightly(&fleet, &clock, "0,2,3,15 * * * *");
     let job = job.due(clock.wall_time());
     let guard = keeper.mutex("job").lock().await.unwrap();
-    let (result, took) = crate::fixture::timed(runs(&job)).await;
-    assert!(result.unwrap_err().is_busy() && took.as_secs() == 120, "{took:?}");
+
+    let (result, took) = timed(runs(&job)).await;
+    assert!(result.unwrap_err().is_busy(), "{took:?}");
+    assert_eq!(took.as_secs(), 120, "{took:?}");
+
     drop(guard);
     for (pause, has_no_mark) in [(0, true), (15 * 60 - 1, false), (2, true)] {
         sleep(secs(pause)).await;
@@ -91,7 +96,7 @@ async fn the_mark_and_the_wait_follow_uneven_gaps(store: Store) {
 
 #[test(paused)]
 async fn a_bad_schedule_fails_before_any_request() {
-    let fleet = Fleet::on(None, 1);
+    let fleet = Fleet::on(Store::Redis, 1);
     let keeper = fleet.replica().keeper;
     for (expression, zone) in [
         ("", "UTC"),
@@ -104,6 +109,7 @@ async fn a_bad_schedule_fails_before_any_request() {
         ("0 3 * * *", "Etc/Unknown"),
     ] {
         let job = keeper.job("job").cron(expression, zone);
+
         let error = runs(&job).await.unwrap_err();
         assert!(
             matches!(
@@ -115,10 +121,10 @@ async fn a_bad_schedule_fails_before_any_request() {
             ),
             "{error:?}"
         );
-        assert_eq!(
-            job.repeat(async |_| Ok::<_, Error>(())).await.unwrap_err().to_string(),
-            error.to_string()
-        );
+
+        let repeat_error = job.repeat(async |_| Ok::<_, Error>(())).await.unwrap_err();
+        assert_eq!(repeat_error.to_string(), error.to_string());
     }
+
     assert_eq!(fleet.network.count(&Matcher::requests()), 0);
 }

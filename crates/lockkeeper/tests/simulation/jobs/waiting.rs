@@ -5,6 +5,13 @@ use lockkeeper::simulation::CallKind;
 use super::*;
 use crate::fixture::{hour, timed};
 
+fn with_max_wait(job: Job, wait: Option<Duration>) -> Job {
+    match wait {
+        Some(wait) => job.max_wait(wait),
+        None => job,
+    }
+}
+
 #[test(paused, model = STORES)]
 async fn a_waiting_replica_takes_over_from_a_dead_one(store: Store) {
     let fleet = Fleet::on(store, 1);
@@ -12,8 +19,10 @@ async fn a_waiting_replica_takes_over_from_a_dead_one(store: Store) {
     let waiter = fleet.replica();
     let _cut_short = working(&dead.job, secs(600));
     sleep(secs(1)).await;
+
     dead.link.crash();
     let (result, took) = timed(runs(&waiter.job)).await;
+
     assert!(result.unwrap());
     assert!((secs(25)..secs(35)).contains(&took), "{took:?}");
 }
@@ -26,8 +35,10 @@ async fn a_call_waits_for_a_busy_job_for_one_period_or_its_timeout(store: Store)
     let _run = working(&running.job, secs(3_000));
     sleep(secs(1)).await;
     let job = waiter.keeper.job("job").once_per(secs(60)).due(hour(0));
+
     for (wait, expected) in [(None, secs(60)), (Some(secs(5)), secs(5)), (Some(secs(90)), secs(90))] {
-        let (result, took) = timed(runs(&wait.into_iter().fold(job.clone(), Job::max_wait))).await;
+        let (result, took) = timed(runs(&with_max_wait(job.clone(), wait))).await;
+
         let names_holder = matches!(
             &result,
             Err(Error::TimedOut {
@@ -37,9 +48,11 @@ async fn a_call_waits_for_a_busy_job_for_one_period_or_its_timeout(store: Store)
             })
         );
         assert!(names_holder, "{result:?}");
+
         let allowance = if wait.is_some() { Duration::ZERO } else { ms(20) };
         assert!((expected..=expected + allowance).contains(&took), "{took:?}");
     }
+
     let result = runs(&job.max_wait(Duration::ZERO)).await;
     assert!(matches!(result, Err(Error::Busy { .. })), "{result:?}");
 }
@@ -61,9 +74,11 @@ async fn a_failing_server_ends_a_call_as_it_ends_a_lock(store: Store) {
             } else {
                 fleet.network.stop(0);
             }
-            let (result, took) = timed(runs(&wait.into_iter().fold(job, Job::max_wait))).await;
+
+            let (result, took) = timed(runs(&with_max_wait(job, wait))).await;
             assert!(result.as_ref().is_err_and(Error::is_unreachable), "{result:?}");
             assert_eq!(took, expected);
+
             fleet.network.heal_all();
             assert!(runs(&fleet.replica().job).await.unwrap());
         }
@@ -77,6 +92,7 @@ async fn a_short_period_outlasts_an_outage_during_the_acquire(store: Store) {
     let job = fleet.replica().keeper.job("job").once_per(secs(1)).due(hour(0));
     let acquires = Matcher::kinds([CallKind::Acquire, CallKind::Commit]).named("job");
     let rule = fleet.network.on(acquires).inject(Fault::Lose);
+
     let (result, ()) = tokio::join!(runs(&job), async {
         sleep(secs(4)).await;
         rule.remove();
@@ -90,6 +106,7 @@ async fn the_timeout_covers_both_reads_and_the_lock(store: Store) {
     for number in 1..8 {
         let fleet = Fleet::on(store, 1);
         let job = fleet.replica().job.max_wait(secs(3));
+
         let network = fleet.network.clone();
         let mut sent = 0;
         fleet.network.set_latency(ms(100));
@@ -100,6 +117,7 @@ async fn the_timeout_covers_both_reads_and_the_lock(store: Store) {
             }
             None
         });
+
         // The error `None` shows that the work has started.
         let (result, took) = timed(job.run(async |_| Err::<(), Option<Error>>(None))).await;
         assert!(
@@ -118,19 +136,20 @@ async fn a_call_skips_if_the_run_has_succeeded_while_others_kept_the_lock_busy(s
     sleep(secs(1)).await;
     let _next_period = working(&minutely(&other).due(hour(1)), secs(600));
     sleep(secs(1)).await;
+
     let (result, took) = timed(runs(&minutely(&waiter))).await;
-    assert!(
-        matches!(result, Ok(false)) && took >= secs(60),
-        "{result:?} after {took:?}"
-    );
+    assert!(matches!(result, Ok(false)), "{result:?}");
+    assert!(took >= secs(60), "{took:?}");
 }
 
 #[test(paused, model = STORES)]
 async fn two_hundred_replicas_cause_one_run_and_few_requests(store: Store) {
     let fleet = Fleet::on(store, 1);
     let replicas = [(); 200].map(|()| fleet.replica());
+
     let results = join_all(replicas.iter().map(|replica| working(&replica.job, secs(5)))).await;
-    let results = Vec::from_iter(results.into_iter().map(|result| result.unwrap().unwrap()));
+
+    let results: Vec<_> = results.into_iter().map(|result| result.unwrap().unwrap()).collect();
     assert_eq!(results.iter().filter(|has_run| **has_run).count(), 1);
     let requests = fleet.network.count(&Matcher::requests());
     assert!(requests <= 200 * 12, "{requests}");

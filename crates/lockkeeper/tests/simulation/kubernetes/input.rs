@@ -11,6 +11,7 @@ use crate::fixture::{hourly, ms, runs};
 async fn every_other_object_is_unsupported() {
     let cluster = Cluster::new();
     let (_, keeper) = cluster.process();
+
     for result in [
         keeper.mutex("lock:a").lock().await.map(drop),
         keeper.fair_mutex("a").try_lock().await.map(drop),
@@ -28,6 +29,7 @@ async fn every_other_object_is_unsupported() {
         let has_advice = matches!(&result, Err(Error::Unsupported { detail, .. }) if detail.contains("election"));
         assert!(has_advice, "{result:?}");
     }
+
     assert_eq!(cluster.network.sent(), 0);
 }
 
@@ -36,6 +38,7 @@ async fn an_invalid_name_or_lease_fails_before_any_request() {
     let cluster = Cluster::new();
     let (_, keeper) = cluster.process();
     let election = keeper.election("lock:janitor");
+
     for result in [
         election.stand().map(drop),
         election.campaign().await.map(drop),
@@ -47,11 +50,13 @@ async fn an_invalid_name_or_lease_fails_before_any_request() {
         let has_rule = matches!(&result, Err(Error::Invalid { detail, .. }) if detail.contains("lower-case"));
         assert!(has_rule, "{result:?}");
     }
+
     let election = keeper.election(NAME).lease(Lease::renewed(ms(2_999)));
     for result in [election.stand().map(drop), election.campaign().await.map(drop)] {
         let is_invalid = matches!(result, Err(Error::Invalid { what, .. }) if what == InvalidInput::Lease);
         assert!(is_invalid, "{result:?}");
     }
+
     assert_eq!(cluster.network.sent(), 0);
 }
 
@@ -59,6 +64,7 @@ async fn an_invalid_name_or_lease_fails_before_any_request() {
 async fn a_reply_that_is_no_lease_is_not_taken_for_a_free_one() {
     let metadata = json!({ "name": NAME, "uid": "u", "resourceVersion": "9007199254740992" });
     let too_high = json!({ "kind": "Lease", "metadata": metadata, "spec": {} }).to_string();
+
     for (status, body, message) in [
         (200, "", "malformed"),
         (200, "<html>", "malformed"),
@@ -72,12 +78,13 @@ async fn a_reply_that_is_no_lease_is_not_taken_for_a_free_one() {
         let cluster = Cluster::new();
         let (link, election) = cluster.election();
         cluster.model.reply_with(CallKind::Read, status, None, body);
+
         let error = election.try_campaign().await.unwrap_err();
-        assert!(
-            error.to_string().contains(message) && error.effect() == Effect::None,
-            "{error}"
-        );
-        assert!(election.leader().await.is_err() && link.count(&writes()) == 0);
+
+        assert!(error.to_string().contains(message), "{error}");
+        assert_eq!(error.effect(), Effect::None, "{error}");
+        assert!(election.leader().await.is_err());
+        assert_eq!(link.count(&writes()), 0);
     }
 }
 
@@ -88,6 +95,7 @@ async fn a_write_that_the_server_has_altered_grants_nothing() {
     election.campaign().await.unwrap().unlock().await.unwrap();
     let unchanged = cluster.model.lease(NAME).to_string();
     cluster.model.reply_with(CallKind::Commit, 200, None, &unchanged);
+
     assert!(election.try_campaign().await.unwrap_err().is_unreachable());
 }
 

@@ -91,12 +91,13 @@ fn writes() -> Matcher {
 }
 
 /// Returns how long it takes until `next` leads, and checks each 10 ms that it does not lead beside `previous`.
-async fn takeover(previous: &Candidacy, next: &Candidacy) -> Duration {
+async fn wait_for_takeover(previous: &Candidacy, next: &Candidacy) -> Duration {
     let began = Instant::now();
     while !next.is_leader() {
         assert!(began.elapsed() < 10 * LEASE, "no takeover");
         sleep(ms(10)).await;
     }
+
     assert!(!previous.is_leader(), "two holders");
     began.elapsed()
 }

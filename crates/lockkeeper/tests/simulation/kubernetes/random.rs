@@ -45,17 +45,20 @@ async fn keep_campaigning(election: Election, latest: LatestTerm, terms: Arc<Mut
         let Ok(Ok(leadership)) = timeout(up_to(20_000), election.campaign()).await else {
             continue;
         };
+
         let term = leadership.token();
         if let Some((previous, works_until)) = *latest.lock().unwrap() {
             assert!(works_until <= Instant::now(), "two holders: {previous} and {term}");
             assert!(previous < term, "a token has fallen: {term} after {previous}");
         }
         *terms.lock().unwrap() += 1;
+
         let end = Instant::now() + up_to(8_000);
         while Instant::now() < end && !leadership.remaining().is_zero() {
             *latest.lock().unwrap() = Some((term, Instant::now() + leadership.remaining()));
             sleep(ms(100)).await;
         }
+
         if let Some((_, works_until)) = latest.lock().unwrap().as_mut().filter(|(own, _)| *own == term) {
             *works_until = Instant::now();
         }
@@ -68,6 +71,7 @@ async fn run() -> u64 {
     let cluster = Cluster::with_watch(fastrand::bool());
     cluster.network.keep_log(false);
     cluster.network.choose(random_fault);
+
     let latest = LatestTerm::default();
     let terms = Arc::new(Mutex::new(0));
     let start = || -> (Link, _) {
@@ -79,22 +83,29 @@ async fn run() -> u64 {
         let campaigning = keep_campaigning(keeper.election(NAME).lease(lease), latest.clone(), terms.clone());
         (link, spawn(campaigning))
     };
-    let mut candidates = Vec::from_iter((0..CANDIDATES).map(|_| start()));
+
+    let mut candidates: Vec<_> = (0..CANDIDATES).map(|_| start()).collect();
+
+    // In each round, a tool edits the Lease, and a new process replaces a crashed one.
     for round in 0..10 {
         sleep(up_to(40_000)).await;
+
         if !cluster.model.lease(NAME).is_null() {
             let label = serde_json::json!({ "round": round.to_string() });
             cluster.model.edit(NAME, |lease| lease["metadata"]["labels"] = label);
         }
+
         let (link, task) = std::mem::replace(&mut candidates[fastrand::usize(..CANDIDATES)], start());
         link.crash();
         task.abort();
         assert!(task.await.unwrap_err().is_cancelled());
     }
+
     cluster.network.choose(|_| None);
     let with_faults = *terms.lock().unwrap();
     sleep(secs(70)).await;
     assert!(*terms.lock().unwrap() > with_faults, "no leader after the faults");
+
     for (_, task) in candidates {
         task.abort();
         assert!(task.await.unwrap_err().is_cancelled());
@@ -110,6 +121,7 @@ fn an_election_survives_random_faults() {
     let mut next_seed = first_seed();
     // A term lasts for seconds and has many requests, so it counts as several holds.
     let wanted = run_length("LOCKKEEPER_HOLDS", repetitions(1_500)).div_ceil(5);
+
     while terms < wanted {
         let _seeded = seed(next_seed);
         let result = std::panic::catch_unwind(|| Runtime::Paused.build().block_on(run()));

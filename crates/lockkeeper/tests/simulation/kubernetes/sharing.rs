@@ -4,8 +4,8 @@ use lockkeeper::{Error, Keeper, TimeoutCause};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use super::{Cluster, LEASE, NAME, takeover};
-use crate::fixture::{ms, secs, timed};
+use super::{Cluster, LEASE, NAME, wait_for_takeover};
+use crate::fixture::{duration_of, ms, secs};
 
 /// Writes a holder as another library does, which keeps our annotations.
 fn write_foreign_holder(cluster: &Cluster, duration: Value, renewal: u32) {
@@ -22,6 +22,7 @@ async fn a_foreign_leader_has_no_term_and_keeps_its_own_duration() {
     let (link, _deposed) = cluster.leader().await;
     link.crash();
     write_foreign_holder(&cluster, 100.into(), 0);
+
     let (_, election) = cluster.election();
     let leader = election.leader().await.unwrap().unwrap();
     assert_eq!(leader.candidate.as_str(), "pod-7_go");
@@ -32,7 +33,8 @@ async fn a_foreign_leader_has_no_term_and_keeps_its_own_duration() {
         assert!(timeout(secs(99), standby.changed()).await.is_err(), "two holders");
         write_foreign_holder(&cluster, 100.into(), renewal);
     }
-    let (_, took) = timed(standby.changed()).await;
+
+    let took = duration_of(standby.changed()).await;
     assert!((secs(100)..ms(100_020)).contains(&took), "{took:?}");
 }
 
@@ -43,6 +45,7 @@ async fn a_holder_without_a_duration_stays_until_it_is_removed(duration: Value) 
     let election = keeper.election(NAME);
     election.campaign().await.unwrap().unlock().await.unwrap();
     write_foreign_holder(&cluster, duration, 0);
+
     let waited = election.clone().max_wait(secs(3_000)).campaign().await;
     assert!(
         matches!(
@@ -54,6 +57,7 @@ async fn a_holder_without_a_duration_stays_until_it_is_removed(duration: Value) 
         ),
         "{waited:?}"
     );
+
     assert!(keeper.force_unlock_holder(NAME, "pod-7_go").await.unwrap());
     drop(election.try_campaign().await.unwrap());
 }
@@ -64,6 +68,7 @@ async fn edited_metadata_is_kept_and_neither_ends_nor_prolongs_a_term() {
     let (link, leader) = cluster.leader().await;
     let (_, standby) = cluster.standby().await;
     let term = leader.term();
+
     let edit_each_second = async |seconds: u32| {
         for second in 1..=seconds {
             cluster.model.edit(NAME, |lease| {
@@ -75,11 +80,14 @@ async fn edited_metadata_is_kept_and_neither_ends_nor_prolongs_a_term() {
             sleep(secs(1)).await;
         }
     };
+
     edit_each_second(60).await;
     assert_eq!(leader.term(), term);
+
     link.crash();
-    let (took, ()) = tokio::join!(takeover(&leader, &standby), edit_each_second(20));
+    let (took, ()) = tokio::join!(wait_for_takeover(&leader, &standby), edit_each_second(20));
     assert!(took <= LEASE, "{took:?}");
+
     standby.resign().await.unwrap();
     let lease = cluster.model.lease(NAME);
     assert_eq!(lease["metadata"]["labels"], json!({ "edit": "20" }));
@@ -93,12 +101,14 @@ async fn wall_clocks_do_not_matter(error_seconds: i64) {
     let (link, leader) = cluster.leader().await;
     let (_, standby) = cluster.standby().await;
     let term = leader.term();
+
     cluster.model.set_wall_clock_error(&link, error_seconds);
     sleep(3 * LEASE).await;
     assert_eq!(leader.term(), term);
     assert_eq!(standby.term(), None);
+
     link.crash();
-    assert!(takeover(&leader, &standby).await <= LEASE);
+    assert!(wait_for_takeover(&leader, &standby).await <= LEASE);
 }
 
 /// client-go compares the times in whole seconds.
@@ -108,12 +118,14 @@ async fn each_renewal_stores_a_later_second() {
     let (link, election) = cluster.election();
     let leadership = election.campaign().await.unwrap();
     let second = || cluster.spec()["renewTime"].as_str().unwrap()[..19].to_owned();
+
     for clock_error in [0, 0, -1, -3_600] {
         let before = second();
         cluster.model.set_wall_clock_error(&link, clock_error);
         leadership.extend(LEASE).await.unwrap();
         assert!(second() > before, "{} after {before}", second());
     }
+
     // Other libraries compare the time with their own clocks, so it must be true again.
     cluster.model.set_wall_clock_error(&link, 0);
     sleep(secs(25)).await;
@@ -126,6 +138,7 @@ async fn the_holder_names_the_host_unless_that_is_turned_off(is_recorded: bool) 
     let builder = Keeper::builder().record_process(is_recorded);
     let keeper = cluster.model.keeper(&cluster.network.link(), builder);
     let leadership = keeper.election(NAME).campaign().await.unwrap();
+
     let holder = keeper.inspect(NAME).await.unwrap().holders.remove(0);
     let host = holder.process.map(|process| process.host + "_");
     assert_eq!(host.is_some(), is_recorded);

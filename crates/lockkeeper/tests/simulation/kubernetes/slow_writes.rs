@@ -6,7 +6,7 @@ use lockkeeper::Lease;
 use lockkeeper::simulation::Fault;
 use tokio::time::{sleep, timeout};
 
-use super::{Cluster, LEASE, takeover, writes};
+use super::{Cluster, LEASE, wait_for_takeover, writes};
 use crate::fixture::secs;
 
 const DELAYS: [Fault; 4] = [
@@ -22,12 +22,13 @@ async fn a_leader_keeps_its_term_and_is_replaced_after_a_crash(delay: Fault) {
     let (link, leader) = cluster.leader().await;
     let (_, standby) = cluster.standby().await;
     let term = leader.term();
+
     cluster.network.on(writes()).inject(delay);
     sleep(10 * LEASE).await;
     assert_eq!(leader.term(), term);
 
     link.crash();
-    assert!(takeover(&leader, &standby).await < 2 * LEASE);
+    assert!(wait_for_takeover(&leader, &standby).await < 2 * LEASE);
     let term = standby.term();
     sleep(10 * LEASE).await;
     assert_eq!(standby.term(), term);
@@ -38,12 +39,20 @@ async fn a_leader_is_elected_if_each_write_takes_almost_a_third_of_the_lease(lea
     let cluster = Cluster::new();
     let (_, first) = cluster.leader().await;
     first.resign().await.unwrap();
+
     cluster.network.on(writes()).delay_requests(lease * 3 / 10);
     let candidates = [(); 3].map(|()| cluster.election().1.lease(Lease::renewed(lease)).stand().unwrap());
-    let terms = || Vec::from_iter(candidates.iter().filter_map(|candidate| candidate.term()));
+    let terms = || {
+        candidates
+            .iter()
+            .filter_map(|candidate| candidate.term())
+            .collect::<Vec<_>>()
+    };
+
     sleep(5 * lease).await;
     let elected = terms();
     assert_eq!(elected.len(), 1);
+
     sleep(10 * lease).await;
     assert_eq!(terms(), elected);
 }
@@ -55,8 +64,10 @@ async fn a_standby_that_cannot_write_reports_it(fault: Fault) {
     let (link, election) = cluster.election();
     let standby = election.stand().unwrap();
     sleep(secs(2)).await;
+
     link.on(writes()).inject(fault);
     leader.resign().await.unwrap();
+
     // The replies to these reads must not hide the failing writes.
     let reading = async {
         while election.leader().await.is_ok() {

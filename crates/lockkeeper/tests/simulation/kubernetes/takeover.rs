@@ -4,7 +4,7 @@ use lockkeeper::simulation::{CallKind, Matcher};
 use lockkeeper::{Error, Lease};
 use tokio::time::{Instant, sleep};
 
-use super::{Cluster, LEASE, NAME, reads, takeover, writes};
+use super::{Cluster, LEASE, NAME, reads, wait_for_takeover, writes};
 use crate::fixture::{ms, secs, timed};
 
 #[test(paused, model = [true, false])]
@@ -15,9 +15,11 @@ async fn a_standby_follows_a_resignation(may_watch: bool) {
         let (_, standby) = cluster.standby().await;
         sleep(ms(3_170) * phase).await;
         let term = leader.term();
+
         leader.resign().await.unwrap();
-        let took = takeover(&leader, &standby).await;
-        assert!(took <= if may_watch { ms(10) } else { ms(1_200) }, "{took:?}");
+        let took = wait_for_takeover(&leader, &standby).await;
+        let longest = if may_watch { ms(10) } else { ms(1_200) };
+        assert!(took <= longest, "{took:?}");
         assert!(standby.term() > term, "a token has fallen");
     }
 }
@@ -29,8 +31,10 @@ async fn a_standby_takes_over_one_lease_after_the_last_renewal(may_watch: bool) 
         let (link, leader) = cluster.leader().await;
         let (_, standby) = cluster.standby().await;
         sleep(secs(10) + ms(7_130) * phase).await;
+
         link.crash();
-        takeover(&leader, &standby).await;
+        wait_for_takeover(&leader, &standby).await;
+
         let waited = cluster.network.now() - link.calls(&writes()).last().unwrap().at;
         let slack = if may_watch { ms(20) } else { ms(1_200) };
         assert!((LEASE..=LEASE + slack).contains(&waited), "{waited:?}");
@@ -43,20 +47,20 @@ async fn a_quiet_election_needs_few_requests(may_watch: bool) {
     let cluster = Cluster::with_watch(may_watch);
     let (leader, _leading) = cluster.leader().await;
     let (standby, _waiting) = cluster.standby().await;
+
     cluster.network.clear_log();
     sleep(secs(60 * MINUTES as u64)).await;
+
     assert_eq!(leader.count(&writes()), 6 * MINUTES);
     assert_eq!(leader.count(&reads()), 0);
-    let counts = [writes(), reads(), Matcher::kind(CallKind::Watch)].map(|calls| standby.count(&calls));
-    let most = if may_watch {
-        [0, 3 * MINUTES, 4]
-    } else {
-        [0, 60 * MINUTES, 4 * MINUTES]
-    };
-    assert!(
-        counts.iter().zip(most).all(|(count, most)| *count <= most),
-        "{counts:?}"
-    );
+
+    let most_reads = if may_watch { 3 * MINUTES } else { 60 * MINUTES };
+    let most_watches = if may_watch { 4 } else { 4 * MINUTES };
+    let standby_reads = standby.count(&reads());
+    let standby_watches = standby.count(&Matcher::kind(CallKind::Watch));
+    assert_eq!(standby.count(&writes()), 0);
+    assert!(standby_reads <= most_reads, "{standby_reads}");
+    assert!(standby_watches <= most_watches, "{standby_watches}");
 }
 
 #[test(paused)]
@@ -64,10 +68,11 @@ async fn a_standby_whose_watch_is_silent_takes_over_within_two_leases() {
     let cluster = Cluster::new();
     let (link, leader) = cluster.leader().await;
     let (_, standby) = cluster.standby().await;
+
     cluster.network.on(Matcher::signals()).black_hole();
     sleep(secs(100)).await;
     link.crash();
-    assert!(takeover(&leader, &standby).await <= 2 * LEASE);
+    assert!(wait_for_takeover(&leader, &standby).await <= 2 * LEASE);
 }
 
 #[test(paused)]
@@ -76,14 +81,17 @@ async fn an_abandoned_lease_is_busy_until_a_keeper_has_seen_it_expire() {
     let (link, _leader) = cluster.leader().await;
     link.crash();
     sleep(secs(3_600)).await;
+
     let (_, keeper) = cluster.process();
     assert!(keeper.election(NAME).leader().await.unwrap().is_some());
+
     // Each try has a handle of its own.
     for _ in 0..3 {
         let tried = keeper.election(NAME).try_campaign().await;
         assert!(matches!(tried, Err(Error::Busy { .. })), "{tried:?}");
         sleep(secs(10)).await;
     }
+
     assert_eq!(keeper.election(NAME).leader().await.unwrap(), None);
     drop(keeper.election(NAME).try_campaign().await.unwrap());
 }
@@ -94,14 +102,14 @@ async fn an_observer_reports_a_crash_and_writes_nothing(may_watch: bool) {
     let (observer, election) = cluster.election();
     let mut observation = election.observe();
     assert_eq!(observation.changed().await.unwrap(), None);
+
     let (link, leader) = cluster.leader().await;
     assert_eq!(observation.changed().await.unwrap().unwrap().term, leader.term());
+
     link.crash();
     let (change, took) = timed(observation.changed()).await;
-    assert!(
-        matches!(change, Ok(None)) && (LEASE..LEASE + secs(1)).contains(&took),
-        "{took:?}"
-    );
+    assert!(matches!(change, Ok(None)), "{took:?}");
+    assert!((LEASE..LEASE + secs(1)).contains(&took), "{took:?}");
     assert_eq!(observer.count(&writes()), 0);
 }
 
@@ -111,15 +119,14 @@ async fn a_renewal_does_not_shorten_an_extended_term() {
     let (link, election) = cluster.election();
     let leadership = election.lease(Lease::renewed(ms(4_500))).campaign().await.unwrap();
     assert_eq!(cluster.spec()["leaseDurationSeconds"], 5);
+
     let extended = Instant::now();
     leadership.extend(secs(100)).await.unwrap();
     sleep(secs(20)).await;
     link.crash();
+
     let (_, election) = cluster.election();
     let _next = election.campaign().await.unwrap();
-    assert!(
-        (secs(100)..secs(110)).contains(&extended.elapsed()),
-        "{:?}",
-        extended.elapsed()
-    );
+    let took = extended.elapsed();
+    assert!((secs(100)..secs(110)).contains(&took), "{took:?}");
 }

@@ -27,9 +27,11 @@ async fn a_request_still_unsent_at_the_decision_is_never_sent(nodes: Nodes) {
     let first = redis.client();
     let second = connecting(&redis);
     let guard = first.mutex("a").lease(LONG).lock().await.unwrap();
+
     let away = second.link.on(on(0..1, Matcher::any())).hold_requests();
     let busy = second.mutex("a").lease(LONG).try_lock().await;
     assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
+
     guard.unlock().await.unwrap();
     away.fired().await;
     away.release();
@@ -43,6 +45,7 @@ async fn a_request_still_unsent_at_the_decision_is_never_sent(nodes: Nodes) {
 async fn bare_majority(redis: &SimulatedRedis, nodes: Nodes) -> (Mutex, MutexGuard) {
     let mutex = redis.client().mutex("a").lease(LONG);
     let others = &redis.model.servers()[nodes.majority().end..];
+
     for server in others {
         server.occupy("a", redis.layout, None);
     }
@@ -50,6 +53,7 @@ async fn bare_majority(redis: &SimulatedRedis, nodes: Nodes) -> (Mutex, MutexGua
     for server in others {
         server.remove("a");
     }
+
     assert_eq!(held_on(redis, "a", guard.owner()), Vec::from_iter(nodes.majority()));
     (mutex, guard)
 }
@@ -58,11 +62,13 @@ async fn bare_majority(redis: &SimulatedRedis, nodes: Nodes) -> (Mutex, MutexGua
 async fn a_release_that_depends_on_a_silent_node_holds_up_nobody(nodes: Nodes) {
     let redis = nodes.redis();
     let (mutex, guard) = bare_majority(&redis, nodes).await;
+
     redis.network.isolate(0);
     // Only the silent node could prove that the lock was held until the release. It gets a quarter of a second.
     let (result, took) = timed(guard.unlock()).await;
     assert_eq!(result.unwrap(), Unlocked::Ended);
     assert_eq!(took, ROUND_TRIP + ms(250));
+
     let (again, took) = timed(mutex.lock()).await;
     assert_eq!(took, TWO_ROUNDS);
     assert_eq!(again.unwrap().unlock().await.unwrap(), Unlocked::Freed);
@@ -72,8 +78,10 @@ async fn a_release_that_depends_on_a_silent_node_holds_up_nobody(nodes: Nodes) {
 async fn a_release_that_depends_on_a_dead_node_holds_up_nobody(nodes: Nodes) {
     let redis = nodes.redis();
     let (mutex, guard) = bare_majority(&redis, nodes).await;
+
     redis.network.stop(0);
     drop(guard);
+
     let (again, took) = timed(mutex.lock()).await;
     assert_eq!(took, ROUND_TRIP + TWO_ROUNDS);
     assert_eq!(again.unwrap().unlock().await.unwrap(), Unlocked::Freed);
@@ -86,10 +94,14 @@ async fn a_short_wait_on_slow_nodes_is_no_outage(nodes: Nodes) {
     let redis = nodes.redis();
     let mutex = redis.client().mutex("a").max_wait(ms(10));
     redis.network.on(Matcher::any()).delay_replies(ms(100));
+
     let (ended, took) = timed(mutex.lock()).await;
     assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");
     assert_eq!(took, ms(10));
-    nodes.all().for_each(|node| redis.network.freeze(node));
+
+    for node in nodes.all() {
+        redis.network.freeze(node);
+    }
     let mut timeouts = 0;
     let outage = loop {
         match mutex.lock().await.unwrap_err() {
@@ -97,6 +109,7 @@ async fn a_short_wait_on_slow_nodes_is_no_outage(nodes: Nodes) {
             error => break error,
         }
     };
+
     assert_outage(&outage);
     // The release after the first wait has been silent for 250 ms when the last wait ends.
     assert_eq!(ms(10) * (timeouts + 2), ms(250));
@@ -109,9 +122,12 @@ async fn closing_does_not_wait_for_a_node_that_was_never_reached() {
     redis.network.freeze(2);
     let client = connecting(&redis);
     client.mutex("a").lock().await.unwrap().unlock().await.unwrap();
+
     let (report, took) = timed(client.close()).await;
-    assert!(report.unconfirmed.is_empty() && !report.timed_out, "{report:?}");
+    assert!(report.unconfirmed.is_empty(), "{report:?}");
+    assert!(!report.timed_out, "{report:?}");
     assert_eq!(took, Duration::ZERO);
+
     redis.network.thaw(2);
     redis.assert_nothing_left().await;
     assert_eq!(client.link.count(&Matcher::kind(CallKind::Acquire).on_node(2)), 0);
@@ -125,11 +141,13 @@ async fn a_failed_attempt_is_undone_on_a_node_that_was_away(nodes: Nodes) {
     for node in nodes.majority() {
         redis.node(node + 1).occupy("a", redis.layout, None);
     }
+
     let away = client.link.on(releases("a").on_node(0)).black_hole();
     assert!(client.mutex("a").try_lock().await.unwrap_err().is_busy());
     sleep(secs(5)).await;
     assert_eq!(redis.count("a"), nodes.majority().len() + 1);
     assert!(redis.node(0).exists("a"));
+
     away.remove();
     // The pause between two releases is at most a second.
     sleep(secs(1) + ROUND_TRIP).await;

@@ -8,7 +8,7 @@ use lockkeeper::{Keeper, MutexGuard};
 use tokio::time::sleep;
 
 use super::{FIVE, Nodes, THREE};
-use crate::fixture::{Client, ROUND_TRIP, SimulatedRedis, locking, ms, releases, secs, timed};
+use crate::fixture::{Client, ROUND_TRIP, SimulatedRedis, duration_of, locking, ms, releases, secs, timed};
 
 /// Several times more holds than a keeper releases at once.
 const MANY: usize = 1_000;
@@ -205,7 +205,7 @@ async fn closing_waits_for_a_leftover_that_blocks_the_lock() {
 
     redis.network.on(releases("a").on_node(1)).times(5).black_hole();
     drop(guard);
-    let (_, took) = timed(client.close()).await;
+    let took = duration_of(client.close()).await;
 
     assert!(took > secs(1), "{took:?}");
     assert_eq!(redis.count("a"), 0);

@@ -10,9 +10,8 @@ use crate::fixture::{SimulatedRedis, acquires, locking, ms, secs, timed, wait_un
 
 /// Delays each request at random, so that the nodes see the contenders in different orders.
 fn shuffle_requests(redis: &SimulatedRedis) {
-    redis
-        .network
-        .choose(|_| Some(Fault::DelayRequest(ms(fastrand::u64(0..4)))));
+    let random_delay = |_: &_| Some(Fault::DelayRequest(ms(fastrand::u64(0..4))));
+    redis.network.choose(random_delay);
 }
 
 #[test(paused, model = QUORUMS)]
@@ -20,6 +19,7 @@ async fn eight_contenders_all_get_their_turns(nodes: Nodes) {
     let redis = nodes.redis();
     shuffle_requests(&redis);
     let tokens = tokio::sync::Mutex::new(Vec::new());
+
     let contenders = [(); 8].map(async |()| {
         let mutex = redis.client().mutex("a").max_wait(secs(10));
         for _ in 0..8 {
@@ -32,9 +32,11 @@ async fn eight_contenders_all_get_their_turns(nodes: Nodes) {
         }
     });
     join_all(contenders).await;
+
     let tokens = tokens.into_inner();
     assert_eq!(tokens.len(), 64);
     assert!(tokens.is_sorted_by(|one, next| one < next), "{tokens:?}");
+
     sleep(ms(100)).await;
     redis.assert_nothing_left().await;
 }
@@ -70,15 +72,18 @@ async fn tries_that_split_the_nodes_leave_them_free(nodes: Nodes) {
         let held = tries.iter().flatten().count();
         assert!(held <= 1, "two holders at once: {tries:?}");
         without_holder += usize::from(held == 0);
+
         for attempt in tries {
             match attempt {
                 Ok(guard) => drop(guard.unlock().await.unwrap()),
                 Err(error) => assert!(matches!(error, Error::Busy { .. }), "{error:?}"),
             }
         }
+
         sleep(ms(100)).await;
         redis.assert_nothing_left().await;
     }
+
     assert_ne!(without_holder, 0, "no round split the nodes");
 }
 
@@ -89,6 +94,7 @@ async fn a_minority_that_is_free_calls_nobody_while_the_lock_is_held(nodes: Node
     let redis = nodes.redis();
     let guard = redis.client().mutex("a").lease(Lease::fixed(secs(60))).lock().await;
     redis.node(0).remove("a");
+
     let waiters = [(); 4].map(|()| redis.client());
     let waits = waiters.iter().map(async |waiter| {
         let (ended, took) = timed(waiter.mutex("a").max_wait(secs(2)).lock()).await;
@@ -97,10 +103,12 @@ async fn a_minority_that_is_free_calls_nobody_while_the_lock_is_held(nodes: Node
         waiter.link.count(&acquires("a").on_node(0))
     });
     let attempts = join_all(waits).await;
+
     assert_eq!(redis.network.count(&Matcher::signals()), 0);
     // The pauses are random, and start again when the waiters block each other.
     // The plain layout polls ten times a second anyway.
     let most = if redis.layout == Layout::Plain { 60 } else { 25 };
     assert!(attempts.iter().sum::<usize>() <= most * waiters.len(), "{attempts:?}");
+
     guard.unwrap().unlock().await.unwrap();
 }

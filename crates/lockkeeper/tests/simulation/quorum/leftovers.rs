@@ -23,10 +23,17 @@ async fn take_many_turns(client: &Client, lease: Lease) {
 #[test(paused, model = QUORUMS)]
 async fn an_attempt_waits_for_a_leftover_that_it_cannot_outvote(nodes: Nodes) {
     let redis = nodes.redis();
-    nodes.minority().for_each(|node| redis.network.stop(node));
+    for node in nodes.minority() {
+        redis.network.stop(node);
+    }
     let mutex = redis.client().mutex("a");
     let guard = mutex.lock().await.unwrap();
-    redis.network.on(releases("a").on_node(nodes.0 - 1)).nth(1).black_hole();
+
+    redis
+        .network
+        .on(releases("a").on_node(nodes.count() - 1))
+        .nth(1)
+        .black_hole();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Ended);
     mutex.try_lock().await.map(drop).unwrap();
 }
@@ -37,6 +44,7 @@ async fn leftovers_on_a_silent_node_do_not_delay_the_release_of_a_dropped_guard(
     redis.network.on(on(THREE.minority(), Matcher::requests())).black_hole();
     let client = redis.client();
     let guard = client.mutex("a").lock().await.unwrap();
+
     take_many_turns(&client, Lease::default()).await;
     drop(guard);
     sleep(ROUND_TRIP).await;
@@ -51,8 +59,10 @@ async fn a_queued_clean_up_ends_when_its_leftover_has_expired() {
     let response_timeout = ms(500);
     let lease = ms(500);
     let client = redis.client_within(response_timeout);
+
     take_many_turns(&client, Lease::fixed(lease)).await;
     sleep(response_timeout + lease + ms(100)).await;
+
     redis.network.clear_log();
     sleep(secs(1)).await;
     assert_eq!(client.link.count(&Matcher::kind(CallKind::Release)), 0);

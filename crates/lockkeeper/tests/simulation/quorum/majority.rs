@@ -9,7 +9,7 @@ use lockkeeper::{
 use tokio::time::{Instant, sleep};
 
 use super::{FIVE, Nodes, QUORUMS, THREE, TWO_ROUNDS, assert_outage, held_on, outcomes};
-use crate::fixture::{ROUND_TRIP, acquires, locking, ms, releases, secs, timed};
+use crate::fixture::{ROUND_TRIP, Traffic, acquires, locking, ms, releases, secs, timed, within_an_hour};
 
 /// The holder's remaining lease, from the error of a try of "a".
 fn time_left_of(error: &Error) -> Option<Duration> {
@@ -24,17 +24,23 @@ async fn a_hold_takes_two_rounds_and_its_release_one(nodes: Nodes) {
     let redis = nodes.redis();
     let first = redis.client();
     let second = redis.client();
+
     let (guard, took) = timed(first.mutex("a").lock()).await;
     let guard = guard.unwrap();
     assert_eq!(took, TWO_ROUNDS);
     assert_eq!(held_on(&redis, "a", guard.owner()), Vec::from_iter(nodes.all()));
+
     let failed = second.mutex("a").try_lock().await.unwrap_err();
     assert_eq!(time_left_of(&failed), Some(secs(30) - TWO_ROUNDS));
+
     let (result, took) = timed(guard.unlock()).await;
     assert_eq!(result.unwrap(), Unlocked::Freed);
     assert_eq!(took, ROUND_TRIP);
     redis.assert_nothing_left().await;
-    assert_eq!(first.traffic("a"), [nodes.0, 0, nodes.0]);
+    assert_eq!(
+        first.traffic("a"),
+        Traffic::NONE.acquires(nodes.count()).releases(nodes.count())
+    );
 }
 
 /// Waiting goes on while any majority of the subscriptions works.
@@ -43,17 +49,20 @@ async fn a_release_wakes_a_waiter_whichever_node_loses_its_signal(nodes: Nodes) 
     let redis = nodes.redis();
     let first = redis.client();
     let second = redis.client();
-    for silent in 0..=nodes.0 {
+    for silent in 0..=nodes.count() {
         let guard = first.mutex("a").lock().await.unwrap();
         let waiting = locking(&second.mutex("a"));
         // By now the waiter's own timer is slow.
         sleep(secs(5)).await;
+
         let lost = second.link.on(Matcher::signals().on_node(silent)).black_hole();
         let released = Instant::now();
         guard.unlock().await.unwrap();
         let (next, granted) = waiting.await.unwrap().unwrap();
+
         assert_eq!(granted - released, ROUND_TRIP + TWO_ROUNDS);
-        assert_eq!(lost.times_fired(), u64::from(silent < nodes.0));
+        assert_eq!(lost.times_fired(), u64::from(silent < nodes.count()));
+
         lost.remove();
         next.unlock().await.unwrap();
         redis.assert_nothing_left().await;
@@ -67,15 +76,20 @@ async fn a_busy_attempt_leaves_nothing_behind(nodes: Nodes) {
     for node in nodes.majority() {
         redis.node(node).occupy("a", redis.layout, None);
     }
+
     assert_eq!(time_left_of(&mutex.try_lock().await.unwrap_err()), None);
     sleep(ROUND_TRIP).await;
     assert_eq!(redis.count("a"), nodes.majority().len());
+
     let (timed_out, took) = timed(mutex.clone().max_wait(ms(100)).lock()).await;
     assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
     assert_eq!(took, ms(100));
     sleep(TWO_ROUNDS).await;
     assert_eq!(redis.count("a"), nodes.majority().len());
-    nodes.majority().for_each(|node| redis.node(node).remove("a"));
+
+    for node in nodes.majority() {
+        redis.node(node).remove("a");
+    }
     let guard = mutex.try_lock().await.unwrap();
     assert_eq!(held_on(&redis, "a", guard.owner()), Vec::from_iter(nodes.all()));
 }
@@ -89,9 +103,10 @@ async fn busy_members_do_not_matter_while_a_majority_is_free(nodes: Nodes) {
         let name = format!("busy-{first}");
         for step in nodes.minority() {
             redis
-                .node((first + step) % nodes.0)
+                .node((first + step) % nodes.count())
                 .occupy(&name, redis.layout, Some(secs(60)));
         }
+
         let mutex = client.mutex(&name).lease(Lease::fixed(secs(5))).max_wait(ms(500));
         let (guard, took) = timed(mutex.lock()).await;
         assert_eq!(took, TWO_ROUNDS);
@@ -106,8 +121,9 @@ async fn a_majority_that_is_busy_reports_when_it_may_be_free(nodes: Nodes) {
     for (server, ttl) in redis.model.servers().iter().zip([60, 20, 40, 5]) {
         server.occupy("a", redis.layout, Some(secs(ttl)));
     }
+
     // Three busy nodes need two expiries for a majority. So do five nodes of which one is free.
-    let expiry = secs(if nodes.0 == 3 { 40 } else { 20 });
+    let expiry = secs(if nodes.count() == 3 { 40 } else { 20 });
     let failed = redis.client().mutex("a").try_lock().await.unwrap_err();
     assert_eq!(time_left_of(&failed), Some(expiry - ROUND_TRIP / 2));
 }
@@ -119,17 +135,22 @@ async fn too_few_nodes_are_an_outage_and_not_a_holder(nodes: Nodes) {
     let client = redis.client_from(Keeper::builder().unreachable_after(ms(600)));
     let _held = redis.client().mutex("held").lock().await.unwrap();
     let busy = client.mutex("held").max_wait(ms(200)).lock().await.unwrap_err();
-    assert!(busy.is_busy() && !busy.is_unreachable(), "{busy:?}");
+    assert!(busy.is_busy(), "{busy:?}");
+    assert!(!busy.is_unreachable(), "{busy:?}");
 
     let lease = Lease::fixed(secs(6));
     let guard = client.mutex("mine").lease(lease).lock().await.unwrap();
     let other = client.mutex("other").lease(lease).lock().await.unwrap();
-    nodes.majority().for_each(|node| redis.network.stop(node));
+
+    for node in nodes.majority() {
+        redis.network.stop(node);
+    }
     let (extended, freed) = tokio::join!(guard.extend(secs(40)), other.unlock());
     assert!(extended.unwrap_err().is_lost());
     let error = freed.unwrap_err();
     assert!(matches!(error, Error::ReleaseUnconfirmed { .. }), "{error:?}");
     assert_eq!(error.effect(), Effect::Possible);
+
     for name in ["held", "free"] {
         let error = client.mutex(name).try_lock().await.unwrap_err();
         assert_outage(&error);
@@ -139,12 +160,16 @@ async fn too_few_nodes_are_an_outage_and_not_a_holder(nodes: Nodes) {
             down.eq(nodes.all().map(|node| nodes.majority().contains(&node))),
             "{error:?}"
         );
+
         let (ended, took) = timed(client.mutex(name).max_wait(ms(900)).lock()).await;
         assert_outage(&ended.unwrap_err());
         assert_eq!(took, ms(900));
     }
-    assert_outage(&timed(client.mutex("free").lock()).await.0.unwrap_err());
-    nodes.all().for_each(|node| redis.network.stop(node));
+
+    assert_outage(&within_an_hour(client.mutex("free").lock()).await.unwrap_err());
+    for node in nodes.all() {
+        redis.network.stop(node);
+    }
     assert_outage(&client.mutex("free").try_lock().await.unwrap_err());
 }
 
@@ -155,6 +180,7 @@ async fn each_node_reports_its_own_outcome() {
     redis.network.stop(1);
     redis.network.freeze(2);
     redis.node(3).set_items("a", vec!["x".to_owned()]);
+
     let error = redis.client().mutex("a").try_lock().await.unwrap_err();
     use NodeOutcome::{Pending, Refused, Unreachable, WrongKind};
     assert!(
@@ -170,6 +196,7 @@ async fn each_node_reports_its_own_outcome() {
         ),
         "{error:?}"
     );
+
     for node in FIVE.all() {
         assert!(error.to_string().contains(&format!("node {node}")), "{error}");
     }
@@ -184,19 +211,21 @@ async fn a_release_of_an_expired_hold_reports_it_at_once(nodes: Nodes) {
     let second = redis.client();
     for is_taken in [false, true] {
         let guard = first.mutex("a").lease(Lease::fixed(ms(300))).lock().await.unwrap();
+
         // Drift and margin take 35 ms.
-        assert_eq!(
-            timed(guard.lost()).await,
-            (LossReason::DeadlinePassed, ms(265) - TWO_ROUNDS)
-        );
+        let (reason, took) = timed(guard.lost()).await;
+        assert_eq!(reason, LossReason::DeadlinePassed);
+        assert_eq!(took, ms(265) - TWO_ROUNDS);
         assert_eq!(guard.state(), HoldState::Lost(LossReason::DeadlinePassed));
         sleep(ms(40)).await;
         assert_eq!(redis.count("a"), 0);
+
         let next = if is_taken {
             Some(second.mutex("a").try_lock().await.unwrap())
         } else {
             None
         };
+
         let (unlocked, took) = timed(guard.unlock()).await;
         assert_lost!(unlocked, LossReason::DeadlinePassed);
         assert_eq!(took, Duration::ZERO);
@@ -204,14 +233,21 @@ async fn a_release_of_an_expired_hold_reports_it_at_once(nodes: Nodes) {
             assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
         }
     }
+
     // The keys vanish before the deadline. The nodes' replies are final.
     let guard = first.mutex("b").lock().await.unwrap();
-    nodes.all().for_each(|node| redis.node(node).remove("b"));
+    for node in nodes.all() {
+        redis.node(node).remove("b");
+    }
     assert_lost!(guard.unlock().await, LossReason::GoneOnServer);
+
     sleep(secs(10)).await;
     // A native release that finds nothing is followed by the general one.
     let per_node = if redis.layout == Layout::Plain { 1 } else { 2 };
-    assert_eq!(first.traffic("b"), [nodes.0, 0, per_node * nodes.0]);
+    assert_eq!(
+        first.traffic("b"),
+        Traffic::NONE.acquires(nodes.count()).releases(per_node * nodes.count())
+    );
 }
 
 #[test(paused, model = QUORUMS)]
@@ -220,10 +256,17 @@ async fn a_forced_unlock_frees_all_nodes_and_the_holder_learns_of_it(nodes: Node
     let first = redis.client();
     let second = redis.client();
     let guard = first.mutex("a").lease(Lease::renewed(ms(900))).lock().await.unwrap();
+
     assert!(second.force_unlock("a").await.unwrap());
     assert_eq!(redis.count("a"), 0);
-    assert_eq!(timed(guard.lost()).await.0, LossReason::GoneOnServer);
-    assert_eq!(first.traffic("a")[..2], [nodes.0; 2], "its first renewal finds out");
+
+    assert_eq!(within_an_hour(guard.lost()).await, LossReason::GoneOnServer);
+    assert_eq!(first.traffic("a").acquires, nodes.count());
+    assert_eq!(
+        first.traffic("a").renewals,
+        nodes.count(),
+        "its first renewal finds out"
+    );
     redis.assert_nothing_left().await;
     assert!(!second.force_unlock("a").await.unwrap());
 }
@@ -235,14 +278,14 @@ async fn inspection_reports_what_a_majority_has_and_what_each_node_has(nodes: No
     redis.node(0).occupy("a", redis.layout, Some(secs(60)));
     let peer = redis.node(0).holder("a").unwrap();
     let guard = client.mutex("a").lock().await.unwrap();
+
     let found = client.inspect("a").await.unwrap();
     assert_eq!(found.kind, Some(ObjectKind::Mutex));
     assert_eq!(found.layout, Some(redis.layout));
-    assert_eq!(
-        Vec::from_iter(found.holders.iter().map(|one| &*one.owner)),
-        [guard.owner()]
-    );
+    let owners: Vec<_> = found.holders.iter().map(|holder| &*holder.owner).collect();
+    assert_eq!(owners, [guard.owner()]);
     assert_eq!(found.token, Some(guard.token()));
+
     let seen = found.nodes.iter().map(|node| &*node.holders.as_ref().unwrap()[0].owner);
     assert!(
         seen.eq(nodes.all().map(|node| if node == 0 { &peer } else { guard.owner() })),
@@ -272,7 +315,8 @@ async fn a_lock_that_is_split_between_owners_is_not_taken_for_data() {
 
     let found = first.inspect("a").await.unwrap();
     assert_eq!(found.kind, Some(ObjectKind::Mutex));
-    assert!(!found.is_held() && !found.is_foreign(), "{found:?}");
+    assert!(!found.is_held(), "{found:?}");
+    assert!(!found.is_foreign(), "{found:?}");
 }
 
 #[test(paused, model = QUORUMS)]
@@ -280,6 +324,7 @@ async fn closing_the_keeper_frees_all_nodes(nodes: Nodes) {
     let redis = nodes.redis();
     let client = redis.client();
     let _guard = client.mutex("a").lock().await.unwrap();
+
     let report = client.close().await;
     assert_eq!(report.freed, ["a"]);
     assert_eq!(report.unconfirmed, [""; 0]);
@@ -302,13 +347,17 @@ async fn another_kind_of_key_on_a_majority_is_reported(nodes: Nodes) {
     for node in nodes.majority() {
         redis.node(node).set_items("a", vec!["x".to_owned()]);
     }
+
     let error = client.mutex("a").try_lock().await.unwrap_err();
     assert!(matches!(error, Error::WrongKind { .. }), "{error:?}");
     sleep(TWO_ROUNDS).await;
     assert_eq!(redis.count("a"), nodes.majority().len());
     assert!(matches!(client.force_unlock("a").await, Err(Error::WrongKind { .. })));
+
     // A single wrong key is outvoted and left unchanged.
-    nodes.majority().skip(1).for_each(|node| redis.node(node).remove("a"));
+    for node in nodes.majority().skip(1) {
+        redis.node(node).remove("a");
+    }
     let guard = client.mutex("a").lock().await.unwrap();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!(redis.count("a"), 1);
@@ -320,6 +369,7 @@ async fn an_unlock_counts_what_earlier_requests_freed() {
     let redis = THREE.redis();
     let client = redis.client();
     let guard = client.mutex("a").lock().await.unwrap();
+
     // The first round frees node 2, and the second round frees node 1.
     client.link.on(releases("a").on_node(0)).times(2).refuse_connections();
     client.link.on(releases("a").on_node(1)).times(1).refuse_connections();

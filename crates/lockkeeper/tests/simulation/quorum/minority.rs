@@ -12,9 +12,11 @@ async fn assert_turns_take_no_longer(client: &Client) {
         let (guard, took) = timed(client.mutex("a").lock()).await;
         let guard = guard.unwrap();
         assert_eq!(took, TWO_ROUNDS);
+
         let (result, took) = timed(guard.extend(secs(40))).await;
         result.unwrap();
         assert_eq!(took, ROUND_TRIP);
+
         let (result, took) = timed(guard.unlock()).await;
         assert_eq!(result.unwrap(), Unlocked::Freed);
         assert_eq!(took, ROUND_TRIP);
@@ -29,8 +31,10 @@ async fn a_silent_minority_costs_nothing(nodes: Nodes) {
         .network
         .on(on(nodes.minority(), Matcher::requests()))
         .hold_replies();
+
     assert_turns_take_no_longer(&redis.client()).await;
     assert_ne!(held.times_fired(), 0);
+
     held.release();
     redis.assert_nothing_left().await;
 }
@@ -39,7 +43,9 @@ async fn a_silent_minority_costs_nothing(nodes: Nodes) {
 #[test(paused, model = QUORUMS)]
 async fn a_dead_minority_costs_nothing(nodes: Nodes) {
     let redis = nodes.redis();
-    nodes.minority().for_each(|node| redis.network.stop(node));
+    for node in nodes.minority() {
+        redis.network.stop(node);
+    }
     assert_turns_take_no_longer(&redis.client()).await;
     redis.assert_nothing_left().await;
 }
@@ -50,16 +56,19 @@ async fn a_late_grant_belongs_to_the_hold(nodes: Nodes) {
     let client = redis.client();
     let late = client.link.on(acquires("a").on_node(0)).hold_requests();
     let guard = client.mutex("a").lease(Lease::renewed(ms(900))).lock().await.unwrap();
-    assert_eq!(held_on(&redis, "a", guard.owner()), Vec::from_iter(1..nodes.0));
+    assert_eq!(held_on(&redis, "a", guard.owner()), Vec::from_iter(1..nodes.count()));
+
     late.release();
     sleep(ROUND_TRIP).await;
     assert_eq!(held_on(&redis, "a", guard.owner()), Vec::from_iter(nodes.all()));
+
     // It is renewed with the others, and freed with them.
     sleep(secs(2)).await;
     assert_eq!(guard.state(), HoldState::Held);
     assert_eq!(redis.node(0).ttl("a"), redis.node(1).ttl("a"));
     assert_eq!(client.link.count(&renewals("a").on_node(0)), 6);
-    assert_eq!(client.link.count(&acquires("a")), nodes.0);
+    assert_eq!(client.link.count(&acquires("a")), nodes.count());
+
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!(redis.count("a"), 0);
 }
@@ -83,14 +92,17 @@ async fn a_cancelled_attempt_is_revoked_everywhere(nodes: Nodes) {
         let attempt = locking(&mutex);
         held.fired().await;
         sleep(ROUND_TRIP).await;
-        assert_eq!(redis.count("a"), nodes.0);
+        assert_eq!(redis.count("a"), nodes.count());
+
         attempt.abort();
         assert!(attempt.await.unwrap_err().is_cancelled());
         // The release does not wait for the missing replies.
         sleep(ROUND_TRIP).await;
         assert_eq!(redis.count("a"), 0);
+
         held.release();
         redis.assert_nothing_left().await;
     }
+
     assert_eq!(mutex.try_lock().await.unwrap().unlock().await.unwrap(), Unlocked::Freed);
 }

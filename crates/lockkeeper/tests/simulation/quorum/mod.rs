@@ -41,6 +41,10 @@ impl Nodes {
         redis
     }
 
+    fn count(self) -> usize {
+        self.0
+    }
+
     fn all(self) -> Range<usize> {
         0..self.0
     }
@@ -78,10 +82,12 @@ fn forget(redis: &SimulatedRedis, node: usize, name: &str) {
 async fn assert_late_grant_is_revoked(redis: &SimulatedRedis, late: Rule) {
     let retries = redis.network.on(releases("a")).hold_requests();
     sleep(ROUND_TRIP).await;
+
     late.release();
     sleep(ROUND_TRIP).await;
     assert_eq!(redis.count("a"), 1);
     assert!(redis.node(0).exists("a"));
+
     retries.release();
     redis.assert_nothing_left().await;
 }
@@ -100,5 +106,6 @@ fn outcomes(error: &Error) -> Vec<NodeOutcome> {
 }
 
 fn assert_outage(error: &Error) {
-    assert!(error.is_unreachable() && !error.is_busy(), "{error:?}");
+    assert!(error.is_unreachable(), "{error:?}");
+    assert!(!error.is_busy(), "{error:?}");
 }

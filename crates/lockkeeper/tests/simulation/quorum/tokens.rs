@@ -35,13 +35,19 @@ async fn the_next_majority_knows_the_token_of_a_node_that_was_ahead(nodes: Nodes
         let redis = nodes.redis();
         let high = token_in(&redis, secs(3_000));
         redis.node(ahead).reserve_tokens("a", high);
+
         let first = redis.client();
-        (nodes.majority().end..nodes.0).for_each(|node| first.link.partition_from(node));
+        for node in nodes.majority().end..nodes.count() {
+            first.link.partition_from(node);
+        }
         let guard = first.mutex("a").lock().await.unwrap();
         assert_eq!(guard.token().get(), high + 1);
         guard.unlock().await.unwrap();
+
         // The two majorities share only one node.
-        nodes.minority().for_each(|node| redis.network.stop(node));
+        for node in nodes.minority() {
+            redis.network.stop(node);
+        }
         let next = redis.client().mutex("a").lock().await.unwrap();
         assert_eq!(next.token().get(), high + 2);
         assert!(lock_once(&redis.client(), "b").await < token_in(&redis, ms(1)));
@@ -57,12 +63,14 @@ async fn a_minority_can_neither_stop_names_nor_spread_its_token(nodes: Nodes) {
         |node| node.reserve_tokens("", NEARLY_LAST),
         |node| node.step_clock_forward(DAY),
     ];
-    for (fault, first) in faults
-        .into_iter()
-        .flat_map(|fault| nodes.majority().map(move |first| (fault, first)))
-    {
+
+    let all_minorities = |fault| nodes.majority().map(move |first| (fault, first));
+    for (fault, first) in faults.into_iter().flat_map(all_minorities) {
         let redis = nodes.redis();
-        nodes.minority().for_each(|node| fault(redis.node(first + node)));
+        for node in nodes.minority() {
+            fault(redis.node(first + node));
+        }
+
         let client = redis.client();
         let mut last = 0;
         for name in ["a", "b", "a", "b", "a"] {
@@ -81,27 +89,33 @@ async fn tokens_rise_while_nodes_move_ahead_in_steps(nodes: Nodes) {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut last = [0; 2];
         for _ in 0..40 {
-            let node = redis.node(random.usize(..nodes.0));
+            let node = redis.node(random.usize(..nodes.count()));
             let name = random.usize(..2);
             let step = secs([0, 1, 3_599, 3_601][random.usize(..4)]);
             let ahead = last[name] + u64::try_from(step.as_micros()).unwrap();
-            match random.bool() {
-                true => node.step_clock_forward(step),
-                false => node.set_text(&format!("redisson_lock_token:{{{name}}}"), &ahead.to_string(), None),
+            if random.bool() {
+                node.step_clock_forward(step);
+            } else {
+                node.set_text(&format!("redisson_lock_token:{{{name}}}"), &ahead.to_string(), None);
             }
+
             let client = redis.client();
-            let is_whole = random.bool();
-            for _ in nodes.minority().filter(|_| !is_whole) {
-                client.link.partition_from(random.usize(..nodes.0));
+            let reaches_all = random.bool();
+            if !reaches_all {
+                for _ in nodes.minority() {
+                    client.link.partition_from(random.usize(..nodes.count()));
+                }
             }
+
             match client.mutex(&name.to_string()).try_lock().await {
                 Ok(guard) => {
                     let before = std::mem::replace(&mut last[name], guard.token().get());
                     assert!(before < last[name], "seed {seed}: {} after {before}", last[name]);
                     guard.unlock().await.unwrap();
                 }
-                Err(error) => assert!(!is_whole, "seed {seed}: {error:?}"),
+                Err(error) => assert!(!reaches_all, "seed {seed}: {error:?}"),
             }
+
             // Whatever a cut-off client has left expires.
             sleep(secs(60)).await;
         }
@@ -115,12 +129,14 @@ async fn a_node_that_is_far_ahead_does_not_complete_a_majority() {
     redis.node(0).reserve_tokens("a", 1 << 52);
     redis.network.stop(2);
     let client = redis.client();
+
     let error = client.mutex("a").try_lock().await.unwrap_err();
     use NodeOutcome::{Done, Refused, Unreachable};
     assert!(
         matches!(&*outcomes(&error), [Refused(Refusal::Other, _), Done, Unreachable(_)]),
         "{error:?}"
     );
+
     assert!(lock_once(&client, "b").await < token_in(&redis, ms(1)));
     redis.assert_nothing_left().await;
 }
@@ -131,6 +147,7 @@ async fn a_node_that_is_far_ahead_leaves_a_split_vote_busy() {
     redis.node(0).reserve_tokens("a", 1 << 52);
     redis.node(2).occupy("a", redis.layout, Some(secs(1)));
     let mutex = redis.client().mutex("a");
+
     assert!(mutex.try_lock().await.unwrap_err().is_busy());
     assert!(mutex.lock().await.unwrap().token().get() < token_in(&redis, ms(1)));
 }
@@ -139,12 +156,16 @@ async fn a_node_that_is_far_ahead_leaves_a_split_vote_busy() {
 async fn a_name_that_is_far_ahead_on_a_majority_stays_ahead_alone(nodes: Nodes) {
     const HIGH: u64 = 1 << 52;
     let redis = nodes.redis();
-    nodes
-        .majority()
-        .for_each(|node| redis.node(node).reserve_tokens("a", HIGH));
+    for node in nodes.majority() {
+        redis.node(node).reserve_tokens("a", HIGH);
+    }
+
     let client = redis.client();
     assert_eq!(lock_once(&client, "a").await, HIGH + 1);
-    nodes.minority().for_each(|node| redis.network.stop(node));
+
+    for node in nodes.minority() {
+        redis.network.stop(node);
+    }
     assert_eq!(lock_once(&client, "a").await, HIGH + 2);
     assert!(lock_once(&client, "b").await < token_in(&redis, ms(1)));
 }
@@ -155,6 +176,7 @@ async fn a_node_whose_clock_is_far_behind_keeps_nothing_for_each_name() {
     redis.node(0).step_clock_back(DAY);
     let client = redis.client();
     let last = lock_once(&client, "a").await;
+
     // The node has learnt the others' time, so it can stand in for one of them.
     redis.network.stop(1);
     assert!(lock_once(&client, "a").await > last);
@@ -167,12 +189,16 @@ async fn a_node_whose_clock_is_far_behind_keeps_nothing_for_each_name() {
 async fn a_node_whose_high_water_mark_is_far_behind_keeps_entries_for_few_names() {
     let redis = THREE.redis();
     let high = token_in(&redis, DAY);
-    (1..3).for_each(|node| redis.node(node).reserve_tokens("", high));
+    for node in 1..3 {
+        redis.node(node).reserve_tokens("", high);
+    }
+
     let client = redis.client();
     for name in 0..300 {
         assert!(lock_once(&client, &name.to_string()).await > high);
     }
     assert_eq!(redis.node(0).members("lockkeeper_clock:{aaaa}:").len(), 128 + 1);
+
     // It has learnt the others' high-water mark, so it can stand in for one of them.
     redis.network.stop(1);
     assert!(lock_once(&client, "a").await > high);
@@ -183,9 +209,11 @@ async fn tokens_that_cannot_be_written_back_are_not_given_out(nodes: Nodes) {
     let redis = nodes.redis();
     let mutex = redis.client_within(ms(300)).mutex("a");
     let held = redis.network.on(write_backs("a")).hold_replies();
+
     let (failed, took) = timed(mutex.try_lock()).await;
     assert_outage(&failed.unwrap_err());
     assert_eq!(took, ms(300));
+
     held.release();
     redis.assert_nothing_left().await;
     assert_eq!(mutex.try_lock().await.unwrap().unlock().await.unwrap(), Unlocked::Freed);
@@ -199,11 +227,13 @@ async fn a_write_back_does_not_count_on_a_node_that_another_owner_holds() {
     redis.node(1).reserve_tokens("a", token_in(&redis, secs(60)));
     redis.network.on(write_backs("a").on_node(2)).black_hole();
     let client = redis.client();
+
     let error = client.mutex("a").try_lock().await.unwrap_err();
     use NodeOutcome::{Done, NotThere, Unreachable};
     assert!(
         matches!(&*outcomes(&error), [NotThere, Done, Unreachable(_)]),
         "{error:?}"
     );
+
     assert_eq!(client.link.count(&acquires("a")), 3);
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper::simulation::{Flavour, Matcher};
+use lockkeeper::simulation::Matcher;
 use lockkeeper::{Error, Keeper, Layout, Polling};
 use tokio::time::{Instant, sleep};
 
@@ -31,15 +31,22 @@ where
     }
 }
 
-fn new_keeper(fleet: &Fleet) -> Keeper {
-    fleet.process(Keeper::builder()).1
+/// Asserts that each of ten calls in a row is served within two short waits.
+async fn assert_newcomers_are_served<G>(acquire: impl AsyncFn() -> Result<G, Error>) {
+    for _ in 0..10 {
+        let (guard, waited) = timed(acquire()).await;
+        drop(guard.unwrap());
+        assert!(waited < SHORT_WAIT * 2, "{waited:?}");
+
+        sleep(ms(370)).await;
+    }
 }
 
 #[test(paused, model = STORES)]
 async fn writers_that_time_out_and_come_back_let_new_readers_in(store: Store) {
     let fleet = Fleet::on(store, 1);
-    let reading = new_keeper(&fleet).rwlock("a").max_wait(secs(4));
-    let writing = new_keeper(&fleet).rwlock("a").max_wait(SHORT_WAIT);
+    let reading = fleet.keeper().rwlock("a").max_wait(secs(4));
+    let writing = fleet.keeper().rwlock("a").max_wait(SHORT_WAIT);
     let _long_read = reading.read().await.unwrap();
 
     retry_in_two_tasks(move || {
@@ -48,19 +55,14 @@ async fn writers_that_time_out_and_come_back_let_new_readers_in(store: Store) {
     })
     .await;
 
-    for _ in 0..10 {
-        let (guard, waited) = timed(reading.read()).await;
-        drop(guard.unwrap());
-        assert!(waited < SHORT_WAIT * 2, "{waited:?}");
-        sleep(ms(370)).await;
-    }
+    assert_newcomers_are_served(async || reading.read().await).await;
 }
 
 #[test(paused, model = STORES)]
 async fn calls_for_many_permits_that_time_out_and_come_back_let_single_ones_in(store: Store) {
     let fleet = Fleet::on(store, 1);
-    let modest = new_keeper(&fleet).semaphore("a").permits(3).max_wait(secs(4));
-    let greedy = new_keeper(&fleet).semaphore("a").permits(3).max_wait(SHORT_WAIT);
+    let modest = fleet.keeper().semaphore("a").permits(3).max_wait(secs(4));
+    let greedy = fleet.keeper().semaphore("a").permits(3).max_wait(SHORT_WAIT);
     let _long_hold = modest.acquire().await.unwrap();
 
     retry_in_two_tasks(move || {
@@ -69,20 +71,15 @@ async fn calls_for_many_permits_that_time_out_and_come_back_let_single_ones_in(s
     })
     .await;
 
-    for _ in 0..10 {
-        let (permit, waited) = timed(modest.acquire()).await;
-        drop(permit.unwrap());
-        assert!(waited < SHORT_WAIT * 2, "{waited:?}");
-        sleep(ms(370)).await;
-    }
+    assert_newcomers_are_served(async || modest.acquire().await).await;
 }
 
-#[test(paused, model = [Flavour::Etcd, Flavour::ZooKeeper, Flavour::Postgres])]
-async fn a_writer_that_was_already_waiting_inherits_the_place_of_one_that_times_out(flavour: Flavour) {
-    let fleet = Fleet::on(Some(flavour), 1);
-    let holding = new_keeper(&fleet).rwlock("a");
-    let writing = new_keeper(&fleet).rwlock("a");
-    let late = new_keeper(&fleet).rwlock("a");
+#[test(paused, model = [Store::Etcd, Store::ZooKeeper, Store::Postgres])]
+async fn a_writer_that_was_already_waiting_inherits_the_place_of_one_that_times_out(store: Store) {
+    let fleet = Fleet::on(store, 1);
+    let holding = fleet.keeper().rwlock("a");
+    let writing = fleet.keeper().rwlock("a");
+    let late = fleet.keeper().rwlock("a");
     let guard = holding.write().await.unwrap();
 
     let impatient = writing.clone().max_wait(SHORT_WAIT);
@@ -99,7 +96,7 @@ async fn a_writer_that_was_already_waiting_inherits_the_place_of_one_that_times_
 #[test(paused, model = STORES)]
 async fn a_crowd_of_writers_that_time_out_sends_few_requests(store: Store) {
     let fleet = Fleet::on(store, 1);
-    let _guard = new_keeper(&fleet).rwlock("a").write().await.unwrap();
+    let _guard = fleet.keeper().rwlock("a").write().await.unwrap();
     let (link, keeper) = fleet.process(Keeper::builder());
     let writing = keeper.rwlock("a").max_wait(SHORT_WAIT);
 

@@ -5,7 +5,7 @@ use lockkeeper::{HoldState, Lease, LossReason};
 use tokio::time::sleep;
 
 use super::*;
-use crate::fixture::{ROUND_TRIP, ms, secs, soon, timed};
+use crate::fixture::{ROUND_TRIP, assert_lost_after, ms, secs, soon, timed};
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_long_lease_is_doubtful_after_half_of_the_session_and_lost_with_it(flavour: Flavour) {
@@ -13,13 +13,16 @@ async fn a_long_lease_is_doubtful_after_half_of_the_session_and_lost_with_it(fla
     let timeout = secs(6);
     let holder = store.process_for(timeout).await;
     let guard = holder.mutex("a").lease(Lease::fixed(secs(600))).lock().await.unwrap();
+
     holder.link.partition();
     // The drift allowance and the margin.
     let after_half = timeout / 2 - (timeout / 100 + ms(2) + timeout / 10);
     sleep(guard.remaining() - after_half - ms(1)).await;
     assert_eq!(guard.state(), HoldState::Held);
+
     sleep(ms(1)).await;
     assert_eq!(guard.state(), HoldState::Doubtful);
+
     let (reason, took) = timed(guard.lost()).await;
     assert!(matches!(reason, LossReason::RenewalFailed(_)), "{reason:?}");
     assert_eq!(took, after_half);
@@ -30,9 +33,10 @@ async fn a_fixed_lease_that_ends_first_does_not_blame_the_heartbeats(flavour: Fl
     let store = SimulatedSessionStore::on(flavour);
     let holder = store.process_for(secs(6)).await;
     let guard = holder.mutex("a").lease(Lease::fixed(secs(3))).lock().await.unwrap();
+
     holder.link.partition();
     let left = guard.remaining();
-    assert_eq!(timed(guard.lost()).await, (LossReason::DeadlinePassed, left));
+    assert_lost_after(guard.lost(), left, LossReason::DeadlinePassed).await;
 }
 
 #[test(paused, model = Flavour::ALL)]
@@ -41,8 +45,10 @@ async fn an_extension_does_not_rely_on_the_watch(flavour: Flavour) {
     let holder = store.process().await;
     let operator = store.process().await;
     let guard = holder.mutex("a").lock().await.unwrap();
+
     // The hold has its watch then.
     sleep(secs(2)).await;
+
     holder.link.on(Matcher::signals()).hold_replies();
     assert!(operator.force_unlock("a").await.unwrap());
     assert_eq!(guard.state(), HoldState::Held);
@@ -56,12 +62,14 @@ async fn a_renewal_does_not_wait_for_a_read(flavour: Flavour) {
         let holder = store.process().await;
         let other = store.process().await;
         let guard = holder.mutex("a").lease(Lease::renewed(lease)).lock().await.unwrap();
+
         let reads = holder.link.on(Matcher::kind(CallKind::Read)).black_hole();
         for _ in 0..200 {
             sleep(ms(100)).await;
             assert_eq!(guard.state(), HoldState::Held, "{lease:?}");
         }
         assert!(reads.times_fired() > 0);
+
         reads.remove();
         // The hold still gets its watch.
         assert!(other.force_unlock("a").await.unwrap());
@@ -76,12 +84,15 @@ async fn a_failed_heartbeat_is_retried_within_a_quarter_of_its_interval(flavour:
     let holder = store.process_for(secs(3)).await;
     let interval = ms(500);
     let guard = holder.mutex("a").lock().await.unwrap();
+
     let outage = holder.link.on(heartbeats.clone()).refuse_connections();
     sleep(guard.remaining() - interval).await;
     outage.remove();
+
     let calls = holder.link.calls(&heartbeats);
     let longest = calls.windows(2).map(|pair| pair[1].at - pair[0].at).max();
     assert!(longest.unwrap() <= interval / 4 + ROUND_TRIP, "{longest:?}");
+
     sleep(secs(5)).await;
     assert_eq!(guard.state(), HoldState::Held);
 }

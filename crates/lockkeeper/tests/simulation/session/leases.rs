@@ -6,13 +6,14 @@ use lockkeeper::{HoldState, Lease, LossReason};
 use tokio::time::sleep;
 
 use super::*;
-use crate::fixture::{ROUND_TRIP, ms, secs, spawn, timed};
+use crate::fixture::{ROUND_TRIP, duration_of, ms, secs, spawn, timed};
 
 #[test(paused, model = Flavour::ALL)]
 async fn a_crash_frees_each_kind_of_hold_after_its_own_lease(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
     let [holder, other] = store.processes().await;
     let lease = |seconds| Lease::renewed(secs(seconds));
+
     let _long = holder.mutex("long").lease(lease(90)).lock().await.unwrap();
     let _leader = holder.election("leader").lease(lease(3)).campaign().await.unwrap();
     let _permit = holder
@@ -24,17 +25,16 @@ async fn a_crash_frees_each_kind_of_hold_after_its_own_lease(flavour: Flavour) {
         .unwrap();
     let _reader = holder.rwlock("read").lease(lease(12)).read().await.unwrap();
     sleep(secs(100)).await;
+
     holder.link.crash();
     let (long, leader, permit, read) = tokio::join!(
-        timed(async { drop(other.mutex("long").lock().await.unwrap()) }),
-        timed(async { drop(other.election("leader").campaign().await.unwrap()) }),
-        timed(async { drop(other.semaphore("permit").acquire().await.unwrap()) }),
-        timed(async { drop(other.rwlock("read").write().await.unwrap()) }),
+        duration_of(async { drop(other.mutex("long").lock().await.unwrap()) }),
+        duration_of(async { drop(other.election("leader").campaign().await.unwrap()) }),
+        duration_of(async { drop(other.semaphore("permit").acquire().await.unwrap()) }),
+        duration_of(async { drop(other.rwlock("read").write().await.unwrap()) }),
     );
-    for (took, lease) in [long.1, leader.1, permit.1, read.1]
-        .into_iter()
-        .zip([90, 3, 6, 12].map(secs))
-    {
+
+    for (took, lease) in [(long, secs(90)), (leader, secs(3)), (permit, secs(6)), (read, secs(12))] {
         assert!(
             lease * 2 / 3 <= took && took <= lease + ROUND_TRIP * 3,
             "{took:?} of {lease:?}"
@@ -50,36 +50,29 @@ async fn a_crashed_participant_breaks_the_barrier_after_its_own_lease(flavour: F
         let barrier = crashing.barrier("a", 4).lease(Lease::renewed(secs(lease)));
         spawn(async move { drop(barrier.wait().await) });
     }
+
     sleep(secs(25)).await;
     crashing.link.crash();
+
     let (result, took) = timed(other.barrier("a", 4).wait()).await;
-    assert!(
-        result.is_err() && secs(2) <= took && took < ms(3_050),
-        "{result:?} after {took:?}"
-    );
+    assert!(result.is_err(), "{result:?}");
+    assert!(secs(2) <= took && took < ms(3_050), "{took:?}");
 }
 
 #[test(paused, model = Flavour::ALL)]
 async fn the_loss_of_a_short_lease_does_not_touch_a_long_one(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
     let holder = store.process().await;
-    let short = holder
-        .mutex("short")
-        .lease(Lease::renewed(secs(3)))
-        .lock()
-        .await
-        .unwrap();
-    let long = holder
-        .mutex("long")
-        .lease(Lease::renewed(secs(120)))
-        .lock()
-        .await
-        .unwrap();
+    let lock = async |name, lease| holder.mutex(name).lease(Lease::renewed(lease)).lock().await.unwrap();
+    let short = lock("short", secs(3)).await;
+    let long = lock("long", secs(120)).await;
+
     holder.link.partition_for(secs(35));
     for _ in 0..1_500 {
         sleep(ms(100)).await;
         assert_eq!(long.state(), HoldState::Held);
     }
+
     assert!(matches!(short.state(), HoldState::Lost(_)));
 }
 
@@ -87,21 +80,22 @@ async fn the_loss_of_a_short_lease_does_not_touch_a_long_one(flavour: Flavour) {
 async fn many_leases_share_few_sessions_and_none_gets_a_shorter_one(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
     let [holder, other] = store.processes().await;
-    let leases = Vec::from_iter((1..60).map(|number| secs(number * number)));
+
+    let leases: Vec<_> = (1..60).map(|number| secs(number * number)).collect();
     let mut guards = Vec::new();
     for lease in &leases {
         let mutex = holder.mutex(format!("{lease:?}")).lease(Lease::renewed(*lease));
         guards.push(mutex.lock().await.unwrap());
     }
+
     // Six exact ones, and those of 128, 512, 2,048 and 8,192 seconds.
     assert_eq!(holder.link.count(&Matcher::kind(CallKind::Open)), 10);
+
     holder.link.crash();
     join_all(leases[..20].iter().map(async |&lease| {
         let (guard, took) = timed(other.mutex(format!("{lease:?}")).lock()).await;
-        assert!(
-            guard.is_ok() && lease - ms(250) <= took && took <= lease * 4,
-            "{took:?} of {lease:?}"
-        );
+        assert!(guard.is_ok(), "{took:?} of {lease:?}");
+        assert!(lease - ms(250) <= took && took <= lease * 4, "{took:?} of {lease:?}");
     }))
     .await;
 }
@@ -113,11 +107,14 @@ async fn an_extended_hold_outlasts_the_timeout_of_its_session(flavour: Flavour) 
     let guard = holder.mutex("a").lease(Lease::fixed(secs(3))).lock().await.unwrap();
     guard.extend(secs(100)).await.unwrap();
     assert!(guard.remaining() < secs(3));
+
     let rival = other.mutex("a");
     let ((reason, held), (next, waited)) = tokio::join!(timed(guard.lost()), timed(rival.lock()));
+
     assert_eq!(reason, LossReason::DeadlinePassed);
     assert_eq!(held.as_secs(), 97);
-    assert!(next.is_ok() && held < waited, "two holders");
+    assert!(next.is_ok(), "two holders");
+    assert!(held < waited, "two holders");
 }
 
 #[test(paused, model = Flavour::ALL)]
@@ -125,10 +122,13 @@ async fn permits_of_alternating_leases_still_share_transactions(flavour: Flavour
     let store = SimulatedSessionStore::on(flavour);
     let keeper = store.process().await;
     let handles = [30, 60].map(|lease| keeper.semaphore("s").permits(100).lease(Lease::renewed(secs(lease))));
+
     let mut permits = Vec::new();
     for handle in handles.iter().cycle().take(100) {
         permits.push(handle.acquire().await.unwrap());
     }
+
     let (released, took) = timed(join_all(permits.into_iter().map(lockkeeper::SemaphorePermit::unlock))).await;
-    assert!(released.iter().all(Result::is_ok) && took <= ROUND_TRIP * 3, "{took:?}");
+    assert!(released.iter().all(Result::is_ok), "{took:?}");
+    assert!(took <= ROUND_TRIP * 3, "{took:?}");
 }

@@ -16,7 +16,7 @@ const NAME: &str = "turns";
 type Locking<'a> = BoxFuture<'a, Result<MutexGuard, Error>>;
 
 /// Enqueues callers by polling their futures once.
-fn queued(mutex: &Mutex, count: usize) -> Vec<Locking<'_>> {
+fn enqueue(mutex: &Mutex, count: usize) -> Vec<Locking<'_>> {
     let mut queue: Vec<_> = (0..count).map(|_| mutex.lock().boxed()).collect();
     assert!(queue.iter_mut().all(|locking| locking.now_or_never().is_none()));
     queue
@@ -38,7 +38,7 @@ async fn stopped_keeper(store: &SimulatedSessionStore) -> (Process, SteeredClock
 /// Returns the first guard of a run, with callers queued behind it. A hold that began without waiters starts no run.
 async fn begin_run(mutex: &Mutex, waiting: usize) -> (MutexGuard, Vec<Locking<'_>>) {
     let direct = mutex.lock().await.unwrap();
-    let mut queue = queued(mutex, waiting + 1);
+    let mut queue = enqueue(mutex, waiting + 1);
     assert_eq!(direct.unlock().await.unwrap(), Unlocked::Freed);
     (soon("the first of the run", queue.remove(0)).await.unwrap(), queue)
 }
@@ -51,19 +51,24 @@ async fn one_entry_serves_a_block_of_callers_and_then_another_process(flavour: F
     let block = if flavour == Postgres { 1_024 } else { 64 };
     let (mut guard, mut queue) = begin_run(&mutex, usize::try_from(block).unwrap()).await;
     let outsider = store.enqueue(&other, NAME).await;
+
     let first = guard.token().get();
     assert!(first % 64 == 0 || flavour == Postgres);
+
     for turn in 1..block {
         assert_eq!(guard.unlock().await.unwrap(), Unlocked::HandedOff);
         guard = queue.remove(0).await.unwrap();
         assert_eq!(guard.token().get(), first + turn);
     }
+
     // One request was for the hold before the run.
     assert_eq!(keeper.link.count(&commits(NAME)), 2);
+
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     let (outsider, _) = soon("the other process", outsider).await.unwrap().unwrap();
     let token = outsider.token();
     assert!(token.get() >= first + block);
+
     drop(outsider);
     assert!(soon("the next run", queue.remove(0)).await.unwrap().token() > token);
 }
@@ -74,9 +79,11 @@ async fn the_budget_ends_by_time(flavour: Flavour) {
     let (keeper, clock) = stopped_keeper(&store).await;
     let mutex = keeper.mutex(NAME);
     let (first, mut queue) = begin_run(&mutex, 2).await;
+
     clock.put_forward(ms(1));
     assert_eq!(first.unlock().await.unwrap(), Unlocked::HandedOff);
     let second = queue.remove(0).await.unwrap();
+
     clock.put_forward(ms(1));
     assert_eq!(second.unlock().await.unwrap(), Unlocked::Freed);
 }
@@ -89,7 +96,8 @@ async fn each_local_holder_has_its_whole_fixed_lease_after_a_slow_grant(flavour:
     let mutex = keeper.mutex(NAME).lease(Lease::fixed(secs(5)));
     let direct = mutex.lock().await.unwrap();
     let whole = direct.remaining();
-    let mut queue = queued(&mutex, 3);
+
+    let mut queue = enqueue(&mutex, 3);
     let request = keeper.link.on(commits(NAME)).nth(1).hold_requests();
     direct.unlock().await.unwrap();
     soon("the request", request.fired()).await;
@@ -112,6 +120,7 @@ async fn a_forced_unlock_ends_the_run(flavour: Flavour) {
     let mutex = keeper.mutex(NAME);
     let (first, mut queue) = begin_run(&mutex, 1).await;
     let outsider = store.enqueue(&operator, NAME).await;
+
     let token = first.token();
     assert!(operator.force_unlock(NAME).await.unwrap());
     let (outsider, _) = soon("the other process", outsider).await.unwrap().unwrap();
@@ -123,6 +132,7 @@ async fn a_forced_unlock_ends_the_run(flavour: Flavour) {
     assert_eq!(soon("the loss", first.lost()).await, LossReason::GoneOnServer);
     assert_lost!(first.unlock().await, LossReason::GoneOnServer);
     assert!((&mut queue[0]).now_or_never().is_none());
+
     let token = outsider.token();
     drop(outsider);
     assert!(soon("a new grant", queue.remove(0)).await.unwrap().token() > token);
@@ -132,11 +142,13 @@ async fn a_forced_unlock_ends_the_run(flavour: Flavour) {
 async fn later_callers_do_not_cost_a_waiter_its_position(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
     let (keeper, other) = tokio::join!(store.process(), store.process());
+
     let held = other.fair_mutex(NAME).lock().await.unwrap();
     let early = store.enqueue(&keeper, NAME).await;
     let late = store.enqueue(&other, NAME).await;
     let mutex = keeper.mutex(NAME);
-    let _behind = queued(&mutex, 2);
+    let _behind = enqueue(&mutex, 2);
+
     held.unlock().await.unwrap();
     let _early = soon("the first waiter", early).await.unwrap().unwrap();
     assert!(!late.is_finished());

@@ -11,7 +11,9 @@ use crate::fixture::{SteeredClock, ms, secs, spawn};
 
 async fn fair_waiters(keeper: &Keeper, count: usize) -> Vec<JoinHandle<Result<(), Error>>> {
     let mutexes = (0..count).map(|_| keeper.fair_mutex("a"));
-    let waiters = Vec::from_iter(mutexes.map(|mutex| spawn(async move { mutex.lock().await.map(drop) })));
+    let waiters: Vec<_> = mutexes
+        .map(|mutex| spawn(async move { mutex.lock().await.map(drop) }))
+        .collect();
     sleep(secs(1)).await;
     waiters
 }
@@ -36,11 +38,13 @@ async fn a_longer_queue_costs_no_more_polls(flavour: Flavour) {
         let other = store.process().await;
         let _held = holder.fair_mutex("a").lock().await.unwrap();
         let _waiters = fair_waiters(&other, count).await;
+
         let reads = || other.link.count(&Matcher::kind(CallKind::Read));
         let before = reads();
         sleep(secs(40)).await;
         polls.push(reads() - before);
     }
+
     assert!(polls[1] < polls[0] * 2, "{polls:?}");
 }
 
@@ -51,7 +55,11 @@ async fn a_long_queue_is_served_without_any_event(flavour: Flavour) {
     let other = without_events(&store).await;
     let held = holder.fair_mutex("a").lock().await.unwrap();
     let mut waiters = fair_waiters(&other, 60).await;
-    waiters.drain(..20).for_each(|waiter| waiter.abort());
+
+    for waiter in waiters.drain(..20) {
+        waiter.abort();
+    }
+
     drop(held);
     for result in timeout(secs(40 * 35), join_all(waiters)).await.unwrap() {
         result.unwrap().unwrap();
@@ -65,12 +73,12 @@ async fn waiters_that_enqueue_again_in_another_order_are_served_without_any_even
     let other = without_events(&store).await;
     let held = holder.fair_mutex("a").lock().await.unwrap();
     let waiters = fair_waiters(&other, 10).await;
-    other
-        .link
-        .network()
-        .choose(|_| Some(Fault::DelayRequest(ms(fastrand::u64(..50)))));
+
+    let random_delay = |_: &_| Some(Fault::DelayRequest(ms(fastrand::u64(..50))));
+    store.network.choose(random_delay);
     store.model.end_sessions(&other.link);
     sleep(secs(60)).await;
+
     drop(held);
     for result in timeout(secs(10 * 35), join_all(waiters)).await.unwrap() {
         result.unwrap().unwrap();
@@ -84,6 +92,7 @@ async fn all_waiters_of_a_long_queue_learn_of_an_outage(flavour: Flavour) {
     let other = store.process().await;
     let _held = holder.fair_mutex("a").lock().await.unwrap();
     let waiters = fair_waiters(&other, 100).await;
+
     other.link.partition();
     for result in timeout(secs(45), join_all(waiters)).await.unwrap() {
         assert!(matches!(result, Ok(Err(Error::Unreachable { .. }))), "{result:?}");
@@ -99,6 +108,7 @@ async fn one_poll_makes_up_for_a_lost_event_of_many_readers(flavour: Flavour) {
     let lock = other.rwlock("a");
     let mut readers = join_all((0..100).map(|_| lock.read()));
     timeout(secs(1), &mut readers).await.unwrap_err();
+
     drop(held);
     assert!(timeout(secs(35), readers).await.unwrap().iter().all(Result::is_ok));
 }
@@ -110,9 +120,11 @@ async fn a_waiter_behind_callers_that_are_not_polled_still_polls(flavour: Flavou
     let other = store.process().await;
     let _held = holder.fair_mutex("a").lock().await.unwrap();
     let mutex = other.fair_mutex("a");
+
     let mut forgotten = join_all((0..20).map(|_| mutex.lock()));
     assert!(poll_immediate(&mut forgotten).await.is_none());
     sleep(secs(1)).await;
+
     let _waiter = fair_waiters(&other, 1).await;
     let reads = || other.link.count(&Matcher::kind(CallKind::Read).named("a"));
     let before = reads();
@@ -130,14 +142,17 @@ async fn a_waiter_whose_session_ends_before_it_subscribes_enqueues_again(flavour
     let other = store.process_with(builder, SessionOptions::default()).await;
     let held = holder.fair_mutex("a").lock().await.unwrap();
     let _first = fair_waiters(&other, 1).await;
+
     let commits = || other.link.on(Matcher::kind(CallKind::Commit).named("a"));
     commits().times(1).refuse(Refusal::NotReady);
     let reply = commits().nth(2).hold_replies();
     let second = fair_waiters(&other, 1).await.remove(0);
     assert_eq!(reply.times_fired(), 1);
+
     clock.put_forward(secs(31));
     reply.release();
     sleep(secs(5)).await;
+
     drop(held);
     timeout(secs(10), second).await.unwrap().unwrap().unwrap();
 }

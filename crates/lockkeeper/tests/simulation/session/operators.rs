@@ -7,7 +7,7 @@ use lockkeeper::{Error, HoldState, Lease, LossReason};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::*;
-use crate::fixture::{ROUND_TRIP, hour, hourly, ms, runs, secs, timed};
+use crate::fixture::{ROUND_TRIP, assert_lost_after, duration_of, hour, hourly, ms, runs, secs, timed};
 
 /// No renewal is due during a test.
 const LONG: Duration = secs(3_600);
@@ -17,6 +17,7 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(flavour: Flavour) 
     let store = SimulatedSessionStore::on(flavour);
     let keeper = store.process_for(LONG).await;
     let operator = store.process().await;
+
     let lease = Lease::renewed(LONG);
     let spared = keeper.mutex("spared").lease(lease).lock().await.unwrap();
     let renewed = keeper.mutex("renewed").lease(lease).lock().await.unwrap();
@@ -25,8 +26,10 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(flavour: Flavour) 
     let reader = keeper.rwlock("read").lease(lease).read().await.unwrap();
     let permit = keeper.semaphore("permit").permits(2).lease(lease);
     let permit = permit.acquire_many(2).await.unwrap();
+
     // Each hold has its watch then.
     sleep(secs(2)).await;
+
     for (name, hold) in [
         ("renewed", renewed.view().into()),
         ("fixed", fixed.view().into()),
@@ -38,17 +41,20 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(flavour: Flavour) 
         // The event arrives with the operator's reply. One that names no removal takes a read, and a durable one.
         let is_named = flavour != Postgres && name != "permit";
         let reads = if is_named { Duration::ZERO } else { ROUND_TRIP * 2 };
-        assert_eq!(timed(hold.lost()).await, (LossReason::GoneOnServer, reads), "{name}");
+        let (reason, took) = timed(hold.lost()).await;
+        assert_eq!(reason, LossReason::GoneOnServer, "{name}");
+        assert_eq!(took, reads, "{name}");
     }
+
     // The other members stay held until the work has stopped.
     assert!(operator.mutex("m1").try_lock().await.unwrap_err().is_busy());
     assert_eq!(multi.unlock().await.ok(), None);
-    assert_eq!(timed(operator.mutex("m1").lock()).await.1, ROUND_TRIP);
+    assert_eq!(duration_of(operator.mutex("m1").lock()).await, ROUND_TRIP);
 
     // The holder's own keeper removes the entry, so no watch is left to report that.
     assert_eq!(spared.state(), HoldState::Held);
     assert!(keeper.force_unlock_holder("spared", spared.owner()).await.unwrap());
-    assert_eq!(timed(spared.lost()).await, (LossReason::GoneOnServer, Duration::ZERO));
+    assert_lost_after(spared.lost(), Duration::ZERO, LossReason::GoneOnServer).await;
 }
 
 #[test(paused, model = Flavour::ALL)]
@@ -56,16 +62,20 @@ async fn a_hold_gets_its_watch_after_a_second_or_with_an_extension(flavour: Flav
     let store = SimulatedSessionStore::on(flavour);
     let keeper = store.process().await;
     let operator = store.process().await;
+
     let young = keeper.mutex("young").lock().await.unwrap();
     let granted = Instant::now();
     let extended = keeper.mutex("extended").lock().await.unwrap();
     extended.extend(LONG).await.unwrap();
+
     for name in ["young", "extended"] {
         assert!(operator.force_unlock(name).await.unwrap());
     }
+
     sleep(ROUND_TRIP * 3).await;
-    let states = (young.state(), extended.state());
-    assert_eq!(states, (HoldState::Held, HoldState::Lost(LossReason::GoneOnServer)));
+    assert_eq!(young.state(), HoldState::Held);
+    assert_eq!(extended.state(), HoldState::Lost(LossReason::GoneOnServer));
+
     assert_eq!(young.lost().await, LossReason::GoneOnServer);
     // A durable read confirms the first.
     assert_eq!(granted.elapsed(), secs(1) + ROUND_TRIP * 2);
@@ -77,6 +87,7 @@ async fn a_forced_unlock_needs_the_right_name(flavour: Flavour) {
     let keeper = store.process().await;
     let other = store.process().await;
     let guard = keeper.mutex("a").lock().await.unwrap();
+
     assert!(!keeper.force_unlock_holder("b", guard.owner()).await.unwrap());
     assert!(matches!(other.mutex("a").try_lock().await, Err(Error::Busy { .. })));
     assert_eq!(guard.state(), HoldState::Held);
@@ -87,6 +98,7 @@ async fn a_restored_backup_revives_no_released_entry(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
     let keeper = store.process().await;
     let opened = Instant::now();
+
     let semaphore = keeper.semaphore("permits").permits(3);
     // The waiter uses another kind of mutex, so it waits in the store and not in the process.
     let kept = keeper.fair_mutex("kept").lock().await.unwrap();
@@ -96,6 +108,7 @@ async fn a_restored_backup_revives_no_released_entry(flavour: Flavour) {
     let mutex = keeper.mutex("mutex").lock().await.unwrap();
     let writer = keeper.rwlock("writer").write().await.unwrap();
     let permits = semaphore.acquire_many(2).await.unwrap();
+
     let backup = store.model.back_up();
     mutex.unlock().await.unwrap();
     writer.unlock().await.unwrap();
@@ -104,10 +117,12 @@ async fn a_restored_backup_revives_no_released_entry(flavour: Flavour) {
 
     // The keeper checks its entries in each third of its session timeout.
     let entries = || ["mutex", "writer", "permits", "job:lockkeeper_mark", "kept"].map(|name| store.roles(name).len());
+
     sleep_until(opened + secs(10) - ROUND_TRIP).await;
     assert_eq!(entries(), [1, 1, 3, 1, 2]);
     sleep(ROUND_TRIP * 3).await;
     assert_eq!(entries(), [0, 0, 1, 1, 2]);
+
     assert_eq!(semaphore.available_permits().await.unwrap(), 2);
     kept_permit.unlock().await.unwrap();
     kept.unlock().await.unwrap();
@@ -119,10 +134,12 @@ async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(flavour: Flavour)
     let store = SimulatedSessionStore::on(flavour);
     let earlier = store.process().await;
     let holder = store.process_for(LONG).await;
+
     let guard = holder.mutex("held").lock().await.unwrap();
     earlier.semaphore("declared").try_set_permits(1).await.unwrap();
     assert!(runs(&hourly(&earlier, "recent")).await.unwrap());
     assert!(runs(&earlier.job("old").once_per(secs(1)).due(hour(0))).await.unwrap());
+
     // This lets the mark of the short period expire, and no sweep has found that yet.
     sleep(secs(600)).await;
     for (semaphore, length) in [("lasting", LONG), ("expired", secs(2))] {
@@ -135,8 +152,10 @@ async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(flavour: Flavour)
     later.latch("latch").try_set_count(1).await.unwrap();
     // This keeps the session open, so that the sweep is a regular one.
     let _waiter = store.enqueue(&later, "held").await;
+
     sleep(ms(29_900)).await;
     assert!(store.model.record("expired").is_some());
+
     sleep(ms(400)).await;
     let mut names = store.model.names();
     names.retain(|name| !name.starts_with("lockkeeper_"));
@@ -145,6 +164,7 @@ async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(flavour: Flavour)
         ["declared", "held", "lasting", "latch", "recent:lockkeeper_mark"]
     );
     assert_eq!(store.roles("recent:lockkeeper_mark"), vec!["mark"]);
+
     assert_eq!(guard.state(), HoldState::Held);
     assert_eq!(holder.link.count(&Matcher::kind(CallKind::List)), 0);
 }

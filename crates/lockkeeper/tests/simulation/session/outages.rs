@@ -16,9 +16,11 @@ async fn a_waiter_does_not_rely_on_its_entry_in_a_lost_session(flavour: Flavour)
     let other = store.process_for(secs(5)).await;
     let held = holder.mutex("a").lock().await.unwrap();
     let waiter = store.enqueue(&other, "a").await;
+
     let heartbeats = other.link.on(Matcher::kind(CallKind::Heartbeat)).lose_replies();
     other.link.on(Matcher::kind(CallKind::Close)).black_hole().fired().await;
     heartbeats.remove();
+
     let old_session_ends = Instant::now() + store.model.session_time_left(&other.link).unwrap();
     wait_until("a second entry of the waiter", || store.roles("a").len() == 3).await;
     let entries = store.model.entries("a");
@@ -31,6 +33,7 @@ async fn a_waiter_does_not_rely_on_its_entry_in_a_lost_session(flavour: Flavour)
     // ZooKeeper's event does not say that no entry is left ahead, so the waiter reads.
     let reads = u32::from(flavour == ZooKeeper);
     assert_eq!(granted - old_session_ends, ms(1) + ROUND_TRIP * reads);
+
     let late = holder.mutex("a").max_wait(secs(7)).lock().await;
     assert!(matches!(late, Err(Error::TimedOut { .. })), "{late:?}");
     assert_eq!(guard.state(), HoldState::Held);
@@ -50,21 +53,26 @@ async fn a_late_heartbeat_does_not_revive_a_session_that_was_given_up(flavour: F
         ..SessionOptions::default()
     };
     let suspended = store.process_with(builder, options).await;
+
     let held = holder.mutex("a").lock().await.unwrap();
     let _other_held = holder.mutex("b").lock().await.unwrap();
     let waiter = store.enqueue(&suspended, "a").await;
     let _other_waiter = store.enqueue(&suspended, "b").await;
+
     let heartbeat = suspended
         .link
         .on(Matcher::kind(CallKind::Heartbeat))
         .nth(1)
         .hold_replies();
     heartbeat.fired().await;
+
     // The heartbeat was sent after one second.
     clock.put_forward(ms(5_500));
+
     drop(held);
     sleep(ms(100)).await;
     heartbeat.release();
+
     sleep(secs(120)).await;
     assert!(waiter.is_finished(), "{:?}", store.roles("a"));
 }
@@ -76,12 +84,14 @@ async fn an_unlock_during_an_outage_reports_no_loss(flavour: Flavour) {
         let store = SimulatedSessionStore::on(flavour);
         let process = store.process().await;
         let guard = process.mutex("a").lock().await.unwrap();
+
         store.model.crash();
         let end_of_outage = async {
             sleep(outage).await;
             store.model.restart();
         };
         let (outcome, ()) = tokio::join!(guard.run(|_| succeeding(async {})), end_of_outage);
+
         outcome.unwrap_or_else(|error| panic!("{outage:?}: {error}"));
         assert_eq!(store.roles("a").len(), 0, "{outage:?}");
     }
@@ -93,6 +103,7 @@ async fn an_unanswered_request_does_not_shorten_a_later_grant(flavour: Flavour) 
     let holder = store.process().await;
     let other = store.process_for(secs(300)).await;
     let held = holder.mutex("a").lock().await.unwrap();
+
     let lease = Lease::fixed(secs(120));
     let replies = other.link.on(Matcher::any()).hold_replies();
     let waiter = locking(&other.mutex("a").lease(lease));
@@ -100,8 +111,10 @@ async fn an_unanswered_request_does_not_shorten_a_later_grant(flavour: Flavour) 
     replies.release();
     wait_until("the watch", || other.link.count(&Matcher::kind(CallKind::Watch)) == 1).await;
     sleep(ROUND_TRIP).await;
+
     held.unlock().await.unwrap();
     let (guard, granted) = waiter.await.unwrap().unwrap();
+
     let drift = ms(1_202);
     let margin = secs(1);
     assert_eq!(guard.remaining() + granted.elapsed(), secs(120) - drift - margin);
@@ -114,11 +127,13 @@ async fn a_broken_watch_is_an_outage_and_no_busy_lock(flavour: Flavour) {
     let holder = store.process().await;
     let other = store.process_for(secs(300)).await;
     let _held = holder.mutex("a").lock().await.unwrap();
+
     let mutex = other.mutex("a").max_wait(secs(14));
     let ((result, took), ()) = tokio::join!(timed(mutex.lock()), async {
         sleep(ms(300)).await;
         other.link.partition();
     });
+
     assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
     assert_eq!(took, secs(14));
 }
@@ -129,6 +144,7 @@ async fn a_waiter_that_is_no_longer_polled_leaves_the_queue_if_its_watch_breaks(
     let holder = store.process().await;
     let other = store.process_for(secs(4)).await;
     let _held = holder.mutex("a").lock().await.unwrap();
+
     let mutex = other.mutex("a");
     let mut stalled = Box::pin(mutex.lock());
     assert!(poll_immediate(&mut stalled).await.is_none());

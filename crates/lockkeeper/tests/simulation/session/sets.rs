@@ -10,6 +10,7 @@ async fn a_set_gives_way_to_nested_locks_and_keeps_its_place_in_the_queue(flavou
     let store = SimulatedSessionStore::on(flavour);
     let [keeper, peer, later] = store.processes().await;
     let outer = peer.mutex("b").lock().await.unwrap();
+
     let both = keeper.multi_lock(["a", "b"]);
     let waiting = spawn(async move { both.lock().await });
     // On ZooKeeper, the first attempt also has an entry for a moment.
@@ -20,6 +21,7 @@ async fn a_set_gives_way_to_nested_locks_and_keeps_its_place_in_the_queue(flavou
     let (inner, waited) = timed(peer.mutex("a").lock()).await;
     assert!((ms(30)..=ms(100) + ROUND_TRIP).contains(&waited), "{waited:?}");
     inner.unwrap().unlock().await.unwrap();
+
     outer.unlock().await.unwrap();
     let guard = soon("both", waiting).await.unwrap().unwrap();
     assert!(!behind.is_finished(), "two holders");

@@ -1,4 +1,4 @@
-//! `SimulatedSessionStore`, the fixture for fault tests on stores with sessions: one model server behind a simulated network.
+//! The fixture for fault tests on stores with sessions: one model server behind a simulated network.
 
 use std::ops::Deref;
 use std::time::Duration;

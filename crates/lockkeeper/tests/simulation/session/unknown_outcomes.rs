@@ -33,12 +33,11 @@ async fn an_outcome_that_no_retry_can_learn_is_reported_at_once(flavour: Flavour
     let store = SimulatedSessionStore::on(flavour);
     store.process().await.latch("gate").try_set_count(2).await.unwrap();
     let latch = cut_off_at_its_write(&store, "gate").await.latch("gate");
+
     let (result, took) = timed(latch.count_down()).await;
     let error = result.unwrap_err();
-    assert!(
-        error.is_unreachable() && error.effect() == Effect::Possible,
-        "{error:?}"
-    );
+    assert!(error.is_unreachable(), "{error:?}");
+    assert_eq!(error.effect(), Effect::Possible, "{error:?}");
     assert!(took < PARTITION + RECOVERY, "{took:?}");
 }
 
@@ -49,9 +48,11 @@ async fn a_participant_that_is_told_of_a_break_has_broken_its_round(flavour: Fla
         let early = store.process().await.barrier("start", parties);
         let early = tokio::spawn(async move { early.wait().await });
         sleep(Duration::from_secs(1)).await;
+
         let late = cut_off_at_its_write(&store, "start").await.barrier("start", parties);
         let result = late.wait().await;
         assert!(matches!(result, Err(Error::BarrierBroken { .. })), "{result:?}");
+
         let result = timeout(Duration::from_secs(1), early).await;
         assert!(matches!(result, Ok(Ok(Err(Error::BarrierBroken { .. })))), "{result:?}");
     }
@@ -71,14 +72,17 @@ async fn a_first_participant_that_is_told_of_a_break_has_broken_the_barrier(flav
         let store = SimulatedSessionStore::on(flavour);
         let first = store.process_for(SESSION_TIMEOUT).await;
         let other = store.process().await;
+
         let arrival = first.link.on(commits("start")).nth(2);
         arrival.inject(Fault::Partition(PARTITION));
         let first = spawn(async move { first.barrier("start", 2).wait().await });
         sleep(PARTITION - ms(500)).await;
         assert_eq!(store.model.record("start"), None);
+
         sleep(other_is_later_by).await;
         let other = timeout(RECOVERY * 2, other.barrier("start", 2).wait()).await;
         let first = first.await.unwrap();
+
         assert!(matches!(first, Err(Error::BarrierBroken { .. })), "{first:?}");
         assert!(matches!(other, Ok(Err(Error::BarrierBroken { .. }))), "{other:?}");
     }
@@ -93,16 +97,19 @@ async fn a_participant_that_misses_the_opening_breaks_the_next_round_unless_it_h
         let last = store.process_for(SESSION_TIMEOUT).await;
         let early = early.barrier("start", 2);
         let barrier = last.barrier("start", 2);
+
         let early = spawn(async move {
             early.wait().await.unwrap();
             timeout(PARTITION + RECOVERY, early.wait()).await
         });
         sleep(Duration::from_secs(1)).await;
+
         let arrival = last.link.on(commits("start")).nth(1).lose_replies();
         let waiting = spawn(async move { barrier.wait().await });
         arrival.fired().await;
         sleep(ROUND_TRIP).await;
         last.link.partition_for(PARTITION);
+
         if has_left {
             waiting.abort();
             assert!(early.await.unwrap().is_err(), "the next round has ended");
@@ -120,17 +127,17 @@ async fn an_arrival_in_doubt_does_not_break_a_barrier_that_was_reset_since(flavo
     let store = SimulatedSessionStore::on(flavour);
     let barrier = store.process().await.barrier("start", 3);
     let late = cut_off_at_its_write(&store, "start").await.barrier("start", 3);
-    let (_, late, ()) = tokio::join!(
-        barrier.wait(),
-        async {
-            sleep(Duration::from_secs(1)).await;
-            late.wait().await
-        },
-        async {
-            sleep(Duration::from_secs(2)).await;
-            barrier.reset().await.unwrap();
-        }
-    );
+
+    let arriving_late = async {
+        sleep(Duration::from_secs(1)).await;
+        late.wait().await
+    };
+    let resetting = async {
+        sleep(Duration::from_secs(2)).await;
+        barrier.reset().await.unwrap();
+    };
+    let (_, late, ()) = tokio::join!(barrier.wait(), arriving_late, resetting);
+
     assert!(matches!(late, Err(Error::BarrierBroken { .. })), "{late:?}");
     assert!(!barrier.is_broken().await.unwrap());
 }
@@ -141,6 +148,7 @@ async fn the_entry_of_a_waiter_is_removed_again_after_a_restore(flavour: Flavour
     let process = store.process_for(SESSION_TIMEOUT).await;
     let latch = process.latch("gate");
     latch.try_set_count(1).await.unwrap();
+
     let removal = process
         .link
         .on(Matcher::kind(CallKind::Remove).named("gate"))
@@ -155,6 +163,7 @@ async fn the_entry_of_a_waiter_is_removed_again_after_a_restore(flavour: Flavour
         removal.release();
         backup
     };
+
     let (end, count, backup) = tokio::join!(latch.wait(), opening, backing_up);
     assert_eq!(end.unwrap(), LatchEnd::Open);
     assert_eq!(count.unwrap(), 0);

@@ -42,6 +42,7 @@ pub(crate) async fn play(world: &Rc<World>) -> Result<(), Finding> {
     let mut name = world.first_name();
     let mut drop_outs = 0;
     let mut last_round = None;
+
     while world.needs_another_round().await {
         let gathering = Rc::new(Gathering {
             world: Rc::clone(world),
@@ -56,16 +57,23 @@ pub(crate) async fn play(world: &Rc<World>) -> Result<(), Finding> {
             passed: RefCell::default(),
             is_over: SetOnce::new(),
         });
+
         join_all((0..parties).map(|_| spawn_local(Rc::clone(&gathering).take_part()))).await;
         last_round = gathering.check_seats(last_round)?;
+
         drop_outs = gathering.drop_outs.get();
+
+        // After a drop-out or a break, the barrier is reset, or the next round takes a new name.
         if drop_outs > 0 || gathering.is_broken.get() {
             let reset = async |keeper: &Keeper| keeper.barrier(&name, parties).reset().await;
             if fastrand::bool() || world.call("resetting", reset).await?.is_none() {
-                (name, drop_outs, last_round) = (world.new_name(), 0, None);
+                name = world.new_name();
+                drop_outs = 0;
+                last_round = None;
             }
         }
     }
+
     Ok(())
 }
 
@@ -73,12 +81,14 @@ impl Gathering {
     async fn take_part(self: Rc<Self>) {
         sleep(self.world.short_pause()).await;
         let mut gives_up_after = (fastrand::u8(..12) == 0).then(|| ms(fastrand::u64(..20)));
+
         loop {
             let outcome = tokio::select! {
                 biased;
                 () = self.is_over.wait() => return self.drop_out(),
                 outcome = self.arrive(gives_up_after.take()) => outcome,
             };
+
             match outcome {
                 Ok(true) => return,
                 Ok(false) => self.drop_out(),
@@ -102,6 +112,7 @@ impl Gathering {
     async fn arrive(&self, gives_up_after: Option<Duration>) -> Result<bool, Finding> {
         self.arrivals.set(self.arrivals.get() + 1);
         let is_cancelled = fastrand::bool();
+
         let call = self.world.call("waiting", async |keeper| {
             let mut barrier = keeper.barrier(&self.name, self.parties).lease(Lease::renewed(LEASE));
             let max_wait = gives_up_after.filter(|_| !is_cancelled);
@@ -109,15 +120,18 @@ impl Gathering {
             if let Some(wait_timeout) = max_wait {
                 barrier = barrier.max_wait(wait_timeout);
             }
+
             let action = async || {
                 sleep(ms(fastrand::u64(..5))).await;
                 self.finished_actions.set(self.finished_actions.get() + 1);
                 Ok::<(), Error>(())
             };
-            let result = match self.has_action {
-                true => barrier.wait_with(action).await,
-                false => barrier.wait().await,
+            let result = if self.has_action {
+                barrier.wait_with(action).await
+            } else {
+                barrier.wait().await
             };
+
             let is_leaving_late = max_wait.is_some_and(|wait| self.world.now() >= called + wait + TIME_TO_LEAVE);
             match result {
                 Err(Error::BarrierBroken { .. } | Error::TimedOut { .. }) => Ok(result),
@@ -125,10 +139,12 @@ impl Gathering {
                 result => result.map(Ok),
             }
         });
+
         let result = match gives_up_after.filter(|_| is_cancelled) {
             Some(after) => timeout(after, call).await.unwrap_or(Ok(None))?,
             None => call.await?,
         };
+
         match result {
             Some(Ok(round)) => self.pass(round).map(|()| true),
             Some(Err(Error::BarrierBroken { .. })) => {
@@ -143,6 +159,7 @@ impl Gathering {
 
     fn pass(&self, round: BarrierRound) -> Result<(), Finding> {
         self.world.count_hold();
+
         let arrivals = self.arrivals.get();
         let actions = self.finished_actions.get();
         // A drop-out of an earlier round may arrive last, without an action.
@@ -151,6 +168,7 @@ impl Gathering {
             let detail = format!("{round:?} after {arrivals} arrivals and {actions} actions");
             return Err((Violation::BarrierOpenedShort, detail));
         }
+
         self.passed.borrow_mut().push(round);
         self.end_if_opened_with_drop_out();
         Ok(())
@@ -158,19 +176,28 @@ impl Gathering {
 
     /// Checks that no two participants had one seat. Returns the number of the latest round.
     fn check_seats(&self, last_round: Option<u64>) -> Result<Option<u64>, Finding> {
-        let mut seats = Vec::from_iter(self.passed.borrow().iter().map(|seat| (seat.round, seat.index)));
+        let mut seats: Vec<_> = self
+            .passed
+            .borrow()
+            .iter()
+            .map(|seat| (seat.round, seat.index))
+            .collect();
         seats.sort_unstable();
+
         let detail = || format!("{} gave {seats:?} after round {last_round:?}", self.name);
         let is_clean = self.drop_outs.get() == 0;
+
         if self.is_broken.get() && is_clean && self.world.is_calm_since(self.began) {
             return Err((Violation::FailedWithoutFault, format!("broken: {}", detail())));
         }
+
         let is_wrong = |(round, index): &(u64, u32)| {
             Some(*round) <= last_round || *index >= self.parties || (is_clean && *round != seats[0].0)
         };
         if seats.iter().any(is_wrong) || seats.windows(2).any(|pair| pair[0] == pair[1]) {
             return Err((Violation::Miscounted, detail()));
         }
+
         Ok(seats.last().map(|(round, _)| *round).or(last_round))
     }
 }

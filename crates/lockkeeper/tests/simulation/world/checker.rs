@@ -86,12 +86,15 @@ pub(crate) struct Checker(RefCell<CheckerState>);
 
 /// Counts a guard as relied on until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Reliance<'a>(&'a Checker, u64);
+pub(crate) struct Reliance<'a> {
+    checker: &'a Checker,
+    grant: u64,
+}
 
 impl Reliance<'_> {
     /// Checks that a hold which has expired is lost.
     pub(crate) fn check_loss(&self) -> Result<(), Finding> {
-        let holding = &self.0.0.borrow().holdings[&self.1];
+        let holding = &self.checker.0.borrow().holdings[&self.grant];
         if holding.has_expired && holding.is_valid() {
             return Err((Violation::Revived, format!("{:?}", holding.names)));
         }
@@ -101,7 +104,7 @@ impl Reliance<'_> {
 
 impl Drop for Reliance<'_> {
     fn drop(&mut self) {
-        self.0.0.borrow_mut().holdings.remove(&self.1);
+        self.checker.0.borrow_mut().holdings.remove(&self.grant);
     }
 }
 
@@ -121,6 +124,7 @@ impl Checker {
             names,
             view,
         };
+
         if holding.is_valid() {
             for held in &holding.names {
                 if !holding.is_excused {
@@ -130,10 +134,11 @@ impl Checker {
                 *last = held.token.max(*last);
             }
         }
+
         state.grants += 1;
-        let number = state.grants;
-        state.holdings.insert(number, holding);
-        Ok(Reliance(self, number))
+        let grant = state.grants;
+        state.holdings.insert(grant, holding);
+        Ok(Reliance { checker: self, grant })
     }
 
     /// Notes which holds a suspend will outlast. Asking them afterwards would itself mark them as lost.
@@ -179,6 +184,7 @@ impl CheckerState {
             .holdings
             .values()
             .filter(|other| !other.is_excused && other.is_valid());
+
         let mut permits = 0;
         for other in others {
             for held in other.names.iter().filter(|held| held.name == new.name) {
@@ -194,12 +200,14 @@ impl CheckerState {
                     (Share::Read, _) | (_, Share::Read) => Violation::WriterBesideReader,
                     _ => Violation::TwoHolders,
                 };
+
                 return Err((
                     violation,
                     format!("{new:?} beside {held:?} of client {}", other.link.number()),
                 ));
             }
         }
+
         let last = self.last_tokens.get(&new.name).copied().unwrap_or_default();
         if new.share == Share::Exclusive && new.token <= last {
             return Err((Violation::TokenFell, format!("{new:?} after {last}")));

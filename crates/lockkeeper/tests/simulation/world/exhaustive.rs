@@ -26,15 +26,18 @@ fn mixed_turns(store: Store, object: Object) -> Scenario {
             work: Duration::ZERO,
             ..drops
         };
+
         // The last hold outlasts its lease, so it needs renewals.
         let renews = Turn {
             work: LEASE * 2,
             ..drops
         };
-        [unlocks, cancels, drops, unlocks, renews][caller..caller + 4]
-            .get(number)
-            .copied()
+
+        // The second caller of a client starts one turn later in the list.
+        let turns = [unlocks, cancels, drops, unlocks, renews];
+        turns[caller..caller + 4].get(number).copied()
     };
+
     Scenario {
         script: Some(script),
         ..Scenario::new(store, object)
@@ -50,6 +53,7 @@ pub(crate) fn long_hold(store: Store) -> Scenario {
             ..Turn::working(work)
         })
     };
+
     Scenario {
         clients: 2,
         callers_per_client: 1,
@@ -61,16 +65,14 @@ pub(crate) fn long_hold(store: Store) -> Scenario {
 /// The clients start one after another and make many short holds, which they hand off locally.
 fn bursts() -> Scenario {
     let script = |client: usize, _, number| {
-        let pause = ms(if number == 0 {
-            45 * u64::try_from(client).unwrap()
-        } else {
-            0
-        });
+        let start = ms(45 * u64::try_from(client).unwrap());
+        let pause = if number == 0 { start } else { Duration::ZERO };
         (number < 20).then_some(Turn {
             pause,
             ..Turn::working(ms(1))
         })
     };
+
     Scenario {
         script: Some(script),
         handoff_time: Some(ms(8)),
@@ -93,10 +95,11 @@ fn clock_step(call: usize) -> Mishap {
 }
 
 /// Runs the plans for the number of calls that the scenario makes without a fault.
-fn survives<P: Iterator<Item = Plan>>(extent: Extent, scenario: &Scenario, plans: impl FnOnce(usize) -> P) {
+fn assert_survives_all<P: Iterator<Item = Plan>>(extent: Extent, scenario: &Scenario, plans: impl FnOnce(usize) -> P) {
     let seed = lockkeeper_testkit::first_seed();
     let calls = survive(seed, || scenario.clone()).calls;
     assert!(calls > 10, "the scenario has only {calls} calls");
+
     for plan in extent.of(seed, plans(calls)) {
         survive(seed, || Scenario {
             plan: plan.clone(),
@@ -107,21 +110,14 @@ fn survives<P: Iterator<Item = Plan>>(extent: Extent, scenario: &Scenario, plans
 
 fn single_faults(calls: usize) -> impl Iterator<Item = Plan> {
     (0..calls).flat_map(|call| {
-        let [lost, reply_lost, twice, crash] = [
-            Fault::Lose,
-            Fault::LoseReply,
-            Fault::Repeat(Duration::ZERO),
-            Fault::Crash,
-        ]
-        .map(Mishap::Call);
         let mishaps = [
-            lost,
-            reply_lost,
+            Mishap::Call(Fault::Lose),
+            Mishap::Call(Fault::LoseReply),
             SLOW_REPLY,
             LATE_REQUEST,
-            twice,
+            Mishap::Call(Fault::Repeat(Duration::ZERO)),
             PARTITION,
-            crash,
+            Mishap::Call(Fault::Crash),
             clock_step(call),
         ];
         mishaps.map(|mishap| Plan::at([(call, mishap)]))
@@ -130,17 +126,17 @@ fn single_faults(calls: usize) -> impl Iterator<Item = Plan> {
 
 #[test(model = [Extent::Sample], long = [Extent::Whole])]
 fn a_mutex_survives_every_single_fault(extent: Extent) {
-    survives(extent, &mixed_turns(Store::Redis, Object::Mutex), single_faults);
+    assert_survives_all(extent, &mixed_turns(Store::Redis, Object::Mutex), single_faults);
 }
 
 #[test(long)]
 fn a_mutex_in_a_session_survives_single_faults() {
-    survives(Extent::Sample, &mixed_turns(Store::Etcd, Object::Mutex), single_faults);
+    assert_survives_all(Extent::Sample, &mixed_turns(Store::Etcd, Object::Mutex), single_faults);
 }
 
 #[test(model = [Extent::Sample], long = [Extent::Whole])]
 fn local_handoffs_survive_every_single_fault(extent: Extent) {
-    survives(extent, &bursts(), single_faults);
+    assert_survives_all(extent, &bursts(), single_faults);
 }
 
 #[test(model = [Extent::Sample], long = [Extent::Whole])]
@@ -149,21 +145,18 @@ fn local_handoffs_survive_a_crash_or_partition_before_a_clock_step(extent: Exten
         let mishaps = [Mishap::Call(Fault::Crash), PARTITION, clock_step(first)];
         mishaps.map(|mishap| Plan::at([(first, mishap), (step, clock_step(step))]))
     };
-    survives(extent, &bursts(), |_| pairs(24).flat_map(plans));
+    assert_survives_all(extent, &bursts(), |_| pairs(24).flat_map(plans));
 }
 
 #[test(model = [Extent::Sample], long = [Extent::Whole])]
 fn a_deadline_survives_a_partition_after_a_slow_reply(extent: Extent) {
-    survives(
-        extent,
-        &mixed_turns(Store::Redis, Object::RedissonFencedMutex),
-        partitions_after_slow_replies,
-    );
+    let scenario = mixed_turns(Store::Redis, Object::RedissonFencedMutex);
+    assert_survives_all(extent, &scenario, partitions_after_slow_replies);
 }
 
 #[test(model = Store::ALL)]
 fn a_long_hold_survives_a_partition_after_a_slow_reply(store: Store) {
-    survives(Extent::Sample, &long_hold(store), partitions_after_slow_replies);
+    assert_survives_all(Extent::Sample, &long_hold(store), partitions_after_slow_replies);
 }
 
 #[test(model = [Store::Redis, Store::Quorum])]
@@ -171,5 +164,5 @@ fn a_long_hold_survives_a_suspend_before_each_reply(store: Store) {
     // One ends before the deadline, and one between that deadline and the one which the reply would confirm.
     let plans = |call| [LEASE / 3, LEASE * 3 / 4].map(|length| Plan::at([(call, Mishap::Suspend(length))]));
     let extent = if is_thorough() { Extent::Whole } else { Extent::Sample };
-    survives(extent, &long_hold(store), |calls| (0..calls).flat_map(plans));
+    assert_survives_all(extent, &long_hold(store), |calls| (0..calls).flat_map(plans));
 }

@@ -82,6 +82,7 @@ fn mixed_set(keeper: &Keeper, store: Store, turn: &Turn) -> (MultiLock, Vec<Shar
         ("b", _) => (set.write(keeper.rwlock(name)), Share::Exclusive),
         _ => (set.permit(keeper.semaphore(name).permits(PERMITS)), Share::Permits(1)),
     };
+
     let mut set = MultiLock::new();
     let mut shares = Vec::new();
     for name in some_names() {
@@ -119,6 +120,7 @@ impl Guard {
         } else {
             Layout::Redisson
         };
+
         match object {
             Object::Mutex | Object::PlainMutex | Object::RedissonFencedMutex | Object::FairMutex => {
                 let mutex = match object {
@@ -172,6 +174,7 @@ impl Guard {
             share,
             token,
         };
+
         match self {
             Self::Mutex(guard) => vec![held(guard.name(), Share::Exclusive, guard.token().get())],
             Self::Write(guard) => vec![held(guard.name(), Share::Exclusive, guard.token().get())],

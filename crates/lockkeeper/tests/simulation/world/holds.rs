@@ -46,9 +46,11 @@ async fn take_turns(world: Rc<World>, caller: usize, served: Rc<RefCell<Vec<Opti
             }
         };
         let Some(turn) = turn else { return };
+
         if !turn.pause.is_zero() {
             sleep(turn.pause).await;
         }
+
         let client = world.client(caller % clients);
         let began = world.now();
         match client.until_crash(take_turn(&world, &client, &turn)).await {
@@ -67,10 +69,9 @@ async fn take_turns(world: Rc<World>, caller: usize, served: Rc<RefCell<Vec<Opti
 async fn take_turn(world: &World, client: &Client, turn: &Turn) -> Result<bool, Finding> {
     let called = world.now();
     world.note(client, format_args!("begins {turn:?}"));
-    let guard = match world
-        .within_bound(client, "acquiring", acquire(world, client, turn))
-        .await?
-    {
+
+    let acquiring = world.within_bound(client, "acquiring", acquire(world, client, turn));
+    let guard = match acquiring.await? {
         Some(Ok(guard)) => guard,
         Some(Err(error)) if turn.wait.is_unbounded() => return Err((Violation::FailedWithoutFault, error.to_string())),
         Some(Err(error)) if error.is_unreachable() && world.scenario.is_distant() => return Ok(false),
@@ -79,6 +80,7 @@ async fn take_turn(world: &World, client: &Client, turn: &Turn) -> Result<bool, 
         }
         _ => return Ok(false),
     };
+
     world.count_hold();
     // A fixed lease ends by itself, and a stalled caller may get a guard at the end of its lease.
     let may_lose = (!turn.lease.is_renewed() && turn.work >= LEASE / 3) || matches!(turn.wait, Wait::Stalled(_));
@@ -86,40 +88,55 @@ async fn take_turn(world: &World, client: &Client, turn: &Turn) -> Result<bool, 
         Err(error) if !(may_lose && error.is_lost()) => world.explain(called, &error),
         _ => Ok(()),
     };
+
     work(world, client, &guard, turn, judge).await?;
-    let ended = async {
-        match (turn.end, guard) {
-            (_, guard @ Guard::Counted(..)) => judge(guard.unlock().await),
-            (End::Drop, _) => Ok(()),
-            (End::CancelledUnlock, guard) => guard.unlock().now_or_never().map_or(Ok(()), judge),
-            (End::CancelledConvert(after), guard) => timeout(after, guard.convert(world))
-                .await
-                .map_or(Ok(()), |result| judge(result.map(drop))),
-            (End::Convert, guard @ (Guard::Read(_) | Guard::Write(_))) => {
-                let token = world.checker.last_token(NAMES[0]);
-                let guard = match guard.convert(world).await {
-                    Ok(guard) => guard,
-                    Err(error) => return judge(Err(error)),
-                };
-                let is_valid = guard
-                    .view()
-                    .is_some_and(|hold| !matches!(hold.state(), HoldState::Lost(_)));
-                if is_valid && !world.checker.has_excuses() && world.checker.last_token(NAMES[0]) != token {
-                    return Err((Violation::WriterBesideReader, format!("{guard:?} after token {token}")));
-                }
-                work(world, client, &guard, &Turn::working(ms(2)), judge).await?;
-                judge(guard.unlock().await)
+    let releasing = end_turn(world, client, guard, turn.end, judge);
+    world.within_bound(client, "releasing", releasing).await?.map(|()| true)
+}
+
+/// Gives up a guard in the way that its turn has chosen. `judge` decides whether an error is a violation.
+async fn end_turn(
+    world: &World,
+    client: &Client,
+    guard: Guard,
+    end: End,
+    judge: impl Fn(Result<(), Error>) -> Result<(), Finding>,
+) -> Result<(), Finding> {
+    match (end, guard) {
+        (_, guard @ Guard::Counted(..)) => judge(guard.unlock().await),
+        (End::Drop, _) => Ok(()),
+        (End::CancelledUnlock, guard) => guard.unlock().now_or_never().map_or(Ok(()), judge),
+        (End::CancelledConvert(after), guard) => match timeout(after, guard.convert(world)).await {
+            Ok(converted) => judge(converted.map(drop)),
+            Err(_cancelled) => Ok(()),
+        },
+        (End::Convert, guard @ (Guard::Read(_) | Guard::Write(_))) => {
+            let token = world.checker.last_token(NAMES[0]);
+            let guard = match guard.convert(world).await {
+                Ok(guard) => guard,
+                Err(error) => return judge(Err(error)),
+            };
+
+            // A new token shows that a writer has come between the two holds.
+            let is_valid = guard
+                .view()
+                .is_some_and(|hold| !matches!(hold.state(), HoldState::Lost(_)));
+            if is_valid && !world.checker.has_excuses() && world.checker.last_token(NAMES[0]) != token {
+                return Err((Violation::WriterBesideReader, format!("{guard:?} after token {token}")));
             }
-            (_, guard) => judge(guard.unlock().await),
+
+            work(world, client, &guard, &Turn::working(ms(2)), &judge).await?;
+            judge(guard.unlock().await)
         }
-    };
-    world.within_bound(client, "releasing", ended).await?.map(|()| true)
+        (_, guard) => judge(guard.unlock().await),
+    }
 }
 
 /// Returns `None` if the call was cancelled.
 async fn acquire(world: &World, client: &Client, turn: &Turn) -> Option<Result<Guard, Error>> {
     let store = world.scenario.store;
     let object = world.scenario.object;
+
     let mut call = pin!(Guard::acquire(&client.keeper, store, object, turn));
     match turn.wait {
         Wait::Cancelled(after) => return timeout(after, call).await.ok(),
@@ -147,15 +164,18 @@ async fn work(
     let view = guard.view();
     world.note(client, format_args!("holds {names:?}"));
     let reliance = world.checker.granted(&client.link, names, view.clone())?;
+
     if turn.work >= LEASE / 3 {
         world.delays_others(turn.work);
     }
+
     if turn.end == End::Extend {
         judge(guard.extend().await)?;
     }
     if !turn.work.is_zero() {
         sleep(turn.work).await;
     }
+
     reliance.check_loss()?;
     let state = view.map(|hold| hold.state());
     world.note(client, format_args!("ends its work, {state:?}"));

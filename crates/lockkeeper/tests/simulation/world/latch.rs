@@ -32,6 +32,7 @@ pub(crate) async fn play(world: &Rc<World>) -> Result<(), Finding> {
             Some(false) => return Err((Violation::Miscounted, format!("the open latch {name} was not set"))),
             None => false,
         };
+
         // A call with an unknown outcome may still take effect, which would spoil the next round.
         if !is_certain {
             name = world.new_name();
@@ -49,6 +50,7 @@ async fn play_round(world: &Rc<World>, name: &str, count: u32) -> Result<bool, F
         begun: Cell::new(0),
         counts_left: RefCell::default(),
     });
+
     let start = |number| {
         let round = Rc::clone(&round);
         spawn_local(async move {
@@ -61,7 +63,9 @@ async fn play_round(world: &Rc<World>, name: &str, count: u32) -> Result<bool, F
             result.unwrap_or_else(|finding| round.world.report(finding));
         })
     };
+
     join_all((0..count + fastrand::u32(1..=4)).map(start)).await;
+
     let mut counts_left = round.counts_left.take();
     counts_left.sort_unstable();
     let is_certain = round.begun.get() == count;
@@ -97,8 +101,10 @@ impl LatchRound {
             Some(after) => timeout(after, call).await.unwrap_or(Ok(None))?,
             None => call.await?,
         };
+
         let Some(end) = end else { return Ok(()) };
         world.count_hold();
+
         let detail = || format!("{end:?} after {} of {} calls", self.begun.get(), self.count);
         match end {
             _ if self.begun.get() < self.count => Err((Violation::LatchOpenedEarly, detail())),

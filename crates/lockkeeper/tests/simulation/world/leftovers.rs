@@ -26,81 +26,114 @@ const TICKET_KEYS: [(&str, Duration); 2] = [
 pub(crate) async fn check(world: &World) -> Result<(), Finding> {
     world.stop_faults();
     let clients = world.clients.take().into_iter().flatten();
-    let clients = Vec::from_iter(clients.filter(|client| !client.link.is_crashed()));
-    let (faults_end, expiry) = {
-        let faults = world.faults();
-        // No client can clean up after a crash, or after a copy of a request that the network has made. A use-by is a
-        // time on the server's clock, so a step back can also let a late request run.
-        let has_orphans = faults.has_crash || faults.has_late_copy || !faults.stepped_back.is_zero();
-        // The servers' clocks do not follow a simulated suspend, so they keep a key that its client knows has expired.
-        let has_orphans = has_orphans || faults.suspended >= LEASE / 2;
-        (faults.end, has_orphans.then(|| ORPHAN_EXPIRY + faults.stepped_back))
-    };
+    let clients: Vec<_> = clients.filter(|client| !client.link.is_crashed()).collect();
+
     for Client { keeper, link, .. } in &clients {
         let stats = keeper.stats();
         if stats.held + stats.waiting > 0 {
             return Err((Violation::Leaked, format!("client {} has {stats:?}", link.number())));
         }
     }
+
     match &world.servers {
-        // Closing only waits for the revocations. A lease would hide a leak, so nothing else is waited for.
-        Servers::Redis(model, _) => {
-            close(world, &clients).await?;
-            sleep(faults_end.saturating_sub(world.now())).await;
-            world.network.wait_until_idle().await;
-            if let Some(expiry) = expiry {
-                sleep(expiry).await;
-                // In Redisson's layout, only the next caller removes expired waiters.
-                if world.scenario.object == Object::FairMutex
-                    && let Ok(guard) = world.observer.fair_mutex(NAMES[0]).try_lock().await
-                {
-                    guard.unlock().await.unwrap();
-                }
-            }
-            expire_stray_tickets(world, model);
-        }
-        // Closing would end the sessions, and hide an entry that one of them has forgotten.
-        Servers::Session(..) => {
-            let (outages_end, has_crash) = {
-                let faults = world.faults();
-                (faults.outages_end, faults.has_crash)
-            };
-            // So would the end of an idle session.
-            let mut anchors = JoinSet::new();
-            for Client { keeper, link, .. } in &clients {
-                let mutex = keeper
-                    .mutex(format!("{ANCHOR}{}", link.number()))
-                    .lease(Lease::renewed(LEASE));
-                anchors.spawn(async move { mutex.lock().await });
-            }
-            sleep(outages_end.saturating_sub(world.now()) + LEASE * 2).await;
-            if world.scenario.is_distant() {
-                // Some heartbeat is always on its way.
-                sleep(faults_end.saturating_sub(world.now()) + LEASE).await;
-            } else {
-                world.network.wait_until_idle().await;
-            }
-            // A session soon removes an entry that it does not know, which would hide a late transaction.
-            if !has_crash {
-                check_no_permanent_data(world)?;
-            }
-            sleep((faults_end + LEASE * 2).saturating_sub(world.now())).await;
-        }
+        Servers::Redis(model, _) => settle_redis(world, model, &clients).await?,
+        Servers::Session(..) => settle_sessions(world, &clients).await?,
     }
+
     let names = world.names.take();
     for name in &names {
-        let found = world.observer.inspect(name).await.unwrap();
-        let is_on_a_node = found
-            .nodes
-            .iter()
-            .any(|node| node.holders.as_ref().is_some_and(|all| !all.is_empty()));
-        if found.is_held() || is_on_a_node || !found.waiting.is_empty() {
-            return Err((Violation::Leaked, format!("{found:?}")));
-        }
+        check_free(world, name).await?;
     }
+
     close(world, &clients).await?;
     remove_declared(world, &names).await?;
     check_no_permanent_data(world)
+}
+
+/// Lets the clean-up on Redis finish.
+///
+/// Closing only waits for the revocations. A lease would hide a leak, so only orphans get the time to expire.
+async fn settle_redis(world: &World, model: &RedisModel, clients: &[Client]) -> Result<(), Finding> {
+    let faults_end = world.faults().end;
+    let orphan_expiry = orphan_expiry(world);
+
+    close(world, clients).await?;
+    sleep(faults_end.saturating_sub(world.now())).await;
+    world.network.wait_until_idle().await;
+
+    if let Some(expiry) = orphan_expiry {
+        sleep(expiry).await;
+
+        // In Redisson's layout, only the next caller removes expired waiters.
+        if world.scenario.object == Object::FairMutex
+            && let Ok(guard) = world.observer.fair_mutex(NAMES[0]).try_lock().await
+        {
+            guard.unlock().await.unwrap();
+        }
+    }
+
+    expire_stray_tickets(world, model);
+    Ok(())
+}
+
+/// How long Redis may keep what the faults have left without a client to clean it up, if they can have.
+fn orphan_expiry(world: &World) -> Option<Duration> {
+    let faults = world.faults();
+
+    // No client can clean up after a crash, or after a copy of a request that the network has made. A use-by is a
+    // time on the server's clock, so a step back can also let a late request run.
+    let has_orphans = faults.has_crash || faults.has_late_copy || !faults.stepped_back.is_zero();
+    // The servers' clocks do not follow a simulated suspend, so they keep a key that its client knows has expired.
+    let has_orphans = has_orphans || faults.suspended >= LEASE / 2;
+
+    has_orphans.then(|| ORPHAN_EXPIRY + faults.stepped_back)
+}
+
+/// Lets the clean-up on a store with sessions finish, while the sessions stay open.
+///
+/// Closing a keeper, or the end of its idle session, would hide an entry that it has forgotten.
+async fn settle_sessions(world: &World, clients: &[Client]) -> Result<(), Finding> {
+    let faults_end = world.faults().end;
+    let outages_end = world.faults().outages_end;
+    let has_crash = world.faults().has_crash;
+
+    let mut anchors = JoinSet::new();
+    for Client { keeper, link, .. } in clients {
+        let mutex = keeper
+            .mutex(format!("{ANCHOR}{}", link.number()))
+            .lease(Lease::renewed(LEASE));
+        anchors.spawn(async move { mutex.lock().await });
+    }
+
+    sleep(outages_end.saturating_sub(world.now()) + LEASE * 2).await;
+    if world.scenario.is_distant() {
+        // Some heartbeat is always on its way.
+        sleep(faults_end.saturating_sub(world.now()) + LEASE).await;
+    } else {
+        world.network.wait_until_idle().await;
+    }
+
+    // A session soon removes an entry that it does not know, which would hide a late transaction.
+    if !has_crash {
+        check_no_permanent_data(world)?;
+    }
+
+    sleep((faults_end + LEASE * 2).saturating_sub(world.now())).await;
+    Ok(())
+}
+
+/// Checks that a name has no holder, not even on one node, and no waiter.
+async fn check_free(world: &World, name: &str) -> Result<(), Finding> {
+    let found = world.observer.inspect(name).await.unwrap();
+    let is_on_a_node = found
+        .nodes
+        .iter()
+        .any(|node| node.holders.as_ref().is_some_and(|all| !all.is_empty()));
+
+    if found.is_held() || is_on_a_node || !found.waiting.is_empty() {
+        return Err((Violation::Leaked, format!("{found:?}")));
+    }
+    Ok(())
 }
 
 /// A ticket is returned with a single request, so a fault or an overtaken acquire can leave it to its TTL.
@@ -163,6 +196,7 @@ async fn remove_declared(world: &World, names: &[String]) -> Result<(), Finding>
         }
         _ => None,
     };
+
     match available {
         Some(available) if available != i64::from(PERMITS) => Err((
             Violation::Miscounted,

@@ -35,15 +35,18 @@ mod state;
 mod stores;
 mod turn;
 
+use std::rc::Rc;
+
 use lockkeeper::Error;
 use lockkeeper_testkit::repetitions;
 
 pub(crate) use self::guard::Guard;
 pub(crate) use self::run::in_virtual_time;
-use self::run::{run, run_with};
+use self::run::{Trace, run, run_with};
 use self::scenario::Scenario;
 pub(crate) use self::scenario::{Object, Store};
 use self::soak::{Extent, soak, survive};
+use self::state::World;
 pub(crate) use self::stores::Servers;
 pub(crate) use self::turn::{Turn, Wait};
 
@@ -75,10 +78,11 @@ fn survives_many_random_faults((store, object): (Store, Object)) {
 fn a_seed_replays_a_run_exactly((store, extent): (Store, Extent)) {
     let seed = lockkeeper_testkit::first_seed();
     for (_, object) in extent.of(seed, subjects().filter(|subject| subject.0 == store)) {
-        let trace = move || run(seed, true, || Scenario::random(store, object)).trace;
+        let trace = move || run(seed, Trace::On, || Scenario::random(store, object)).trace;
         // Another thread has other addresses, and its own state of every random generator.
         let first = trace();
         let second = std::thread::spawn(trace).join().unwrap();
+
         assert!(first.len() > 50, "{object:?} has hardly a trace: {first:?}");
         let difference = first.iter().zip(&second).find(|(one, other)| one != other);
         assert_eq!(difference, None, "{object:?} with LOCKKEEPER_SEED={seed}");
@@ -104,25 +108,23 @@ fn a_slow_leave_from_a_barrier_is_no_violation() {
 #[test(model = Store::ALL)]
 fn every_object_that_is_left_out_is_unsupported(store: Store) {
     for object in Object::ALL.into_iter().filter(|object| !object.is_supported_on(store)) {
-        let outcome = run_with(
-            0,
-            false,
-            || Scenario::new(store, Object::Mutex),
-            async |world| {
-                let keeper = &world.observer;
-                let turn = Turn::working(std::time::Duration::ZERO);
-                let error = match object {
-                    Object::Latch => keeper.latch("a").count().await.err(),
-                    Object::Barrier => keeper.barrier("a", 1).wait().await.err(),
-                    _ => Guard::acquire(keeper, store, object, &turn).await.err(),
-                };
-                assert!(
-                    matches!(error, Some(Error::Unsupported { .. })),
-                    "{object:?}: {error:?}"
-                );
-                Ok(())
-            },
-        );
+        let call = async |world: &Rc<World>| {
+            let keeper = &world.observer;
+            let turn = Turn::working(std::time::Duration::ZERO);
+            let error = match object {
+                Object::Latch => keeper.latch("a").count().await.err(),
+                Object::Barrier => keeper.barrier("a", 1).wait().await.err(),
+                _ => Guard::acquire(keeper, store, object, &turn).await.err(),
+            };
+
+            assert!(
+                matches!(error, Some(Error::Unsupported { .. })),
+                "{object:?}: {error:?}"
+            );
+            Ok(())
+        };
+
+        let outcome = run_with(0, Trace::Off, || Scenario::new(store, Object::Mutex), call);
         assert_eq!(outcome.finding, None);
     }
 }

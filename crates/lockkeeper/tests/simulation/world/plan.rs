@@ -82,6 +82,7 @@ impl Mishap {
             ]))
         };
         let outage = || ms(one_of([fastrand::u64(1..600), fastrand::u64(600..3_500), 5_000]));
+
         Self::Call(match fastrand::u8(..21) {
             0..=2 => Fault::Lose,
             3..=5 => Fault::LoseReply,
@@ -105,6 +106,7 @@ impl Mishap {
         let forward = || Self::ClockForward(one_of(CLOCK_STEPS));
         // These objects are nothing but their data.
         let is_data = matches!(object, Object::CountingSemaphore | Object::Latch | Object::Barrier);
+
         match (store, fastrand::u8(..5)) {
             (_, 4) => || Self::Suspend(ms(fastrand::u64(..4_000))),
             (Store::Redis | Store::Quorum, 0) if !is_data => || Self::DataLoss,
@@ -136,13 +138,17 @@ pub(crate) struct Plan(VecDeque<PlannedMishap>);
 impl Plan {
     /// Mishaps for the calls with these numbers, which must rise.
     pub(crate) fn at(mishaps: impl IntoIterator<Item = (usize, Mishap)>) -> Self {
-        let mut next = 0;
-        let plan = |(number, mishap)| PlannedMishap {
-            not_before: Duration::ZERO,
-            skip: number - std::mem::replace(&mut next, number + 1),
-            mishap,
-        };
-        Self(mishaps.into_iter().map(plan).collect())
+        let mut plan = VecDeque::new();
+        let mut next_call = 0;
+        for (number, mishap) in mishaps {
+            plan.push_back(PlannedMishap {
+                not_before: Duration::ZERO,
+                skip: number - next_call,
+                mishap,
+            });
+            next_call = number + 1;
+        }
+        Self(plan)
     }
 
     /// One to three waves of mishaps. A later wave may strike while the clients recover from an earlier one.
@@ -150,12 +156,14 @@ impl Plan {
         let of_a_machine = Mishap::of_a_machine(store, object);
         let mut plan = VecDeque::new();
         let mut not_before = Duration::ZERO;
+
         // A counting semaphore is not crash safe.
         let mut crashes_left = if object == Object::CountingSemaphore {
             0
         } else {
             MAX_CRASHES
         };
+
         for _ in 0..fastrand::u8(1..=3) {
             let (length, max_gap) = one_of([(fastrand::u8(1..7), 3), (fastrand::u8(4..20), 12)]);
             for number in 0..length {
@@ -164,23 +172,28 @@ impl Plan {
                 } else {
                     Mishap::of_the_network()
                 };
+
                 // No client knows of a late copy that the network has made, and no lease would return its permits.
                 if object == Object::CountingSemaphore && matches!(mishap, Mishap::Call(Fault::Repeat(_))) {
                     mishap = Mishap::Call(Fault::Repeat(Duration::ZERO));
                 }
+
                 if mishap == Mishap::Call(Fault::Crash) {
                     match crashes_left.checked_sub(1) {
                         Some(left) => crashes_left = left,
                         None => mishap = Mishap::Call(Fault::Lose),
                     }
                 }
-                let skip = fastrand::usize(..if number == 0 { 80 } else { max_gap });
+
+                let max_skip = if number == 0 { 80 } else { max_gap };
+                let skip = fastrand::usize(..max_skip);
                 plan.push_back(PlannedMishap {
                     not_before,
                     skip,
                     mishap,
                 });
             }
+
             not_before += ms(one_of([0, fastrand::u64(..1_000), fastrand::u64(..5_500)]));
         }
         Self(plan)

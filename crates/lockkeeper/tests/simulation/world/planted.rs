@@ -9,7 +9,7 @@ use super::checker::Violation;
 use super::exhaustive::{long_hold, partitions_after_slow_replies};
 use super::guard::{NAMES, check_failed_upgrade};
 use super::plan::{Mishap, Plan};
-use super::run::run;
+use super::run::{Trace, run};
 use super::scenario::{Defect, LEASE, Meddler, Object, Scenario, Store};
 
 const MAX_RUNS: u64 = 2_000;
@@ -18,7 +18,7 @@ const MAX_RUNS: u64 = 2_000;
 const MAX_CALLS: usize = 60;
 
 fn is_found(violation: Violation, scenario: impl Fn() -> Scenario) -> bool {
-    (0..MAX_RUNS).any(|seed| run(seed, false, &scenario).violation() == Some(violation))
+    (0..MAX_RUNS).any(|seed| run(seed, Trace::Off, &scenario).violation() == Some(violation))
 }
 
 fn with_defect(store: Store, object: Object, defect: Defect) -> Scenario {
@@ -37,7 +37,7 @@ fn is_found_by(plans: impl Iterator<Item = Plan>, violation: Violation, store: S
     };
     plans
         .map(scenario)
-        .any(|scenario| run(0, false, || scenario).violation() == Some(violation))
+        .any(|scenario| run(0, Trace::Off, || scenario).violation() == Some(violation))
 }
 
 /// Each request in turn arrives after the run has ended.
@@ -48,13 +48,8 @@ fn late_requests() -> impl Iterator<Item = Plan> {
 #[test]
 fn a_deadline_that_counts_from_the_answer_is_found() {
     let plans = partitions_after_slow_replies(MAX_CALLS);
-    let defect = RedisDefect::CountsFromTheAnswer;
-    assert!(is_found_by(
-        plans,
-        Violation::TwoHolders,
-        Store::Redis,
-        Defect::Redis(defect)
-    ));
+    let defect = Defect::Redis(RedisDefect::CountsFromTheAnswer);
+    assert!(is_found_by(plans, Violation::TwoHolders, Store::Redis, defect));
 }
 
 #[test]
@@ -79,41 +74,29 @@ fn a_settle_that_does_nothing_is_found() {
 #[test]
 fn waiting_for_signals_alone_is_found() {
     let defect = Defect::Redis(RedisDefect::OmitsTimeLeft);
-    assert!(is_found(Violation::StillWaiting, || with_defect(
-        Store::Redis,
-        Object::RedissonFencedMutex,
-        defect
-    )));
+    let scenario = || with_defect(Store::Redis, Object::RedissonFencedMutex, defect);
+    assert!(is_found(Violation::StillWaiting, scenario));
 }
 
 #[test]
 fn entries_that_outlive_their_session_are_found() {
     let defect = Defect::Session(SessionDefect::EntriesOutliveTheirSession);
-    assert!(is_found(Violation::StillWaiting, || with_defect(
-        Store::ZooKeeper,
-        Object::Mutex,
-        defect
-    )));
+    let scenario = || with_defect(Store::ZooKeeper, Object::Mutex, defect);
+    assert!(is_found(Violation::StillWaiting, scenario));
 }
 
 #[test]
 fn a_server_that_forgets_its_tokens_is_found() {
     let defect = Defect::Redis(RedisDefect::ForgetsTokens);
-    assert!(is_found(Violation::TokenFell, || with_defect(
-        Store::Redis,
-        Object::Mutex,
-        defect
-    )));
+    let scenario = || with_defect(Store::Redis, Object::Mutex, defect);
+    assert!(is_found(Violation::TokenFell, scenario));
 }
 
 #[test]
 fn falling_tokens_of_a_session_store_are_found() {
     let defect = Defect::Session(SessionDefect::TokensFall);
-    assert!(is_found(Violation::TokenFell, || with_defect(
-        Store::Etcd,
-        Object::Mutex,
-        defect
-    )));
+    let scenario = || with_defect(Store::Etcd, Object::Mutex, defect);
+    assert!(is_found(Violation::TokenFell, scenario));
 }
 
 #[test(paused)]
@@ -165,6 +148,7 @@ impl Meddling {
         Self::Panics,
     ];
 
+    /// The object of the run, the violation that must be found, and what causes it.
     fn plot(self) -> (Object, Violation, Meddler) {
         let count_down: Meddler = |keeper| async { drop(keeper.latch(NAMES[0]).count_down().await) }.boxed_local();
         match self {
@@ -207,9 +191,11 @@ impl Meddling {
 #[test(model = Meddling::ALL)]
 fn a_meddler_is_found(meddling: Meddling) {
     let (object, violation, meddler) = meddling.plot();
-    assert!(is_found(violation, || Scenario {
+    let scenario = || Scenario {
         plan: Plan::default(),
         meddler: Some(meddler),
         ..Scenario::random(Store::Redis, object)
-    }));
+    };
+
+    assert!(is_found(violation, scenario));
 }

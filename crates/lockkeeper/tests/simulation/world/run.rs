@@ -35,6 +35,13 @@ impl Outcome {
     }
 }
 
+/// Whether a run records its events, which costs time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Trace {
+    Off,
+    On,
+}
+
 thread_local! {
     static PANICS: Cell<u64> = const { Cell::new(0) };
 }
@@ -53,8 +60,8 @@ fn panics() -> u64 {
 }
 
 /// Runs the usual callers of the scenario's object. The seed also decides what `scenario` draws.
-pub(crate) fn run(seed: u64, is_traced: bool, scenario: impl FnOnce() -> Scenario) -> Outcome {
-    run_with(seed, is_traced, scenario, async |world| match world.scenario.object {
+pub(crate) fn run(seed: u64, trace: Trace, scenario: impl FnOnce() -> Scenario) -> Outcome {
+    run_with(seed, trace, scenario, async |world| match world.scenario.object {
         Object::Latch => latch::play(world).await,
         Object::Barrier => barrier::play(world).await,
         _ => holds::play(world).await,
@@ -63,20 +70,22 @@ pub(crate) fn run(seed: u64, is_traced: bool, scenario: impl FnOnce() -> Scenari
 
 pub(crate) fn run_with(
     seed: u64,
-    is_traced: bool,
+    trace: Trace,
     scenario: impl FnOnce() -> Scenario,
     play: impl AsyncFnOnce(&Rc<World>) -> Result<(), Finding>,
 ) -> Outcome {
     let _seeded = simulation::seed(seed);
     let panics_before = panics();
+
     in_virtual_time(async {
-        let world = Rc::new(World::new(scenario(), is_traced));
+        let world = Rc::new(World::new(scenario(), trace));
         let mut calls = 0;
         let played = async {
             play(&world).await?;
             calls = world.faults().calls;
             leftovers::check(&world).await
         };
+
         tokio::select! {
             biased;
             _ = world.finding.wait() => {}
@@ -84,6 +93,7 @@ pub(crate) fn run_with(
             () = meddle(&world) => unreachable!("a meddler never ends"),
             result = played => result.unwrap_or_else(|finding| world.report(finding)),
         }
+
         let panicked = (panics() > panics_before).then(|| (Violation::Panicked, "see the message above".to_owned()));
         let faults = world.faults().struck;
         Outcome {

@@ -104,6 +104,7 @@ impl Object {
 /// A planted fault: something that a client does again and again, unknown to the checks.
 pub(crate) type Meddler = fn(&Keeper) -> LocalBoxFuture<'_, ()>;
 
+/// Chooses a turn by the client, the caller within that client, and the number of the turn. `None` ends the caller.
 type Script = fn(usize, usize, usize) -> Option<Turn>;
 
 #[derive(Clone, Debug)]
@@ -113,8 +114,6 @@ pub(crate) struct Scenario {
     pub(crate) plan: Plan,
     pub(crate) clients: usize,
     pub(crate) callers_per_client: usize,
-    /// The turns of each caller, by its client, its number there, and the number of the turn.
-    ///
     /// Without a script, turns are random. They go on until every caller has been served after the last fault.
     pub(crate) script: Option<Script>,
     /// The one-way latencies of the clients. The list repeats if it is too short.
@@ -172,11 +171,12 @@ impl Scenario {
         let mut scenario = Self {
             clients: fastrand::usize(2..=4),
             callers_per_client: fastrand::usize(1..=3),
-            latencies: Vec::from_iter((0..4).map(|_| ms(fastrand::u64(1..=max_latency)))),
+            latencies: (0..4).map(|_| ms(fastrand::u64(1..=max_latency))).collect(),
             max_jitter_ms: one_of([1, 1, 25]),
             handoff_time: one_of([None, Some(ms(8))]),
             ..Self::new(store, object)
         };
+
         if fastrand::u8(..10) > 0 {
             scenario.plan = Plan::random(store, object);
         }

@@ -7,10 +7,10 @@ use lockkeeper::{Keeper, Lease, MultiLock, Mutex};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::run::run_with;
+use super::run::{Trace, run_with};
 use super::scenario::{LEASE, Object, Scenario, Store, ms};
 use super::soak::soak;
-use super::state::PROGRESS_BOUND;
+use super::state::{PROGRESS_BOUND, World};
 
 const SESSION_STORES: [Store; 3] = [Store::Etcd, Store::ZooKeeper, Store::Postgres];
 
@@ -38,7 +38,26 @@ struct Served {
     remaining: Duration,
 }
 
-/// Checks that the set and all rivals are served, each time within the simulation's `PROGRESS_BOUND`.
+impl Rival {
+    fn start(self, world: &Rc<World>, load: &mut JoinSet<()>) {
+        let world = Rc::clone(world);
+        let client = world.client(self.place);
+        let mutex = (self.mutex)(&client.keeper, &self.name).lease(Lease::renewed(LEASE));
+
+        load.spawn_local(async move {
+            loop {
+                sleep(self.pause.mul_f64(2.0 * fastrand::f64())).await;
+                let _guard = match world.within_bound(&client, "acquiring one name", mutex.lock()).await {
+                    Ok(guard) => guard.unwrap(),
+                    Err(finding) => return world.report(finding),
+                };
+                sleep(self.work).await;
+            }
+        });
+    }
+}
+
+/// Acquires the set three times beside the rivals. Asserts that all are served within the `PROGRESS_BOUND`.
 fn serve(store: Store, latency: Duration, rivals: Vec<Rival>, set: impl Fn(&Keeper) -> MultiLock) -> Served {
     let scenario = Scenario {
         clients: rivals.iter().map(|rival| rival.place + 1).max().unwrap(),
@@ -47,43 +66,33 @@ fn serve(store: Store, latency: Duration, rivals: Vec<Rival>, set: impl Fn(&Keep
     };
     let mut waited = Duration::ZERO;
     let mut remaining = Duration::MAX;
-    let outcome = run_with(
-        0,
-        false,
-        || scenario,
-        async |world| {
-            let mut load = JoinSet::new();
-            for rival in rivals {
-                let (world, client) = (Rc::clone(world), world.client(rival.place));
-                let mutex = (rival.mutex)(&client.keeper, &rival.name).lease(Lease::renewed(LEASE));
-                load.spawn_local(async move {
-                    loop {
-                        sleep(rival.pause.mul_f64(2.0 * fastrand::f64())).await;
-                        let _guard = match world.within_bound(&client, "acquiring one name", mutex.lock()).await {
-                            Ok(guard) => guard.unwrap(),
-                            Err(finding) => return world.report(finding),
-                        };
-                        sleep(rival.work).await;
-                    }
-                });
-            }
-            let client = world.client(0);
-            for _ in 0..3 {
-                sleep(ms(2_000)).await;
-                let set = set(&client.keeper);
-                let called = world.now();
-                let guard = world
-                    .within_bound(&client, "acquiring the set", set.lock())
-                    .await?
-                    .unwrap();
-                waited = waited.max(world.now() - called);
-                remaining = remaining.min(guard.remaining());
-                guard.unlock().await.unwrap();
-            }
-            load.shutdown().await;
-            Ok(())
-        },
-    );
+
+    let play = async |world: &Rc<World>| {
+        let mut load = JoinSet::new();
+        for rival in rivals {
+            rival.start(world, &mut load);
+        }
+
+        let client = world.client(0);
+        for _ in 0..3 {
+            sleep(ms(2_000)).await;
+            let set = set(&client.keeper);
+            let called = world.now();
+            let guard = world
+                .within_bound(&client, "acquiring the set", set.lock())
+                .await?
+                .unwrap();
+
+            waited = waited.max(world.now() - called);
+            remaining = remaining.min(guard.remaining());
+            guard.unlock().await.unwrap();
+        }
+
+        load.shutdown().await;
+        Ok(())
+    };
+
+    let outcome = run_with(0, Trace::Off, || scenario, play);
     assert_eq!(outcome.finding, None);
     Served { waited, remaining }
 }
@@ -101,9 +110,11 @@ fn many_names_are_served_if_each_is_busy_a_quarter_of_the_time((store, count): (
         work: ms(500),
         pause: ms(1_500),
     };
+
     let served = serve(store, ms(1), names().map(rival).collect(), |keeper| {
         keeper.multi_lock(names())
     });
+
     // Twice the time in which a quarter of the names could each finish one whole turn.
     assert!(served.waited <= ms(500) * count / 4 * 2, "{served:?}");
 }
@@ -159,12 +170,17 @@ fn sets_survive_random_faults_on_a_distant_store((store, object): (Store, Object
 #[test(model = [Store::Redis, Store::Etcd].into_iter().flat_map(|store| [(store, true), (store, false)]))]
 fn a_long_wait_spends_at_most_a_tenth_of_a_fixed_lease_or_max_hold((store, is_fixed): (Store, bool)) {
     const LIFETIME: Duration = ms(1_000);
-    let set = |keeper: &Keeper| match is_fixed {
-        true => a_and_b(keeper).lease(Lease::fixed(LIFETIME)).margin(ms(20)),
-        false => a_and_b(keeper).max_hold(LIFETIME),
+    let set = |keeper: &Keeper| {
+        if is_fixed {
+            a_and_b(keeper).lease(Lease::fixed(LIFETIME)).margin(ms(20))
+        } else {
+            a_and_b(keeper).max_hold(LIFETIME)
+        }
     };
+
     // A lease is also shortened by its margin and the allowance for drift.
     let reserved = if is_fixed { ms(20 + 12) } else { Duration::ZERO };
+
     let remaining = serve(store, ms(1), queues(4, ms(1_000), FAIR), set).remaining;
     assert!(remaining >= LIFETIME - LIFETIME / 10 - reserved, "{remaining:?}");
 }
@@ -173,12 +189,14 @@ fn a_long_wait_spends_at_most_a_tenth_of_a_fixed_lease_or_max_hold((store, is_fi
 #[test(model = [Store::Redis, Store::Etcd])]
 fn readers_writers_and_permits_are_refreshed_too(store: Store) {
     let set = |keeper: &Keeper| {
-        let set = a_and_b(keeper).read(keeper.rwlock("0")).write(keeper.rwlock("1"));
+        let mut set = a_and_b(keeper).read(keeper.rwlock("0")).write(keeper.rwlock("1"));
         // The randomized simulation would report the counter of a semaphore on Redis as a leak.
-        let permit = (store != Store::Redis).then(|| keeper.semaphore("2").permits(2));
-        let set = permit.into_iter().fold(set, MultiLock::permit);
+        if store != Store::Redis {
+            set = set.permit(keeper.semaphore("2").permits(2));
+        }
         set.lease(Lease::fixed(ms(1_000))).margin(ms(20))
     };
+
     let remaining = serve(store, ms(1), queues(3, ms(1_000), FAIR), set).remaining;
     assert!(remaining >= ms(900 - 20 - 12), "{remaining:?}");
 }
@@ -189,9 +207,10 @@ fn ten_free_names_take_as_many_round_trips_as_one(store: Store) {
         latencies: vec![ms(20)],
         ..Scenario::new(store, Object::MultiMutex)
     };
-    let outcome = run_with(0, false, scenario, async |world| {
+
+    let outcome = run_with(0, Trace::Off, scenario, async |world| {
         let keeper = world.client(0).keeper;
-        let times = async |count: usize| {
+        let round_trips = async |count: usize| {
             let set = keeper.multi_lock((0..count).map(|name| format!("{count}:{name}")));
             let began = world.now();
             let guard = set.lock().await.unwrap();
@@ -200,16 +219,18 @@ fn ten_free_names_take_as_many_round_trips_as_one(store: Store) {
             // Rounding down hides the network's jitter.
             [locked - began, world.now() - locked].map(|time| time.as_millis() / 40)
         };
+
         // The first call connects.
-        times(2).await;
+        round_trips(2).await;
         // A quorum needs a second round for a name whose nodes chose different tokens.
         let to_lock = if store == Store::Quorum { 2 } else { 1 };
-        let [one, ten] = [times(1).await, times(10).await];
-        assert!(
-            [one, ten].iter().all(|&[lock, unlock]| lock <= to_lock && unlock == 1),
-            "{one:?} {ten:?}"
-        );
+        for count in [1, 10] {
+            let [lock, unlock] = round_trips(count).await;
+            assert!(lock <= to_lock, "{lock} for {count} names");
+            assert_eq!(unlock, 1, "for {count} names");
+        }
         Ok(())
     });
+
     assert_eq!(outcome.finding, None);
 }

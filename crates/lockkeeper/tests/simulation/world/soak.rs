@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lockkeeper_testkit::{first_seed, is_thorough, run_length, setting};
 
-use super::run::{Outcome, run};
+use super::run::{Outcome, Trace, run};
 use super::scenario::Scenario;
 
 /// How much of a list of cases a test runs.
@@ -17,7 +17,7 @@ pub(crate) enum Extent {
 
 impl Extent {
     pub(crate) fn of<T>(self, seed: u64, cases: impl Iterator<Item = T>) -> Vec<T> {
-        let mut cases = Vec::from_iter(cases);
+        let mut cases: Vec<_> = cases.collect();
         if matches!(self, Self::Sample) {
             fastrand::Rng::with_seed(seed).shuffle(&mut cases);
             let one_in = if is_thorough() { 7 } else { 35 };
@@ -34,15 +34,19 @@ const TRACE_TAIL: usize = 60;
 pub(crate) fn survive(seed: u64, scenario: impl Fn() -> Scenario) -> Outcome {
     let folder = std::env::var_os("LOCKKEEPER_SAVE_TRACES");
     let thread = std::thread::current();
-    let outcome = run(seed, folder.is_some(), &scenario);
+    let tracing = if folder.is_some() { Trace::On } else { Trace::Off };
+    let outcome = run(seed, tracing, &scenario);
+
     if let Some(folder) = folder {
         let file = format!("{}-{seed}", thread.name().unwrap_or_default().replace("::", "-"));
         std::fs::write(std::path::Path::new(&folder).join(file), outcome.trace.join("\n")).unwrap();
     }
+
     let Some((violation, detail)) = &outcome.finding else {
         return outcome;
     };
-    let trace = run(seed, true, &scenario).trace;
+
+    let trace = run(seed, Trace::On, &scenario).trace;
     let shown = setting("LOCKKEEPER_TRACE").map_or(TRACE_TAIL, |lines| lines.try_into().unwrap());
     panic!(
         "{}\n\n{:?}\n\n{violation:?} {detail}\n\nReplay this run with:\n\
@@ -58,15 +62,19 @@ pub(crate) fn survive(seed: u64, scenario: impl Fn() -> Scenario) -> Outcome {
 pub(crate) fn soak(holds: u64, scenario: impl Fn() -> Scenario) {
     let wanted = run_length("LOCKKEEPER_HOLDS", holds);
     let first = first_seed();
+
     let mut runs = 0;
     let mut holds = 0;
     let mut faults = 0;
     let mut longest_wait = Duration::ZERO;
     while holds < wanted && runs < wanted {
         let outcome = survive(first.wrapping_add(runs), &scenario);
-        (runs, holds, faults) = (runs + 1, holds + outcome.holds, faults + outcome.faults);
+        runs += 1;
+        holds += outcome.holds;
+        faults += outcome.faults;
         longest_wait = longest_wait.max(outcome.longest_wait);
     }
+
     assert!(holds >= wanted, "{runs} runs had only {holds} holds");
     note!("seed {first}: {runs} runs, {holds} holds, {faults} faults, longest wait {longest_wait:?}");
 }

@@ -1,7 +1,7 @@
 //! A client with a high latency must get the lock, although a client with a low latency keeps acquiring it.
 
 use super::checker::Finding;
-use super::run::run;
+use super::run::{Trace, run};
 use super::scenario::{Object, Scenario, Store, ms};
 use super::turn::Turn;
 
@@ -17,22 +17,26 @@ fn single_locks() -> impl Iterator<Item = (Store, Object)> {
 fn far_client_beside_a_near_one(store: Store, object: Object) -> Option<Finding> {
     let script = |client, caller, number| {
         let turn = Turn::working(ms(400));
-        match client {
-            1 => (caller == 0 && number == 0).then_some(Turn {
+        let is_far = client == 1;
+        if is_far {
+            (caller == 0 && number == 0).then_some(Turn {
                 pause: ms(1_000),
                 ..turn
-            }),
-            _ => (number < 28).then_some(turn),
+            })
+        } else {
+            (number < 28).then_some(turn)
         }
     };
+
     let scenario = Scenario {
         latencies: vec![ms(1), ms(20)],
         clients: 2,
         script: Some(script),
         ..Scenario::new(store, object)
     };
+
     // A recheck may fall into the moment in which the lock is free.
-    (0..3).find_map(|seed| run(seed, false, || scenario.clone()).finding)
+    (0..3).find_map(|seed| run(seed, Trace::Off, || scenario.clone()).finding)
 }
 
 #[test(model = single_locks())]

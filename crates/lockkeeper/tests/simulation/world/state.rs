@@ -13,6 +13,7 @@ use tokio::time::sleep;
 use super::checker::{Checker, Finding, Violation};
 use super::guard::NAMES;
 use super::plan::{Mishap, Plan};
+use super::run::Trace;
 use super::scenario::{LEASE, NEVER, Scenario, ms, one_of};
 use super::stores::{Servers, Victims};
 use crate::fixture::RECHECK;
@@ -95,6 +96,27 @@ impl FaultRecord {
             self.delayed_acquires.push((call.clone(), call.at + delay));
         }
     }
+
+    fn note_mishap(&mut self, call: &Call, mishap: Mishap) {
+        self.struck += 1;
+        self.last_struck = Some(call.at);
+        self.has_crash |= mishap == Mishap::Call(Fault::Crash);
+        self.has_late_copy |= matches!(mishap, Mishap::Call(Fault::Repeat(after)) if !after.is_zero());
+        match mishap {
+            Mishap::ClockBack(step) => self.stepped_back += step,
+            Mishap::Suspend(length) => self.suspended += length,
+            _ => {}
+        }
+
+        // Each key lives longer by all steps back.
+        self.end = self.end.max(call.at + mishap.duration().max(self.stepped_back));
+        if !matches!(mishap, Mishap::Call(Fault::DelayRequest(_) | Fault::Repeat(_))) {
+            self.outages_end = self.outages_end.max(call.at + mishap.duration());
+        }
+        if call.kind == CallKind::Signal || mishap.may_hide_a_change() {
+            self.rechecked = self.end + RECHECK;
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -121,11 +143,13 @@ pub(crate) struct World {
 }
 
 impl World {
-    pub(crate) fn new(scenario: Scenario, is_traced: bool) -> Self {
+    pub(crate) fn new(scenario: Scenario, trace: Trace) -> Self {
+        let is_traced = trace == Trace::On;
         let network = Network::new();
         network.keep_log(is_traced);
         let servers = Servers::new(&network, &scenario);
         let plan = scenario.plan.clone();
+
         Self {
             observer: servers.keeper(&network.link(), Keeper::builder()),
             clients: RefCell::new(vec![None; scenario.clients]),
@@ -161,6 +185,7 @@ impl World {
             if let Some(time) = self.scenario.handoff_time {
                 builder = builder.handoff_budget(time, 4_000);
             }
+
             let link = self.network.link();
             link.set_latency(self.scenario.latencies[place % self.scenario.latencies.len()]);
             let keeper = self.servers.keeper(&link, builder);
@@ -196,12 +221,14 @@ impl World {
         let (sender, mut mishaps) = mpsc::unbounded_channel();
         let max_jitter_ms = self.scenario.max_jitter_ms;
         let has_jitter = self.scenario.script.is_none() || max_jitter_ms > 1;
+
         self.network.choose(move |call| {
             let mut faults = faults.lock().unwrap();
             // The first link is the observer's.
             if call.link == 0 {
                 return None;
             }
+
             faults.calls += 1;
             let Some(mishap) = faults.plan.strikes(call.at) else {
                 // Without jitter, the same client would win every race.
@@ -209,22 +236,8 @@ impl World {
                 faults.note_jitter(call, delay);
                 return delay.map(Fault::DelayRequest);
             };
-            (faults.struck, faults.last_struck) = (faults.struck + 1, Some(call.at));
-            faults.has_crash |= mishap == Mishap::Call(Fault::Crash);
-            faults.has_late_copy |= matches!(mishap, Mishap::Call(Fault::Repeat(after)) if !after.is_zero());
-            match mishap {
-                Mishap::ClockBack(step) => faults.stepped_back += step,
-                Mishap::Suspend(length) => faults.suspended += length,
-                _ => {}
-            }
-            // Each key lives longer by all steps back.
-            faults.end = faults.end.max(call.at + mishap.duration().max(faults.stepped_back));
-            if !matches!(mishap, Mishap::Call(Fault::DelayRequest(_) | Fault::Repeat(_))) {
-                faults.outages_end = faults.outages_end.max(call.at + mishap.duration());
-            }
-            if call.kind == CallKind::Signal || mishap.may_hide_a_change() {
-                faults.rechecked = faults.end + RECHECK;
-            }
+
+            faults.note_mishap(call, mishap);
             match mishap {
                 Mishap::Call(fault) => return Some(fault),
                 // A server may be sending this call, so it cannot be changed here.
@@ -232,25 +245,33 @@ impl World {
             }
             None
         });
+
         while let Some((mishap, link, node)) = mishaps.recv().await {
-            let clients = self.clients.borrow();
-            let Some(client) = clients.iter().flatten().find(|client| client.link.number() == link) else {
-                continue;
-            };
-            self.note(client, format_args!("meets {mishap:?} on node {node}"));
-            if let Mishap::Suspend(length) = mishap {
-                // A late heartbeat may still extend a session whose holders have not looked at their deadlines.
-                if matches!(self.servers, Servers::Redis(..)) {
-                    self.checker.before_suspend(&client.link, length);
-                }
-                client.clock.put_forward(length);
-                continue;
+            self.strike(mishap, link, node);
+        }
+    }
+
+    /// Lets a mishap happen to the client on `link`, or to the server `node` that it has called.
+    fn strike(&self, mishap: Mishap, link: usize, node: usize) {
+        let clients = self.clients.borrow();
+        let Some(client) = clients.iter().flatten().find(|client| client.link.number() == link) else {
+            return;
+        };
+        self.note(client, format_args!("meets {mishap:?} on node {node}"));
+
+        if let Mishap::Suspend(length) = mishap {
+            // A late heartbeat may still extend a session whose holders have not looked at their deadlines.
+            if matches!(self.servers, Servers::Redis(..)) {
+                self.checker.before_suspend(&client.link, length);
             }
-            match self.servers.suffer(mishap, &client.link, node) {
-                Victims::Nobody => {}
-                Victims::Client => self.checker.excuse(Some(link), self.now()),
-                Victims::All => self.checker.excuse(None, self.now()),
-            }
+            client.clock.put_forward(length);
+            return;
+        }
+
+        match self.servers.suffer(mishap, &client.link, node) {
+            Victims::Nobody => {}
+            Victims::Client => self.checker.excuse(Some(link), self.now()),
+            Victims::All => self.checker.excuse(None, self.now()),
         }
     }
 
@@ -311,12 +332,14 @@ impl World {
                 .max(self.delayed_until.get());
             self.now().saturating_sub(undisturbed_from)
         };
+
         let overdue = async {
             let bound = PROGRESS_BOUND * self.scenario.slowness();
             while waited() < bound {
                 sleep(bound - waited()).await;
             }
         };
+
         tokio::select! {
             biased;
             // This is first, because its timer must not rescue a future that has lost its waker.

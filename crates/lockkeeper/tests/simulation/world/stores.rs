@@ -43,6 +43,7 @@ impl Servers {
             response_timeout,
             ..ModelOptions::default()
         };
+
         let servers = match scenario.store {
             Store::Redis => Self::Redis(RedisModel::new(network), options),
             Store::Quorum => {
@@ -53,6 +54,7 @@ impl Servers {
             Store::ZooKeeper => sessions(Flavour::ZooKeeper),
             Store::Postgres => sessions(Flavour::Postgres),
         };
+
         match (&servers, scenario.defect) {
             (Self::Redis(model, _), Some(Defect::Redis(defect))) => model.plant(defect),
             (Self::Session(model, _), Some(Defect::Session(defect))) => model.plant(defect),

@@ -108,6 +108,7 @@ impl Turn {
             4..=6 => Wait::Cancelled(one_of([soon(), soon(), ms(700)])),
             _ => Wait::Unlimited,
         };
+
         Self {
             pause: one_of([Duration::ZERO, soon()]),
             wait,

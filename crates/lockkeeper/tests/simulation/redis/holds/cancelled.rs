@@ -33,7 +33,7 @@ impl Held {
 }
 
 /// Asserts that the first attempt gets the lock, once a release has had its round trip.
-async fn is_free(mutex: &Mutex, what: &dyn std::fmt::Debug) {
+async fn assert_free(mutex: &Mutex, what: &dyn std::fmt::Debug) {
     sleep(ROUND_TRIP).await;
     let guard = mutex
         .try_lock()
@@ -57,6 +57,7 @@ async fn drop_while_held(layout: Layout, held: Held) {
     use Sending::{Extend, Lock, Run, TryLock, Unlock};
     let redis = SimulatedRedis::new(layout);
     let other = redis.client().mutex(NAME);
+
     for call in [Lock, TryLock, Run, Unlock, Extend] {
         let client = redis.client_within(RESPONSE_TIMEOUT);
         let mutex = client.mutex(NAME);
@@ -66,6 +67,7 @@ async fn drop_while_held(layout: Layout, held: Held) {
             Lock | TryLock | Run => (None, acquires(NAME)),
         };
         let rule = held.first_of(&client, request);
+
         let work = async {
             match call {
                 Lock => drop(mutex.lock().await),
@@ -80,13 +82,16 @@ async fn drop_while_held(layout: Layout, held: Held) {
             () = work => panic!("{call:?} ended without its answer"),
             () = rule.fired() => {}
         }
+
         // The call is dropped, but its request is still in flight.
-        is_free(&other, &call).await;
+        assert_free(&other, &call).await;
         rule.release();
+
         // The delayed request may still run. The next retry of the release undoes it.
         sleep(TWO_RETRIES).await;
-        is_free(&other, &call).await;
-        is_free(&mutex, &call).await;
+        assert_free(&other, &call).await;
+        assert_free(&mutex, &call).await;
+
         sleep(RESPONSE_TIMEOUT).await;
         redis.assert_nothing_left().await;
         let (report, took) = timed(client.close()).await;
@@ -117,15 +122,18 @@ async fn a_waiter_dropped_as_it_is_granted_leaves_nothing(layout: Layout) {
         let guard = other.lock().await.unwrap();
         let waiting = locking(&mutex);
         redis.wait_for_subscriber(NAME).await;
+
         let rule = held.first_of(&client, acquires(NAME));
         guard.unlock().await.unwrap();
         rule.fired().await;
         waiting.abort();
         assert!(waiting.await.unwrap_err().is_cancelled());
-        is_free(&other, &held).await;
+
+        assert_free(&other, &held).await;
         rule.release();
         sleep(TWO_RETRIES).await;
-        is_free(&mutex, &held).await;
+        assert_free(&mutex, &held).await;
+
         redis.assert_nothing_left().await;
         assert_eq!(client.close().await.unconfirmed, [""; 0]);
     }
@@ -134,21 +142,24 @@ async fn a_waiter_dropped_as_it_is_granted_leaves_nothing(layout: Layout) {
 /// The waiter is dropped in each millisecond of its busy reply, its subscription, its second attempt and its grant.
 #[test(paused, model = LAYOUTS)]
 async fn a_waiter_dropped_at_any_time_leaves_nothing(layout: Layout) {
-    for (freed, dropped) in [0, 3, 5, 7]
+    let cases = [0, 3, 5, 7]
         .into_iter()
-        .flat_map(|freed| (0..12).map(move |dropped| (freed, dropped)))
-    {
+        .flat_map(|freed| (0..12).map(move |dropped| (freed, dropped)));
+    for (freed, dropped) in cases {
         let redis = SimulatedRedis::new(layout);
         let mutex = redis.client().mutex(NAME);
         let other = redis.client().mutex(NAME);
         let guard = other.lock().await.unwrap();
+
         let freeing = async {
             sleep(ms(freed)).await;
             guard.unlock().await.unwrap();
         };
-        tokio::join!(biased; async { drop(timeout(ms(dropped), mutex.lock()).await) }, freeing);
+        let giving_up = async { drop(timeout(ms(dropped), mutex.lock()).await) };
+        tokio::join!(biased; giving_up, freeing);
+
         redis.assert_nothing_left().await;
-        is_free(&other, &(freed, dropped)).await;
-        is_free(&mutex, &(freed, dropped)).await;
+        assert_free(&other, &(freed, dropped)).await;
+        assert_free(&mutex, &(freed, dropped)).await;
     }
 }

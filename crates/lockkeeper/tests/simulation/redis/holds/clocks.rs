@@ -6,7 +6,8 @@ use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, LossReason, Unlocked};
 use tokio::time::{Instant, sleep};
 
 use crate::fixture::{
-    Client, LAYOUTS, ROUND_TRIP, SimulatedRedis, SteeredClock, locking, ms, secs, spawn, succeeding, timed,
+    Client, LAYOUTS, ROUND_TRIP, SimulatedRedis, SteeredClock, assert_lost_after, locking, ms, secs, spawn, succeeding,
+    timed, within_an_hour,
 };
 
 fn steered(redis: &SimulatedRedis, clock: &SteeredClock) -> Client {
@@ -21,6 +22,7 @@ async fn a_machine_that_slept_has_lost_its_holds(layout: Layout) {
     let renewed = client.mutex("renewed").lock().await.unwrap();
     let fixed = client.mutex("fixed").lease(Lease::fixed(secs(600)));
     let fixed = fixed.lock().await.unwrap();
+
     let running = client.mutex("running");
     let work = spawn(async move { running.run(|_| succeeding(std::future::pending::<()>())).await });
     let lost = [spawn(renewed.lost()), spawn(fixed.lost())];
@@ -29,16 +31,20 @@ async fn a_machine_that_slept_has_lost_its_holds(layout: Layout) {
     // Simulate a suspend: the boot clock advances an hour, but the monotonic clock and the timers do not.
     clock.put_forward(secs(3600));
     let woken = Instant::now();
+
     for guard in [&renewed, &fixed] {
         assert_eq!(guard.state(), HoldState::Lost(LossReason::DeadlinePassed));
         assert_eq!(guard.remaining(), Duration::ZERO);
     }
+
     for lost in lost {
-        assert_eq!(timed(lost).await.0.unwrap(), LossReason::DeadlinePassed);
+        assert_eq!(within_an_hour(lost).await.unwrap(), LossReason::DeadlinePassed);
     }
     assert_eq!(woken.elapsed(), Duration::ZERO, "the look at a guard reports its loss");
-    assert_lost!(timed(work).await.0.unwrap(), LossReason::DeadlinePassed);
+
+    assert_lost!(within_an_hour(work).await.unwrap(), LossReason::DeadlinePassed);
     assert_eq!(woken.elapsed(), ms(900) - ROUND_TRIP, "the clock is read once a second");
+
     assert_lost!(renewed.unlock().await, LossReason::DeadlinePassed);
     drop(fixed);
     redis.assert_nothing_left().await;
@@ -50,14 +56,17 @@ async fn a_restored_machine_learns_that_its_hold_expired(layout: Layout) {
     let clock = SteeredClock::running();
     let mutex = steered(&redis, &clock).mutex("restored");
     let guard = mutex.lease(Lease::renewed(ms(900))).lock().await.unwrap();
+
     // Simulate a VM snapshot: the client's clock stops while the server's continues.
     clock.stop();
-    let next = timed(redis.client().mutex("restored").lock()).await.0.unwrap();
+    let next = within_an_hour(redis.client().mutex("restored").lock()).await.unwrap();
     assert_eq!(guard.state(), HoldState::Held, "only the token protects here");
     assert!(next.token() > guard.token());
+
     clock.go_on();
-    assert_eq!(timed(guard.lost()).await, (LossReason::GoneOnServer, ms(300)));
+    assert_lost_after(guard.lost(), ms(300), LossReason::GoneOnServer).await;
     assert_lost!(guard.unlock().await, LossReason::GoneOnServer);
+
     sleep(ROUND_TRIP).await;
     assert_eq!(next.state(), HoldState::Held, "the other's hold is left alone");
     assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
@@ -68,6 +77,7 @@ async fn a_slow_clock_stays_inside_the_servers_interval(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
     // Any latency would only make the key outlast the deadline by more.
     redis.network.set_latency(Duration::ZERO);
+
     // The drift allowance covers a 1 % difference in clock rate. The margin covers more.
     for (pace, margin) in [(980_000, None), (990_000, Some(Duration::ZERO))] {
         let client = steered(&redis, &SteeredClock::with_pace(pace));
@@ -77,6 +87,7 @@ async fn a_slow_clock_stays_inside_the_servers_interval(layout: Layout) {
                 mutex = mutex.margin(margin);
             }
             let guard = mutex.lock().await.unwrap();
+
             sleep(lease - ms(1)).await;
             assert_eq!(redis.server().ttl("drift"), Some(ms(1)));
             let lost = HoldState::Lost(LossReason::DeadlinePassed);
@@ -95,6 +106,7 @@ async fn clocks_of_clients_may_differ_by_hours(layout: Layout) {
     let first = redis.client().mutex("hours").lease(Lease::renewed(secs(120)));
     let guard = first.lock().await.unwrap();
     let second = steered(&redis, &late).mutex("hours");
+
     for hours in [0, 1, 24] {
         late.put_forward(secs(hours * 3600));
         assert!(matches!(second.try_lock().await, Err(Error::Busy { .. })));
@@ -102,10 +114,11 @@ async fn clocks_of_clients_may_differ_by_hours(layout: Layout) {
         assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
         assert_eq!(took, ms(50));
     }
+
     assert_eq!(guard.state(), HoldState::Held);
     let waiting = locking(&second);
     sleep(ms(20)).await;
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
-    let (next, _) = timed(waiting).await.0.unwrap().unwrap();
+    let (next, _) = within_an_hour(waiting).await.unwrap().unwrap();
     assert_eq!(next.state(), HoldState::Held);
 }

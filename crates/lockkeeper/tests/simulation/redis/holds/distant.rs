@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use lockkeeper::Layout;
 use tokio::time::sleep;
 
-use crate::fixture::{Client, SimulatedRedis, acquires, ms, secs, spawn, timed};
+use crate::fixture::{Client, SimulatedRedis, acquires, duration_of, ms, secs, spawn, timed};
 
 const TICKETS: &str = "lockkeeper_tickets:{a}";
 
@@ -52,6 +52,7 @@ async fn a_far_process_is_served_beside_six_near_ones(place: Place) {
     let redis = place.redis();
     contend(&redis, 6, ms(400));
     let far = far_client(&redis);
+
     for _ in 0..5 {
         sleep(secs(3)).await;
         let (guard, took) = timed(far.mutex("a").max_wait(secs(60)).lock()).await;
@@ -64,11 +65,13 @@ async fn a_far_process_is_served_beside_six_near_ones(place: Place) {
 async fn far_processes_are_all_served(place: Place) {
     let redis = place.redis();
     contend(&redis, 2, ms(100));
+
     let use_once = async |client: Client| {
         let guard = client.mutex("a").max_wait(secs(60)).lock().await.unwrap();
         guard.unlock().await.unwrap();
     };
-    let (_, took) = timed(join_all((0..10).map(|_| use_once(far_client(&redis))))).await;
+
+    let took = duration_of(join_all((0..10).map(|_| use_once(far_client(&redis))))).await;
     assert!(took < secs(15), "{took:?}");
 }
 
@@ -99,6 +102,7 @@ async fn a_wait_for_too_many_permits_holds_up_the_queue_until_it_times_out() {
     let [near, greedy, far] =
         [redis.client(), redis.client(), far_client(&redis)].map(|client| client.semaphore("a").permits(2));
     let _one = near.acquire().await.unwrap();
+
     spawn(async move {
         for _ in 0..10_000 {
             let _other = near.acquire().await.unwrap();
@@ -119,6 +123,7 @@ async fn processes_that_are_each_near_another_node_are_served() {
     let redis = Place::Quorum.redis();
     contend(&redis, 1, ms(400));
     sleep(ms(100)).await;
+
     let waits = [0, 1, 2].map(async |home| {
         let client = redis.client();
         client.link.set_latency(ms(10));
@@ -127,7 +132,8 @@ async fn processes_that_are_each_near_another_node_are_served() {
         let guard = client.mutex("a").max_wait(secs(60)).lock().await.unwrap();
         guard.unlock().await.unwrap();
     });
-    let (_, took) = timed(join_all(waits)).await;
+
+    let took = duration_of(join_all(waits)).await;
     assert!(took < secs(15), "{took:?}");
 }
 
@@ -138,11 +144,13 @@ async fn dead_waiters_cost_one_turn_together() {
     let near = redis.client();
     let mutex = near.redisson_fenced_mutex("a");
     let mut guard = mutex.lock().await.unwrap();
+
     let far = [far_client(&redis), far_client(&redis)];
     for client in far.clone() {
         spawn(async move { client.redisson_fenced_mutex("a").lock().await });
         sleep(ms(300)).await;
     }
+
     sleep(secs(1)).await;
     for client in &far {
         client.link.crash();
@@ -153,9 +161,10 @@ async fn dead_waiters_cost_one_turn_together() {
         guard.unlock().await.unwrap();
         let (next, took) = timed(mutex.lock()).await;
         guard = next.unwrap();
-        delays.push(took.as_millis() / 50 * 50);
+        delays.push(took.as_millis() / 50 * 50); // rounded down, to ignore the round trips
         sleep(ms(600)).await;
     }
+
     assert_eq!(delays, [250, 0, 0]);
     assert!(!redis.server().exists(TICKETS));
 }
@@ -167,6 +176,7 @@ async fn waiting_for_one_long_term_writes_nothing() {
     let candidate = redis.client();
     let _term = leader.election("a").campaign().await.unwrap();
     spawn(async move { candidate.election("a").campaign().await });
+
     for _ in 0..100 {
         sleep(secs(1)).await;
         assert!(!redis.server().exists(TICKETS));

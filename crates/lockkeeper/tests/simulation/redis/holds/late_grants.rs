@@ -10,14 +10,15 @@ use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, MutexGuard};
 use tokio::time::{Instant, sleep};
 
 use super::trusted;
-use crate::fixture::{Client, LAYOUTS, ROUND_TRIP, SimulatedRedis, acquires, locking, ms, timed};
+use crate::fixture::{Client, LAYOUTS, ROUND_TRIP, SimulatedRedis, Traffic, acquires, locking, ms, timed};
 
 const LEASE: Duration = ms(400);
 const FREEZE: Duration = ms(500);
 
 fn owners_asking(client: &Client) -> usize {
     let calls = client.link.calls(&acquires("late"));
-    BTreeSet::from_iter(calls.iter().flat_map(|call| &call.owners)).len()
+    let owners: BTreeSet<_> = calls.iter().flat_map(|call| &call.owners).collect();
+    owners.len()
 }
 
 /// Freezes the server during the next acquire, for longer than the lease.
@@ -26,7 +27,7 @@ fn freeze_over_an_acquire(client: &Client) {
 }
 
 /// Asserts that the guard has all of its lease, from a request that was answered at once.
-fn has_a_lease_of_its_own(redis: &SimulatedRedis, guard: &MutexGuard) {
+fn assert_has_whole_lease(redis: &SimulatedRedis, guard: &MutexGuard) {
     assert_eq!(guard.state(), HoldState::Held);
     assert_eq!(guard.remaining(), trusted(LEASE) - ROUND_TRIP);
     assert_eq!(redis.server().holder("late").as_deref(), Some(guard.owner()));
@@ -37,14 +38,17 @@ async fn a_grant_after_its_own_lease_is_not_given_out(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
     let client = redis.client();
     freeze_over_an_acquire(&client);
+
     let guard = client.mutex("late").lease(Lease::fixed(LEASE)).lock().await.unwrap();
     assert_eq!(guard.state(), HoldState::Held);
     assert!(guard.remaining() > LEASE / 4, "{:?}", guard.remaining());
     assert_eq!(owners_asking(&client), 2, "under a new owner id");
+
     // The lease counts from the first request under the second owner id, which waited for the thaw.
     let own = client.link.calls(&acquires("late").containing(guard.owner()));
     assert_eq!(guard.remaining(), own[0].at + trusted(LEASE) - redis.network.now());
     assert_eq!(redis.server().holder("late").as_deref(), Some(guard.owner()));
+
     drop(guard);
     redis.assert_nothing_left().await;
 }
@@ -58,14 +62,17 @@ async fn a_late_grant_to_a_waiter_is_not_given_out(layout: Layout) {
     let waiting = locking(&client.mutex("late").lease(Lease::fixed(LEASE)));
     redis.wait_for_subscriber("late").await;
     redis.network.clear_log();
+
     let late = client.link.on(acquires("late")).nth(1).delay_replies(FREEZE);
     guard.unlock().await.unwrap();
     late.fired().await;
     let granted_to = redis.server().holder("late").expect("the late reply is a grant");
+
     let (next, _) = waiting.await.unwrap().unwrap();
     assert_ne!(next.owner(), granted_to);
-    has_a_lease_of_its_own(&redis, &next);
+    assert_has_whole_lease(&redis, &next);
     assert_eq!(owners_asking(&client), 2);
+
     drop(next);
     redis.assert_nothing_left().await;
 }
@@ -77,10 +84,12 @@ async fn a_grant_that_is_read_after_its_lease_is_not_given_out(layout: Layout) {
     // Local hand-offs would add their budget to the second lease.
     let client = redis.client_from(Keeper::builder().handoff_budget(Duration::ZERO, 0));
     let mutex = client.mutex("late").lease(Lease::fixed(LEASE));
+
     let mut locking = Box::pin(mutex.lock());
     assert!(futures_util::poll!(&mut locking).is_pending());
     sleep(FREEZE).await;
-    has_a_lease_of_its_own(&redis, &locking.await.unwrap());
+
+    assert_has_whole_lease(&redis, &locking.await.unwrap());
     assert_eq!(owners_asking(&client), 2);
     redis.assert_nothing_left().await;
 }
@@ -91,7 +100,7 @@ async fn a_try_never_gets_a_late_grant(layout: Layout) {
     let client = redis.client();
     freeze_over_an_acquire(&client);
     let guard = client.mutex("late").lease(Lease::fixed(LEASE)).try_lock().await;
-    has_a_lease_of_its_own(&redis, &guard.unwrap());
+    assert_has_whole_lease(&redis, &guard.unwrap());
     redis.assert_nothing_left().await;
 }
 
@@ -101,14 +110,20 @@ async fn a_wait_that_ends_meanwhile_ends_typed(layout: Layout) {
     let client = redis.client();
     let mutex = client.mutex("late").lease(Lease::fixed(LEASE)).max_wait(ms(300));
     let thaw = Instant::now() + FREEZE;
+
     freeze_over_an_acquire(&client);
     let (outcome, took) = timed(mutex.lock()).await;
     assert!(matches!(outcome, Err(Error::Unreachable { .. })), "{outcome:?}");
     assert_eq!(took, ms(300));
+
     tokio::time::sleep_until(thaw).await;
     redis.assert_nothing_left().await;
-    assert_eq!(client.traffic("late"), [1, 0, 1], "one acquire and its revocation");
-    has_a_lease_of_its_own(&redis, &mutex.try_lock().await.unwrap());
+    assert_eq!(
+        client.traffic("late"),
+        Traffic::NONE.acquires(1).releases(1),
+        "one acquire and its revocation"
+    );
+    assert_has_whole_lease(&redis, &mutex.try_lock().await.unwrap());
 }
 
 /// A lease counts from the first request under its owner id, so a waiter soon takes a new one.
@@ -118,6 +133,7 @@ async fn an_outage_costs_a_waiter_at_most_a_quarter_of_its_lease(layout: Layout)
     let lease = ms(12_000);
     let client = redis.client();
     client.link.partition_for(lease / 2);
+
     let guard = client.mutex("late").lease(Lease::renewed(lease)).lock().await.unwrap();
     assert!(guard.remaining() >= trusted(lease) * 3 / 4, "{:?}", guard.remaining());
 }

@@ -19,7 +19,7 @@ use crate::fixture::{
 type Locking<'a> = Pin<Box<dyn Future<Output = Result<MutexGuard, Error>> + 'a>>;
 
 /// Enqueues a caller by polling its future once.
-fn queued(mutex: &Mutex) -> Locking<'_> {
+fn enqueue(mutex: &Mutex) -> Locking<'_> {
     let mut locking: Locking<'_> = Box::pin(mutex.lock());
     let polled = locking.as_mut().poll(&mut Context::from_waker(Waker::noop()));
     assert!(matches!(polled, Poll::Pending), "the lock is held");
@@ -27,14 +27,14 @@ fn queued(mutex: &Mutex) -> Locking<'_> {
 }
 
 /// A keeper with a stopped clock, whose hold has reserved a block of tokens for waiting callers.
-struct Turns {
+struct StoppedClockMutex {
     redis: SimulatedRedis,
     keeper: Client,
     clock: SteeredClock,
     mutex: Mutex,
 }
 
-impl Turns {
+impl StoppedClockMutex {
     fn new(layout: Layout, builder: KeeperBuilder, lease: Lease) -> Self {
         let redis = SimulatedRedis::new(layout);
         let clock = SteeredClock::running();
@@ -54,14 +54,14 @@ impl Turns {
     /// The very first hold is released, because it had no waiters and reserved no block.
     async fn begin(&self, waiting: usize) -> (MutexGuard, Vec<Locking<'_>>) {
         let direct = soon("the first lock", self.mutex.lock()).await.unwrap();
-        let mut queue: Vec<Locking<'_>> = (0..=waiting).map(|_| queued(&self.mutex)).collect();
+        let mut queue: Vec<Locking<'_>> = (0..=waiting).map(|_| enqueue(&self.mutex)).collect();
         assert_eq!(direct.unlock().await.unwrap(), Unlocked::Freed);
         let first = soon("the first of the queue", queue.remove(0)).await.unwrap();
         (first, queue)
     }
 
-    /// Last token, first token and size of the block on the server.
-    fn block(&self) -> (u64, u64, u64) {
+    /// The block of tokens that the server has recorded for the hold.
+    fn block(&self) -> TokenBlock {
         let server = self.redis.server();
         let record = match self.redis.layout {
             Layout::Plain => server.text("lockkeeper_token:{turns}"),
@@ -69,9 +69,18 @@ impl Turns {
                 .fields("turns")
                 .remove(&(server.holder("turns").unwrap() + ":token")),
         };
+
         let numbers: Vec<u64> = record.unwrap().split(' ').map(|text| text.parse().unwrap()).collect();
-        (numbers[0] + numbers[1] - 1, numbers[0], numbers[1])
+        TokenBlock {
+            first: numbers[0],
+            size: numbers[1],
+        }
     }
+}
+
+struct TokenBlock {
+    first: u64,
+    size: u64,
 }
 
 fn long_lease() -> Lease {
@@ -81,16 +90,18 @@ fn long_lease() -> Lease {
 #[test(paused, model = LAYOUTS)]
 async fn the_budget_ends_by_time(layout: Layout) {
     let builder = Keeper::builder().handoff_budget(ms(20), 1_000_000);
-    let turns = Turns::new(layout, builder, long_lease());
-    let (first, mut queue) = turns.begin(2).await;
+    let fixture = StoppedClockMutex::new(layout, builder, long_lease());
+    let (first, mut queue) = fixture.begin(2).await;
     let owner = first.owner().to_owned();
     let token = first.token().get();
-    turns.clock.put_forward(ms(5));
+
+    fixture.clock.put_forward(ms(5));
     assert_eq!(first.unlock().await.unwrap(), Unlocked::HandedOff);
     let second = soon("the second", queue.remove(0)).await.unwrap();
     assert_eq!(second.owner(), owner, "the same hold");
     assert_eq!(second.token().get(), token + 1);
-    turns.clock.put_forward(ms(16));
+
+    fixture.clock.put_forward(ms(16));
     assert_eq!(second.unlock().await.unwrap(), Unlocked::Freed, "the time is over");
     let third = soon("the third", queue.remove(0)).await.unwrap();
     assert_ne!(third.owner(), owner);
@@ -100,23 +111,25 @@ async fn the_budget_ends_by_time(layout: Layout) {
 #[test(paused, model = LAYOUTS)]
 async fn the_budget_ends_by_count(layout: Layout) {
     let builder = Keeper::builder().handoff_budget(secs(10), 3);
-    let turns = Turns::new(layout, builder, long_lease());
-    let (mut guard, queue) = turns.begin(6).await;
-    let before = turns.keeper.round_trips();
+    let fixture = StoppedClockMutex::new(layout, builder, long_lease());
+    let (mut guard, queue) = fixture.begin(6).await;
+    let before = fixture.keeper.round_trips();
     let mut owners = vec![(guard.owner().to_owned(), guard.token())];
     let mut unlocked = Vec::new();
+
     for next in queue {
         unlocked.push(guard.unlock().await.unwrap());
         guard = soon("the next", next).await.unwrap();
         owners.push((guard.owner().to_owned(), guard.token()));
     }
     use Unlocked::{Freed, HandedOff};
+
     assert_eq!(unlocked, [HandedOff, HandedOff, Freed, HandedOff, HandedOff, Freed]);
     assert!(owners.is_sorted_by_key(|(_, token)| *token));
     let runs: Vec<usize> = owners.chunk_by(|one, next| one.0 == next.0).map(<[_]>::len).collect();
     assert_eq!(runs, [3, 3, 1]);
     assert_eq!(
-        turns.keeper.round_trips() - before,
+        fixture.keeper.round_trips() - before,
         4,
         "a release and an acquire for each run"
     );
@@ -131,15 +144,19 @@ async fn a_block_of_tokens_stays_within_the_floor(layout: Layout) {
         (Keeper::builder().handoff_budget(ms(0), 0), 1),
     ];
     for (builder, expected) in budgets {
-        let turns = Turns::new(layout, builder, long_lease());
-        let direct = turns.mutex.lock().await.unwrap();
-        assert_eq!(turns.block().2, 1, "nobody waits");
+        let fixture = StoppedClockMutex::new(layout, builder, long_lease());
+
+        let direct = fixture.mutex.lock().await.unwrap();
+        assert_eq!(fixture.block().size, 1, "nobody waits");
         direct.unlock().await.unwrap();
-        let (first, mut queue) = turns.begin(1).await;
-        let (last, start, size) = turns.block();
-        assert_eq!(size, expected);
+
+        let (first, mut queue) = fixture.begin(1).await;
+        let block = fixture.block();
+        let start = block.first;
+        let last = start + block.size - 1;
+        assert_eq!(block.size, expected);
         assert_eq!(first.token().get(), start);
-        assert_eq!(last, start + size - 1);
+
         let unlocked = first.unlock().await.unwrap();
         assert_eq!(unlocked == Unlocked::HandedOff, expected > 1);
         let second = soon("the second", queue.remove(0)).await.unwrap();
@@ -149,8 +166,9 @@ async fn a_block_of_tokens_stays_within_the_floor(layout: Layout) {
             assert!(second.token().get() > last, "the next grant is above the block");
         }
         second.unlock().await.unwrap();
+
         // Unused tokens of a block are discarded with the hold.
-        let after = turns.mutex.lock().await.unwrap();
+        let after = fixture.mutex.lock().await.unwrap();
         assert!(after.token().get() > last);
         drop(after);
     }
@@ -161,21 +179,23 @@ async fn each_local_guard_has_its_whole_fixed_lease(layout: Layout) {
     let lease = secs(5);
     let trusted = trusted(lease);
     let builder = Keeper::builder().handoff_budget(ms(50), 100);
-    let turns = Turns::new(layout, builder, Lease::fixed(lease));
-    let (first, queue) = turns.begin(3).await;
+    let fixture = StoppedClockMutex::new(layout, builder, Lease::fixed(lease));
+    let (first, queue) = fixture.begin(3).await;
     let started = first.remaining();
     assert_eq!(started, trusted + ms(50), "the lease and the time of the turns");
     let mut guard = first;
+
     for (index, next) in (1..).zip(queue) {
-        turns.clock.put_forward(ms(15));
+        fixture.clock.put_forward(ms(15));
         assert_eq!(guard.unlock().await.unwrap(), Unlocked::HandedOff);
         guard = soon("the next", next).await.unwrap();
         let remaining = guard.remaining();
         assert!(remaining >= trusted, "{index}: {remaining:?} of {trusted:?}");
         assert_eq!(remaining, started - ms(15) * index, "a hand-off moves no deadline");
     }
+
     // The TTL includes the clock drift allowed during the hand-off budget.
-    assert_eq!(turns.redis.server().ttl("turns"), Some(ms(5051) - ROUND_TRIP / 2));
+    assert_eq!(fixture.redis.server().ttl("turns"), Some(ms(5051) - ROUND_TRIP / 2));
 }
 
 /// The reply and the first guard each use less than the budget, but together they exceed it.
@@ -190,10 +210,12 @@ async fn a_slow_reply_uses_up_the_budget_of_a_fixed_lease_only(layout: Layout) {
         keeper.link.on(acquires("turns")).delay_replies(ms(30));
         let mutex = keeper.mutex("turns").lease(lease);
         let holder = mutex.lock().await.unwrap();
-        let first = queued(&mutex);
-        let _second = queued(&mutex);
+
+        let first = enqueue(&mutex);
+        let _second = enqueue(&mutex);
         holder.unlock().await.unwrap();
         let first = soon("the first guard", first).await.unwrap();
+
         sleep(ms(30)).await;
         assert_eq!(first.unlock().await.unwrap(), end);
     }
@@ -203,57 +225,64 @@ async fn a_slow_reply_uses_up_the_budget_of_a_fixed_lease_only(layout: Layout) {
 async fn a_hold_lost_by_deadline_is_not_handed_off(layout: Layout) {
     let builder = || Keeper::builder().handoff_budget(secs(7200), 100);
     for dropped in [false, true] {
-        let turns = Turns::new(layout, builder(), Lease::renewed(ms(1500)));
-        let (first, mut queue) = turns.begin(1).await;
+        let fixture = StoppedClockMutex::new(layout, builder(), Lease::renewed(ms(1500)));
+        let (first, mut queue) = fixture.begin(1).await;
         let owner = first.owner().to_owned();
         let token = first.token();
-        turns.clock.put_forward(secs(3600));
+
+        fixture.clock.put_forward(secs(3600));
         if dropped {
             drop(first);
         } else {
             assert_lost!(first.unlock().await, LossReason::DeadlinePassed);
         }
+
         let second = soon("the second", queue.remove(0)).await.unwrap();
         assert_ne!(second.owner(), owner, "a new hold, asked for anew");
         assert!(second.token() > token);
         assert_eq!(second.state(), HoldState::Held);
-        assert_eq!(turns.redis.server().holder("turns").as_deref(), Some(second.owner()));
+        assert_eq!(fixture.redis.server().holder("turns").as_deref(), Some(second.owner()));
     }
 }
 
 #[test(paused, model = LAYOUTS)]
 async fn a_hold_gone_on_the_server_is_not_handed_off(layout: Layout) {
     let builder = Keeper::builder().handoff_budget(secs(7200), 100);
-    let turns = Turns::new(layout, builder, Lease::renewed(ms(900)));
-    let (first, mut queue) = turns.begin(1).await;
+    let fixture = StoppedClockMutex::new(layout, builder, Lease::renewed(ms(900)));
+    let (first, mut queue) = fixture.begin(1).await;
     let owner = first.owner().to_owned();
-    turns.redis.server().remove("turns");
+
+    fixture.redis.server().remove("turns");
     // Advance to the next renewal.
-    turns.clock.put_forward(ms(301));
+    fixture.clock.put_forward(ms(301));
     assert_eq!(soon("the loss", first.lost()).await, LossReason::GoneOnServer);
     assert_lost!(first.unlock().await, LossReason::GoneOnServer);
+
     let second = soon("the second", queue.remove(0)).await.unwrap();
     assert_ne!(second.owner(), owner);
-    assert_eq!(turns.redis.server().holder("turns").as_deref(), Some(second.owner()));
+    assert_eq!(fixture.redis.server().holder("turns").as_deref(), Some(second.owner()));
 }
 
 #[test(paused, model = LAYOUTS)]
 async fn a_doubtful_hold_is_not_handed_off(layout: Layout) {
     let builder = Keeper::builder().handoff_budget(secs(7200), 100);
-    let turns = Turns::new(layout, builder, long_lease());
-    let (first, mut queue) = turns.begin(1).await;
+    let fixture = StoppedClockMutex::new(layout, builder, long_lease());
+    let (first, mut queue) = fixture.begin(1).await;
     let owner = first.owner().to_owned();
+
     // Advance until the renewal is overdue.
-    turns.redis.network.freeze(0);
-    turns.clock.put_forward(secs(35));
+    fixture.redis.network.freeze(0);
+    fixture.clock.put_forward(secs(35));
     assert_eq!(first.state(), HoldState::Doubtful);
+
     let unlocking = first.unlock();
     let thawing = async {
         sleep(ms(100)).await;
-        turns.redis.network.thaw(0);
+        fixture.redis.network.thaw(0);
     };
     let (unlocked, ()) = tokio::join!(biased; unlocking, thawing);
     assert_eq!(unlocked.unwrap(), Unlocked::Freed);
+
     let second = soon("the second", queue.remove(0)).await.unwrap();
     assert_ne!(second.owner(), owner);
 }
@@ -268,6 +297,7 @@ async fn another_process_gets_in_under_a_hot_queue(layout: Layout) {
         let other = redis.client().mutex("hot");
         let is_over = Cell::new(false);
         let handoffs = Cell::new(0);
+
         let hot_task = async |_| {
             while !is_over.get() {
                 let guard = hot.lock().await.unwrap();
@@ -277,6 +307,7 @@ async fn another_process_gets_in_under_a_hot_queue(layout: Layout) {
                 }
             }
         };
+
         let visits = async {
             let mut waits = Vec::new();
             for _ in 0..8 {
@@ -288,7 +319,9 @@ async fn another_process_gets_in_under_a_hot_queue(layout: Layout) {
             is_over.set(true);
             waits
         };
+
         let (_, waits) = tokio::join!(biased; join_all((0..12).map(hot_task)), visits);
+
         assert!(handoffs.get() > 50, "the queue was not hot: {handoffs:?}");
         // The other process waits for one run of hand-offs at most, and then for a release and an acquire.
         // In the plain layout, it may also wait for a yield that its own polls have caused.
@@ -309,6 +342,7 @@ async fn a_try_after_a_drop_waits_for_the_slow_release(layout: Layout) {
     let mutex = client.mutex("tried");
     client.link.on(releases("tried")).delay_requests(ms(40));
     drop(mutex.try_lock().await.unwrap());
+
     for _ in 0..10 {
         let (guard, took) = timed(mutex.try_lock()).await;
         drop(guard.unwrap());
@@ -325,14 +359,17 @@ async fn a_queue_behind_a_busy_first_attempt_is_not_forgotten(layout: Layout) {
         let client = redis.client();
         let mutex = client.mutex("queue");
         let guard = redis.client().mutex("queue").lock().await.unwrap();
+
         let held = client.link.on(acquires("queue")).nth(1).hold_replies();
         let single_attempt = mutex.clone().polling(Polling::every(ms(10)).attempts(1));
-        let first = queued(if first_waits { &mutex } else { &single_attempt });
+        let first = enqueue(if first_waits { &mutex } else { &single_attempt });
         held.fired().await;
-        let mut queue: Vec<Locking<'_>> = (0..2).map(|_| queued(&mutex)).collect();
+        let mut queue: Vec<Locking<'_>> = (0..2).map(|_| enqueue(&mutex)).collect();
+
         // Let the dispatcher see the direct attempt and wait for its result.
         sleep(ms(50)).await;
         held.release();
+
         if first_waits {
             queue.insert(0, first);
         } else {
@@ -342,8 +379,10 @@ async fn a_queue_behind_a_busy_first_attempt_is_not_forgotten(layout: Layout) {
                 "{ended:?}"
             );
         }
+
         assert!(timeout(ms(20), &mut queue[0]).await.is_err());
         assert_ne!(redis.server().channels(), [""; 0], "the dispatcher has subscribed");
+
         guard.unlock().await.unwrap();
         for turn in queue {
             let (guard, waited) = timed(turn).await;
@@ -356,10 +395,11 @@ async fn a_queue_behind_a_busy_first_attempt_is_not_forgotten(layout: Layout) {
 
 #[test(paused, model = LAYOUTS)]
 async fn a_waiter_with_another_lease_gets_a_hold_of_its_own(layout: Layout) {
-    let turns = Turns::new(layout, Keeper::builder(), Lease::renewed(secs(30)));
-    let short = turns.mutex.clone().lease(Lease::fixed(secs(5)));
-    let (first, _) = turns.begin(0).await;
-    let waiting = queued(&short);
+    let fixture = StoppedClockMutex::new(layout, Keeper::builder(), Lease::renewed(secs(30)));
+    let short = fixture.mutex.clone().lease(Lease::fixed(secs(5)));
+    let (first, _) = fixture.begin(0).await;
+
+    let waiting = enqueue(&short);
     assert_eq!(first.unlock().await.unwrap(), Unlocked::Freed);
     let next = soon("the next guard", waiting).await.unwrap();
     assert!(next.remaining() < secs(5), "{:?}", next.remaining());

@@ -16,12 +16,15 @@ async fn tasks_of_one_thread_exclude_each_other(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
     let mutex = redis.client().mutex("one-thread");
     let (first, _) = locking(&mutex).await.unwrap().unwrap();
+
     assert!(matches!(mutex.try_lock().await, Err(Error::Busy { .. })));
     let (timed_out, took) = timed(mutex.clone().max_wait(ms(100)).lock()).await;
     assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
     assert_eq!(took, ms(100));
+
     let mut second = Box::pin(mutex.lock());
     assert!(timeout(secs(60), &mut second).await.is_err(), "task 2 waits");
+
     let token = first.token();
     let unlocked = spawn(first.unlock());
     let (guard, took) = timed(second).await;
@@ -38,8 +41,10 @@ async fn a_wait_may_be_longer_than_its_lease(layout: Layout) {
     let lease = ms(400);
     let waiter = redis.client().mutex("patient").lease(Lease::fixed(lease));
     let waiting = locking(&waiter.max_wait(secs(20)));
+
     sleep(lease * 3).await;
     assert!(!waiting.is_finished(), "a wait is not cut by its lease");
+
     guard.unlock().await.unwrap();
     let (next, _) = waiting.await.unwrap().unwrap();
     assert_eq!(next.remaining(), trusted(lease) - ROUND_TRIP, "from the last request");
@@ -49,7 +54,7 @@ async fn a_wait_may_be_longer_than_its_lease(layout: Layout) {
 #[test(paused, model = LAYOUTS)]
 async fn a_task_that_ends_early_frees_at_once(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
-    ends_early(
+    assert_early_ends_free(
         &redis.client().mutex("early"),
         &redis.client().mutex("early"),
         ROUND_TRIP,
@@ -63,22 +68,24 @@ async fn a_task_that_ends_early_frees_at_once(layout: Layout) {
 async fn a_task_that_ends_early_frees_the_embedded_lock() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
-    ends_early(&keeper.mutex("early"), &other.mutex("early"), Duration::ZERO).await;
+    assert_early_ends_free(&keeper.mutex("early"), &other.mutex("early"), Duration::ZERO).await;
 }
 
-async fn ends_early(mutex: &Mutex, other: &Mutex, round_trip: Duration) {
+async fn assert_early_ends_free(mutex: &Mutex, other: &Mutex, round_trip: Duration) {
     async fn returns_early(mutex: Mutex) -> Result<(), std::num::ParseIntError> {
         let _guard = mutex.lock().await.unwrap();
         "not a number".parse::<u8>()?;
         std::future::pending().await
     }
-    let is_free = async |what: &str| {
+
+    let assert_free = async |what: &str| {
         sleep(round_trip).await;
         let guard = other.try_lock().await.expect(what);
         guard.unlock().await.unwrap();
     };
+
     assert!(returns_early(mutex.clone()).await.is_err());
-    is_free("after an early return").await;
+    assert_free("after an early return").await;
 
     let holder = mutex.clone();
     let panicking = spawn(async move {
@@ -86,7 +93,7 @@ async fn ends_early(mutex: &Mutex, other: &Mutex, round_trip: Duration) {
         panic!("on purpose: the holder of a lock panics");
     });
     assert!(panicking.await.unwrap_err().is_panic());
-    is_free("after a panic").await;
+    assert_free("after a panic").await;
 
     for (runs_work, what) in [(false, "after an abort"), (true, "after aborted work")] {
         let (holds, is_held) = oneshot::channel();
@@ -94,6 +101,7 @@ async fn ends_early(mutex: &Mutex, other: &Mutex, round_trip: Duration) {
             holds.send(()).unwrap();
             std::future::pending::<()>().await;
         };
+
         let holder = mutex.clone();
         let aborted = spawn(async move {
             if runs_work {
@@ -102,9 +110,10 @@ async fn ends_early(mutex: &Mutex, other: &Mutex, round_trip: Duration) {
             let _guard = holder.lock().await.unwrap();
             work.await;
         });
+
         is_held.await.unwrap();
         aborted.abort();
         assert!(aborted.await.unwrap_err().is_cancelled());
-        is_free(what).await;
+        assert_free(what).await;
     }
 }

@@ -9,13 +9,16 @@ use lockkeeper::{Error, HoldState, Layout, Lease, LossReason, Mutex, MutexGuard,
 use tokio::time::{Instant, sleep};
 
 use super::trusted;
-use crate::fixture::{Client, LAYOUTS, ROUND_TRIP, SimulatedRedis, locking, ms, renewals, secs, spawn, timed};
+use crate::fixture::{
+    Client, LAYOUTS, ROUND_TRIP, SimulatedRedis, Traffic, assert_lost_after, locking, ms, renewals, secs, spawn, timed,
+    within_an_hour,
+};
 
 const LEASE: Duration = ms(1500);
 const PERIOD: Duration = ms(500);
 
 /// Asserts for `span` that the guard has this state and `other` cannot acquire.
-async fn stays(state: HoldState, guard: &MutexGuard, other: &Mutex, span: Duration) {
+async fn assert_stays(state: HoldState, guard: &MutexGuard, other: &Mutex, span: Duration) {
     let started = Instant::now();
     while started.elapsed() < span {
         assert_eq!(guard.state(), state, "after {:?}", started.elapsed());
@@ -36,17 +39,19 @@ async fn a_stalled_renewal_is_retried_within_the_lease(layout: Layout) {
     let client = redis.client_within(ms(150));
     let other = redis.client().mutex("stalled");
     let guard = hold(&client, "stalled", LEASE).await;
+
     let stall = client.link.on(renewals("stalled")).hold_requests();
     stall.fired().await;
     // The first renewal fails at the response timeout. The hold is doubtful from half of its lease.
-    stays(HoldState::Held, &guard, &other, LEASE / 2 - PERIOD).await;
-    stays(HoldState::Doubtful, &guard, &other, ms(50)).await;
+    assert_stays(HoldState::Held, &guard, &other, LEASE / 2 - PERIOD).await;
+    assert_stays(HoldState::Doubtful, &guard, &other, ms(50)).await;
     assert_eq!(stall.times_fired(), 2);
+
     stall.release();
     sleep(ROUND_TRIP * 2).await;
     redis.network.clear_log();
-    stays(HoldState::Held, &guard, &other, LEASE * 2).await;
-    assert_eq!(client.traffic("stalled"), [0, 6, 0], "renewal goes on");
+    assert_stays(HoldState::Held, &guard, &other, LEASE * 2).await;
+    assert_eq!(client.traffic("stalled"), Traffic::NONE.renewals(6), "renewal goes on");
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
@@ -57,22 +62,25 @@ async fn a_black_hole_within_the_lease_does_not_end_the_hold(layout: Layout) {
     let client = redis.client_within(ms(100));
     let other = redis.client().mutex("hole");
     let guard = hold(&client, "hole", LEASE).await;
+
     let hole = client.link.on(Matcher::any()).black_hole();
     hole.fired().await;
-    stays(HoldState::Held, &guard, &other, LEASE / 2 - PERIOD).await;
-    stays(HoldState::Doubtful, &guard, &other, ms(100)).await;
+    assert_stays(HoldState::Held, &guard, &other, LEASE / 2 - PERIOD).await;
+    assert_stays(HoldState::Doubtful, &guard, &other, ms(100)).await;
     assert_eq!(guard.remaining(), trusted(LEASE) - ms(850), "nothing came through");
+
     hole.remove();
     // The last lost renewal times out, and the pause after it is at most an eighth of the period.
     sleep(ms(100) + PERIOD / 8 + ROUND_TRIP).await;
-    stays(HoldState::Held, &guard, &other, LEASE * 2).await;
+    assert_stays(HoldState::Held, &guard, &other, LEASE * 2).await;
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
 /// Asserts that no owner id was renewed after its release was sent, and returns the number of renewed owner ids.
-fn renewed_only_while_held(redis: &SimulatedRedis) -> usize {
+fn assert_renewed_only_while_held(redis: &SimulatedRedis) -> usize {
     let mut released = BTreeSet::new();
     let mut renewed = BTreeSet::new();
+
     for call in redis.network.log() {
         if call.kind == CallKind::Release {
             released.extend(call.owners.clone());
@@ -89,6 +97,7 @@ fn renewed_only_while_held(redis: &SimulatedRedis) -> usize {
 async fn a_released_lock_is_never_renewed(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
     let client = redis.client();
+
     let hold_and_release = async |round: u32| {
         let mutex = client.mutex(&format!("short:{round}")).lease(Lease::renewed(LEASE));
         let scope = Scope::new();
@@ -97,6 +106,7 @@ async fn a_released_lock_is_never_renewed(layout: Layout) {
             // Some rounds release while their first renewal is in flight, the others right after the grant.
             sleep(PERIOD - ms(1)).await;
         }
+
         match round % 3 {
             0 => assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed),
             1 => drop(guard),
@@ -107,10 +117,13 @@ async fn a_released_lock_is_never_renewed(layout: Layout) {
             }
         }
     };
+
     join_all((0..12).map(hold_and_release)).await;
     redis.assert_nothing_left().await;
+
     sleep(LEASE * 3).await;
-    assert_eq!(renewed_only_while_held(&redis), 6);
+    let renewed_holds = assert_renewed_only_while_held(&redis);
+    assert_eq!(renewed_holds, 6);
     redis.assert_nothing_left().await;
 }
 
@@ -118,6 +131,7 @@ async fn a_released_lock_is_never_renewed(layout: Layout) {
 async fn nothing_is_renewed_after_many_fast_cycles(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
     let client = redis.client();
+
     let cycles = async |task: u64| {
         let mutex = client.mutex(&format!("fast:{task}"));
         let mutex = mutex.lease(Lease::renewed(ms(90))).margin(ms(2));
@@ -132,10 +146,13 @@ async fn nothing_is_renewed_after_many_fast_cycles(layout: Layout) {
             }
         }
     };
-    timed(join_all((0..8).map(cycles))).await;
+
+    within_an_hour(join_all((0..8).map(cycles))).await;
     redis.assert_nothing_left().await;
-    assert!(renewed_only_while_held(&redis) >= 8 * 4, "the holds of 30 ms or more");
+    let renewed_holds = assert_renewed_only_while_held(&redis);
+    assert!(renewed_holds >= 8 * 4, "the holds of 30 ms or more");
     assert_eq!(redis.network.count(&Matcher::kind(CallKind::Acquire)), 8 * 36);
+
     redis.network.clear_log();
     sleep(secs(60)).await;
     assert_eq!(redis.network.count(&Matcher::kind(CallKind::Renew)), 0);
@@ -147,13 +164,17 @@ async fn a_deleted_key_is_reported_and_never_made_again(layout: Layout) {
     let client = redis.client();
     let guard = hold(&client, "deleted", LEASE).await;
     sleep(PERIOD).await;
+
     redis.server().remove("deleted");
-    assert_eq!(timed(guard.lost()).await, (LossReason::GoneOnServer, PERIOD));
+    assert_lost_after(guard.lost(), PERIOD, LossReason::GoneOnServer).await;
     assert_eq!(guard.state(), HoldState::Lost(LossReason::GoneOnServer));
+
     assert_lost!(guard.extend(LEASE).await, LossReason::GoneOnServer);
     assert!(!redis.server().exists("deleted"), "a renewal made it again");
     sleep(LEASE * 2).await;
-    assert_eq!(client.traffic("deleted")[..2], [1, 2], "a lost hold is not renewed");
+    assert_eq!(client.traffic("deleted").acquires, 1);
+    assert_eq!(client.traffic("deleted").renewals, 2, "a lost hold is not renewed");
+
     assert_lost!(guard.unlock().await, LossReason::GoneOnServer);
     drop(client.mutex("deleted").try_lock().await.unwrap());
 }
@@ -162,11 +183,13 @@ async fn a_deleted_key_is_reported_and_never_made_again(layout: Layout) {
 async fn a_far_too_long_ttl_is_cut_by_the_next_renewal(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
     let guard = hold(&redis.client(), "stepped", LEASE).await;
+
     let ttl_after_a_step_and_a_renewal = async || {
         redis.server().step_clock_back(secs(3600));
         sleep(PERIOD).await;
         redis.server().ttl("stepped").unwrap()
     };
+
     assert_eq!(ttl_after_a_step_and_a_renewal().await, LEASE - ms(1));
     guard.extend(secs(5)).await.unwrap();
     let longest = secs(5) - ms(1) - ROUND_TRIP;
@@ -181,9 +204,11 @@ async fn a_far_too_long_ttl_delays_a_waiter_by_one_recheck(layout: Layout) {
     redis.server().occupy("stepped", layout, Some(secs(3600)));
     let waiting = locking(&redis.client().mutex("stepped"));
     redis.wait_for_subscriber("stepped").await;
+
     redis.server().remove("stepped");
     let (guard, waited) = timed(waiting).await;
     drop(guard.unwrap().unwrap());
+
     // A waiter with a queue entry asks again every five seconds. The pause has up to a tenth of jitter.
     let recheck = if layout == Layout::Plain { ms(100) } else { secs(5) };
     assert!(
@@ -200,19 +225,23 @@ async fn a_disconnected_holder_notices_the_loss_before_the_next_grant(layout: La
     let lease = secs(3);
     let began = Instant::now();
     let guard = hold(&client, "cut", lease).await;
+
     client.link.partition();
     let lost = guard.lost();
     let reported = spawn(async move { (lost.await, began.elapsed()) });
-    let next = timed(redis.client().mutex("cut").lock()).await.0.unwrap();
+
+    let next = within_an_hour(redis.client().mutex("cut").lock()).await.unwrap();
     assert!(began.elapsed() > lease);
+
     let (reason, reported) = reported.await.unwrap();
     assert!(matches!(reason, LossReason::RenewalFailed(_)), "{reason:?}");
     assert_eq!(reported, trusted(lease));
     assert_eq!(guard.state(), HoldState::Lost(reason.clone()));
     assert_lost!(guard.unlock().await, reason);
+
     client.link.heal();
     assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
-    let again = timed(hold(&client, "cut", lease)).await.0;
+    let again = within_an_hour(hold(&client, "cut", lease)).await;
     assert_eq!(again.state(), HoldState::Held);
 }
 
@@ -225,15 +254,21 @@ async fn one_guard_is_extended_any_number_of_times(layout: Layout) {
     let guard = mutex.lock().await.unwrap();
     let owner = guard.owner().to_owned();
     let token = guard.token();
+
     for lease in (6..=45).map(secs) {
         guard.extend(lease).await.unwrap();
         assert_eq!(guard.remaining(), trusted(lease) - ROUND_TRIP);
         assert_eq!(redis.server().ttl("extended"), Some(lease - ms(1)));
     }
+
     assert_eq!(guard.owner(), owner.as_str());
     assert_eq!(guard.token(), token);
     assert_eq!(redis.server().holder("extended"), Some(owner));
-    assert_eq!(client.traffic("extended"), [1, 40, 0], "taken once");
+    assert_eq!(
+        client.traffic("extended"),
+        Traffic::NONE.acquires(1).renewals(40),
+        "taken once"
+    );
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
@@ -244,8 +279,10 @@ async fn a_failed_renewal_is_retried_within_an_eighth_of_the_time_left() {
     let client = redis.client();
     let guard = client.mutex("a").lease(Lease::renewed(secs(3))).lock().await.unwrap();
     let deadline = redis.network.now() + guard.remaining();
+
     client.link.on(renewals("a")).inject(Fault::ResetInsteadOfReply);
     sleep(guard.remaining() - ms(200)).await;
+
     let calls = client.link.calls(&renewals("a"));
     assert!(calls.len() > 10, "{calls:?}");
     for pair in calls.windows(2) {

@@ -40,6 +40,7 @@ async fn a_holder_that_locks_again_at_once_starves_nobody(waiter: Waiter) {
     let mutex = redis.client().mutex(NAME);
     let client = redis.client();
     let _far = client.link.on(Matcher::requests()).delay_requests(ms(1));
+
     let _holder = spawn(async move {
         for _ in 0..1_000 {
             let guard = mutex.lock().await.unwrap();
@@ -48,6 +49,7 @@ async fn a_holder_that_locks_again_at_once_starves_nobody(waiter: Waiter) {
         }
     });
     sleep(HOLD / 2).await;
+
     // A poller must also happen to poll during a yield.
     let holds = if waiter == Waiter::Polling { 10 } else { 1 };
     drop(waiter.of(&client).max_wait(HOLD * holds).lock().await.unwrap());
@@ -64,18 +66,21 @@ async fn no_lost_request_or_reply_keeps_the_lock_from_a_waiter(waiter: Waiter) {
         let token = guard.token();
         let waiting = locking(&waiter.of(&client));
         sleep(ms(200)).await;
+
         let rule = holder.link.on(releases(NAME)).nth(request);
         let lost = if has_run {
             rule.lose_replies()
         } else {
             rule.black_hole()
         };
+
         let began = Instant::now();
         let case = format!("request {request}, has run: {has_run}");
         let is_unknown = has_run || request == 2;
         let expected = if is_unknown { Unlocked::Ended } else { Unlocked::Freed };
         assert_eq!(guard.unlock().await.unwrap(), expected, "{case}");
         assert_eq!(lost.times_fired(), 1, "{case}");
+
         let (next, at) = soon("the lock", waiting).await.unwrap().unwrap();
         assert!(next.token() > token, "{case}");
         // The response timeout, and the longest pause of a poller.
@@ -94,8 +99,9 @@ async fn a_holder_that_has_waited_releases_in_one_request() {
     let guard = holder.redisson_fenced_mutex(NAME).lock().await.unwrap();
     let _waiting = locking(&client.fair_mutex(NAME));
     sleep(ROUND_TRIP * 4).await;
+
     guard.unlock().await.unwrap();
-    assert_eq!(holder.traffic(NAME)[2], 1);
+    assert_eq!(holder.traffic(NAME).releases, 1);
 }
 
 #[test(paused)]
@@ -103,7 +109,8 @@ async fn a_cancelled_unlock_is_retried_in_one_request() {
     let redis = SimulatedRedis::new(Layout::Redisson);
     let holder = redis.client();
     let guard = holder.mutex(NAME).lock().await.unwrap();
+
     assert!(tokio::time::timeout(ROUND_TRIP / 2, guard.unlock()).await.is_err());
     sleep(secs(1)).await;
-    assert_eq!(holder.traffic(NAME)[2], 2);
+    assert_eq!(holder.traffic(NAME).releases, 2);
 }

@@ -15,6 +15,7 @@ async fn short_holds_are_handed_off_in_milliseconds(layout: Layout) {
     const KEEPERS: usize = 8;
     const ROUNDS: usize = 6;
     let redis = SimulatedRedis::new(layout);
+
     let turns = async |_| {
         let mutex = redis.client().mutex("hands");
         let mut hold_times = Vec::new();
@@ -26,10 +27,12 @@ async fn short_holds_are_handed_off_in_milliseconds(layout: Layout) {
         }
         hold_times
     };
+
     let mut hold_times = soon("all turns", join_all((0..KEEPERS).map(turns))).await.concat();
     hold_times.sort();
-    let mut gaps = Vec::from_iter(hold_times.windows(2).map(|pair| pair[1].0 - pair[0].1));
+    let mut gaps: Vec<_> = hold_times.windows(2).map(|pair| pair[1].0 - pair[0].1).collect();
     gaps.sort();
+
     // A remote hand-off arrives with the reply to the release. Otherwise the next holder needs one request.
     let usual = if layout == Layout::Plain {
         ROUND_TRIP
@@ -37,15 +40,17 @@ async fn short_holds_are_handed_off_in_milliseconds(layout: Layout) {
         Duration::ZERO
     };
     assert_eq!(gaps[gaps.len() / 2], usual, "{gaps:?}");
+
     // The longest gap is a yield to outside waiters.
     assert!(gaps[gaps.len() - 1] <= ms(5) + ROUND_TRIP * 2, "{gaps:?}");
     redis.assert_nothing_left().await;
 }
 
 /// Asserts that a waiter retries in the millisecond after the current TTL expires.
-async fn owns_when_the_lease_ends(redis: &SimulatedRedis, name: &str) {
+async fn assert_acquires_when_the_lease_ends(redis: &SimulatedRedis, name: &str) {
     let left = redis.server().ttl(name).expect("still locked");
     let (guard, waited) = timed(redis.client().mutex(name).lock()).await;
+
     // The TTL in a busy reply is half a round trip old.
     let timed_retry = left + ROUND_TRIP / 2 + ms(1) + ROUND_TRIP;
     // In the plain layout, a regular poll may happen to arrive first.
@@ -55,6 +60,7 @@ async fn owns_when_the_lease_ends(redis: &SimulatedRedis, name: &str) {
         timed_retry
     };
     assert!((earliest..=timed_retry).contains(&waited), "{waited:?} of {left:?}");
+
     guard.unwrap().unlock().await.unwrap();
     redis.assert_nothing_left().await;
 }
@@ -66,8 +72,9 @@ async fn a_dead_holder_costs_its_lease_and_no_more(layout: Layout) {
     let client = redis.client();
     let mutex = client.mutex("died").lease(Lease::renewed(ms(1200)));
     let _guard = mutex.lock().await.unwrap();
+
     client.link.crash();
-    owns_when_the_lease_ends(&redis, "died").await;
+    assert_acquires_when_the_lease_ends(&redis, "died").await;
 }
 
 /// The holder is another library, which neither renews nor signals.
@@ -75,7 +82,7 @@ async fn a_dead_holder_costs_its_lease_and_no_more(layout: Layout) {
 async fn a_foreign_holder_that_died_costs_its_lease_and_no_more(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
     redis.server().occupy("foreign", layout, Some(ms(1200)));
-    owns_when_the_lease_ends(&redis, "foreign").await;
+    assert_acquires_when_the_lease_ends(&redis, "foreign").await;
 }
 
 /// Only one of a process's 500 waiters sends requests after a signal.
@@ -85,19 +92,25 @@ async fn a_release_before_hundreds_of_waiters_is_no_herd(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
     let held = redis.lock_after_waiting("herd").await;
     let mutex = redis.client().mutex("herd");
+
     let mut waiters: Vec<_> = (0..WAITERS).map(|_| Box::pin(mutex.lock())).collect();
     for waiter in &mut waiters {
         assert!(poll_immediate(waiter).await.is_none(), "it is held");
     }
+
     // The first caller must read the busy reply to its direct attempt.
     assert!(tokio::time::timeout(ms(20), &mut waiters[0]).await.is_err());
+
     redis.network.clear_log();
     held.unlock().await.unwrap();
     let (first, index, others) = soon("the first of them", select_all(waiters)).await;
+
     // The release hands the lock off directly. In the plain layout, one acquire follows it.
     let requests = redis.network.count(&Matcher::requests());
     assert_eq!(index, 0);
-    assert_eq!(requests, if layout == Layout::Plain { 2 } else { 1 });
+    let expected = if layout == Layout::Plain { 2 } else { 1 };
+    assert_eq!(requests, expected);
+
     drop(others);
     first.unwrap().unlock().await.unwrap();
 }

@@ -26,12 +26,13 @@ async fn contended() -> SimulatedRedis {
             }
         });
     }
+
     sleep(secs(3)).await;
     redis
 }
 
 /// Watches the lock for three seconds.
-async fn assert_free(redis: &SimulatedRedis, thousandths: Range<u32>) {
+async fn assert_free_share(redis: &SimulatedRedis, thousandths: Range<u32>) {
     let mut free = 0;
     for _ in 0..3_000 {
         free += u32::from(!redis.server().exists(NAME));
@@ -40,10 +41,15 @@ async fn assert_free(redis: &SimulatedRedis, thousandths: Range<u32>) {
     assert!(thousandths.contains(&(free / 3)), "free for {free} ms");
 }
 
-/// Waits for the next moment at which the lock is held, or at which it is free.
-async fn until_held_is(redis: &SimulatedRedis, wanted: bool) {
+#[derive(PartialEq)]
+enum State {
+    Held,
+    Free,
+}
+
+async fn wait_until_lock_is(redis: &SimulatedRedis, wanted: State) {
     for _ in 0..1_000 {
-        if redis.server().exists(NAME) == wanted {
+        if redis.server().exists(NAME) == (wanted == State::Held) {
             return;
         }
         sleep(ms(1)).await;
@@ -72,33 +78,37 @@ const VISITS: [Visit; 5] = [
 async fn an_outside_waiter_gets_long_yields_for_five_seconds(visit: Visit) {
     let redis = contended().await;
     let client = redis.client();
-    let fail = async |mutex: Mutex| {
-        until_held_is(&redis, true).await;
+
+    let assert_try_fails = async |mutex: Mutex| {
+        wait_until_lock_is(&redis, State::Held).await;
         assert!(mutex.try_lock().await.unwrap_err().is_busy());
     };
-    until_held_is(&redis, false).await;
+
+    wait_until_lock_is(&redis, State::Free).await;
     match visit {
-        Visit::Try => fail(client.mutex(NAME)).await,
-        Visit::FairTry => fail(client.fair_mutex(NAME)).await,
-        Visit::FencedTry => fail(client.redisson_fenced_mutex(NAME)).await,
+        Visit::Try => assert_try_fails(client.mutex(NAME)).await,
+        Visit::FairTry => assert_try_fails(client.fair_mutex(NAME)).await,
+        Visit::FencedTry => assert_try_fails(client.redisson_fenced_mutex(NAME)).await,
         Visit::ShortWait => {
-            until_held_is(&redis, true).await;
+            wait_until_lock_is(&redis, State::Held).await;
             assert!(client.mutex(NAME).max_wait(ms(15)).lock().await.unwrap_err().is_busy());
         }
         Visit::ForeignHold => redis.server().occupy(NAME, Layout::Redisson, Some(ms(20))),
     }
-    assert_free(&redis, FREE_FOR_OUTSIDER).await;
+
+    assert_free_share(&redis, FREE_FOR_OUTSIDER).await;
     sleep(secs(3)).await;
-    assert_free(&redis, FREE_FOR_NOBODY).await;
+    assert_free_share(&redis, FREE_FOR_NOBODY).await;
 }
 
 #[test(paused)]
 async fn a_subscriber_gets_long_yields_while_it_listens() {
     let redis = contended().await;
     let java = redis.server().idle_subscriber("redisson_lock__channel:{row}");
-    assert_free(&redis, FREE_FOR_OUTSIDER).await;
+    assert_free_share(&redis, FREE_FOR_OUTSIDER).await;
+
     drop(java);
-    assert_free(&redis, FREE_FOR_NOBODY).await;
+    assert_free_share(&redis, FREE_FOR_NOBODY).await;
 }
 
 #[test(paused)]
@@ -107,5 +117,5 @@ async fn a_fair_waiter_gets_long_yields() {
     redis
         .server()
         .set_items("redisson_lock_queue:{row}", vec!["a-java-service:17".to_owned()]);
-    assert_free(&redis, FREE_FOR_OUTSIDER).await;
+    assert_free_share(&redis, FREE_FOR_OUTSIDER).await;
 }

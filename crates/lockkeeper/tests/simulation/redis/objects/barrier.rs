@@ -27,7 +27,9 @@ async fn a_lost_reply_to_a_leave_still_reports_the_timeout() {
     let leaves = operations("left").containing("Leave");
     let lost = redis.network.on(leaves.clone()).swallow_reply_then_reset();
     let barrier = redis.client().barrier("left", 2);
+
     let left = barrier.clone().max_wait(ms(50)).wait().await;
+
     assert!(matches!(left, Err(Error::TimedOut { .. })), "{left:?}");
     assert_eq!(lost.times_fired(), 1);
     assert_eq!(redis.network.count(&leaves), 2);
@@ -42,8 +44,10 @@ async fn a_dead_participant_breaks_the_round_when_its_lease_ends() {
     let began = Instant::now();
     let _dead = arrive(&dead, LEASE).await;
     let waiting = arrive(&living, secs(60)).await;
+
     dead.link.crash();
     let ended = soon("a broken round", waiting).await;
+
     assert!(matches!(ended, Ok(Err(Error::BarrierBroken { .. }))), "{ended:?}");
     // The lease begins on the server, and the timer of the living participant follows it.
     assert_eq!(began.elapsed(), LEASE + ms(3));
@@ -55,6 +59,7 @@ async fn living_participants_outlast_their_leases() {
     let clients = [redis.client(), redis.client(), redis.client()];
     let early = [arrive(&clients[0], LEASE).await, arrive(&clients[1], LEASE).await];
     sleep(LEASE * 10).await;
+
     let round = arrive(&clients[2], LEASE).await.await.unwrap().unwrap();
     for waiting in early {
         assert_eq!(waiting.await.unwrap().unwrap(), round);

@@ -29,9 +29,11 @@ async fn a_hold_that_is_converted_back_survives_the_revocation_of_its_predecesso
     let client = redis.client();
     let other = redis.client().rwlock("a");
     let reader = client.rwlock("a").read().await.unwrap();
+
     let lost = client.link.on(Upgrade.requests()).swallow_reply_then_reset();
     let writer = reader.try_upgrade().await.unwrap();
     assert_eq!(lost.times_fired(), 1);
+
     let writer = writer.downgrade().await.unwrap().try_upgrade().await.unwrap();
     for _ in 0..300 {
         let second = other.try_write().await;
@@ -41,6 +43,7 @@ async fn a_hold_that_is_converted_back_survives_the_revocation_of_its_predecesso
         );
         sleep(ms(10)).await;
     }
+
     assert_eq!(writer.unlock().await.unwrap(), Unlocked::Freed);
     assert_nothing_left_of(&redis, "a").await;
 }
@@ -51,10 +54,12 @@ async fn a_conversion_outlasts_an_outage_that_its_hold_survives(conversion: Conv
     let client = redis.client();
     let lock = client.rwlock("a").lease(Lease::renewed(secs(9)));
     let _lost = client.link.on(conversion.requests()).times(2).lose_replies();
+
     let state = match conversion {
         Upgrade => lock.read().await.unwrap().try_upgrade().await.unwrap().state(),
         Downgrade => lock.write().await.unwrap().downgrade().await.unwrap().state(),
     };
+
     assert_eq!(state, HoldState::Held);
 }
 
@@ -68,6 +73,7 @@ async fn an_unanswered_conversion_leaves_nothing(conversion: Conversion) {
     };
     let client = redis.client_with(Keeper::builder().unreachable_after(ms(600)), options);
     let lock = client.rwlock("a");
+
     let unanswered = client.link.on(conversion.requests()).hold_replies();
     let error = match conversion {
         Upgrade => {
@@ -77,11 +83,14 @@ async fn an_unanswered_conversion_leaves_nothing(conversion: Conversion) {
         }
         Downgrade => lock.write().await.unwrap().downgrade().await.unwrap_err(),
     };
+
     assert!(matches!(error, Error::Unreachable { .. }), "{error:?}");
+
     unanswered.release();
     assert_nothing_left_of(&redis, "a").await;
     let report = soon("all clean-up", client.close()).await;
-    assert!(report.unconfirmed.is_empty() && !report.timed_out, "{report:?}");
+    assert!(report.unconfirmed.is_empty(), "{report:?}");
+    assert!(!report.timed_out, "{report:?}");
 }
 
 /// The first request may still arrive and end the read hold, so `Busy` would promise too much.
@@ -125,6 +134,7 @@ async fn a_cancelled_conversion_leaves_nothing(conversion: Conversion) {
         } else {
             faults.hold_requests()
         };
+
         let converted = lock.clone();
         let call = spawn(async move {
             match conversion {
@@ -132,14 +142,17 @@ async fn a_cancelled_conversion_leaves_nothing(conversion: Conversion) {
                 Downgrade => drop(converted.write().await.unwrap().downgrade().await),
             }
         });
+
         held_back.fired().await;
         call.abort();
         assert!(call.await.unwrap_err().is_cancelled());
+
         // The release does not wait for the delayed traffic. A late request finds nothing to convert.
         assert_nothing_left_of(&redis, "a").await;
         held_back.release();
         assert_nothing_left_of(&redis, "a").await;
     }
+
     assert_eq!(lock.try_write().await.unwrap().unlock().await.unwrap(), Unlocked::Freed);
 }
 
@@ -150,15 +163,19 @@ async fn a_renewal_on_its_way_does_not_spoil_an_upgrade() {
     let lock = redis.client().rwlock("a").lease(Lease::renewed(secs(3)));
     let reader = lock.read().await.unwrap();
     let stale = reader.view();
+
     let crossing = redis.network.on(renewals("a")).nth(1).hold_requests();
     crossing.fired().await;
+
     let answers = redis.network.on(Upgrade.requests()).hold_replies();
     let upgrading = spawn(reader.try_upgrade());
     answers.fired().await;
+
     // Now the renewal finds no reader, while the upgrade is not answered yet.
     crossing.release();
     sleep(ROUND_TRIP * 2).await;
     assert_eq!(stale.state(), HoldState::Held);
+
     answers.release();
     let writer = upgrading.await.unwrap().unwrap();
     assert_eq!(writer.state(), HoldState::Held);
@@ -173,14 +190,15 @@ async fn a_scope_does_not_re_enter_a_hold_during_its_upgrade() {
     let lock = redis.client().rwlock("a");
     let scope = Scope::new();
     let reader = scope.read(&lock).await.unwrap();
+
     let answers = redis.network.on(Upgrade.requests()).hold_replies();
     let upgrading = spawn(reader.try_upgrade());
     answers.fired().await;
+
     let rejected = scope.read(&lock).await.unwrap_err();
     assert!(rejected.to_string().contains("during its upgrade"), "{rejected}");
+
     answers.release();
-    assert_eq!(
-        upgrading.await.unwrap().unwrap().unlock().await.unwrap(),
-        Unlocked::Freed
-    );
+    let writer = upgrading.await.unwrap().unwrap();
+    assert_eq!(writer.unlock().await.unwrap(), Unlocked::Freed);
 }

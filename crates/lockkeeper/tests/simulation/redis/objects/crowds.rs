@@ -9,7 +9,7 @@ use lockkeeper_testkit::is_thorough;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::fixture::{Client, SimulatedRedis, acquires, ms, secs, soon, spawn, timed};
+use crate::fixture::{Client, SimulatedRedis, acquires, duration_of, ms, secs, soon, spawn};
 
 const WORK: Duration = ms(5);
 
@@ -127,6 +127,7 @@ impl Crowd {
             CallKind::RaiseToken,
             CallKind::ReturnTicket,
         ];
+
         Figures {
             gap: longest_gap(began, grants.iter()),
             wait: waits.max().unwrap(),
@@ -159,7 +160,8 @@ async fn a_crowd_takes_turns_without_timers_and_with_few_requests((subject, size
     } = crowd.measure(round * 2).await;
 
     note!("{size} processes: {gap:?} {wait:?} {requests_per_hold}");
-    assert!(gap < SIGNAL_TIMEOUT && wait < round);
+    assert!(gap < SIGNAL_TIMEOUT);
+    assert!(wait < round);
 
     let most_requests = if size <= 32 { 11 } else { 13 };
     // An election signals the start of a term too.
@@ -200,8 +202,8 @@ async fn a_slow_poller_is_served_beside_a_crowd() {
     let lock = crowd.redis.client().rwlock("a").polling(Polling::every(secs(1)));
     sleep(ms(100)).await;
 
-    assert!(timed(lock.read()).await.1 < secs(2));
-    assert!(timed(lock.write()).await.1 < secs(2));
+    assert!(duration_of(lock.read()).await < secs(2));
+    assert!(duration_of(lock.write()).await < secs(2));
 }
 
 #[test(paused)]
@@ -227,6 +229,7 @@ async fn a_release_of_many_permits_wakes_as_many_processes() {
         .acquire_many(40)
         .await
         .unwrap();
+
     let mut waiters = JoinSet::new();
     for _ in 0..40 {
         let semaphore = redis.client().semaphore("a");
@@ -235,7 +238,7 @@ async fn a_release_of_many_permits_wakes_as_many_processes() {
     sleep(ms(100)).await;
 
     drop(all);
-    let waited = timed(waiters.join_all()).await.1;
+    let waited = duration_of(waiters.join_all()).await;
 
     assert!(waited < SIGNAL_TIMEOUT, "{waited:?}");
 }
@@ -304,6 +307,7 @@ async fn overlapping_calls_for_too_many_permits_block_nobody_for_longer_than_the
     let redis = SimulatedRedis::new(Layout::Redisson);
     let [modest, greedy] = [(); 2].map(|()| redis.client().semaphore("a").permits(3));
     let _kept = modest.acquire().await.unwrap();
+
     for start in 0..60 {
         let greedy = greedy.clone().max_wait(secs(2));
         spawn(async move {
@@ -313,7 +317,7 @@ async fn overlapping_calls_for_too_many_permits_block_nobody_for_longer_than_the
     }
     sleep(ms(500)).await;
 
-    assert!(timed(modest.acquire()).await.1 < secs(3));
+    assert!(duration_of(modest.acquire()).await < secs(3));
 }
 
 #[test(paused)]
@@ -324,5 +328,5 @@ async fn the_next_waiter_goes_on_as_soon_as_a_call_for_many_permits_gives_up() {
     spawn(async move { greedy.max_wait(ms(300)).acquire_many(100).await });
     sleep(ms(100)).await;
 
-    assert!(timed(modest.acquire()).await.1 < ms(210));
+    assert!(duration_of(modest.acquire()).await < ms(210));
 }

@@ -5,7 +5,7 @@ use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, Unlocked};
 use tokio::time::{Instant, sleep};
 
 use super::{assert_nothing_left_of, new_redis};
-use crate::fixture::{RECHECK, ROUND_TRIP, acquires, ms, releases, soon, spawn, timed};
+use crate::fixture::{RECHECK, ROUND_TRIP, Traffic, acquires, ms, releases, soon, spawn, timed, within_an_hour};
 
 #[test(paused)]
 async fn a_lost_reply_costs_no_term() {
@@ -14,6 +14,7 @@ async fn a_lost_reply_costs_no_term() {
     let other = redis.client();
     let mut observation = other.election("lost").observe();
     assert_eq!(observation.changed().await.unwrap(), None);
+
     client.link.on(acquires("lost")).swallow_reply_then_reset();
     let election = client.election("lost").candidate("one");
     let (leadership, leader) = tokio::join!(election.campaign(), observation.changed());
@@ -23,12 +24,15 @@ async fn a_lost_reply_costs_no_term() {
         Some(leadership.token()),
         "the retry got the same term"
     );
+
     client.link.on(releases("lost")).nth(1).black_hole();
     assert_eq!(leadership.unlock().await.unwrap(), Unlocked::Freed);
-    assert_eq!(client.traffic("lost"), [2, 0, 2]);
+    assert_eq!(client.traffic("lost"), Traffic::NONE.acquires(2).releases(2));
+
     let (result, took) = timed(observation.changed()).await;
     assert_eq!(result.unwrap(), None);
     assert_eq!(took, ROUND_TRIP);
+
     drop(observation);
     assert_nothing_left_of(&redis, "lost").await;
 }
@@ -38,19 +42,20 @@ async fn a_campaign_that_nobody_waits_for_is_withdrawn() {
     let redis = new_redis();
     let client = redis.client();
     let other = redis.client().election("gone");
+
     let held_back = client.link.on(acquires("gone")).hold_replies();
     let election = client.election("gone");
     let call = spawn(async move { election.campaign().await.map(drop) });
     held_back.fired().await;
     assert!(other.leader().await.unwrap().is_some(), "elected, and nobody knows");
+
     call.abort();
     assert!(call.await.unwrap_err().is_cancelled());
     sleep(ROUND_TRIP).await;
     held_back.release();
-    assert_eq!(
-        other.try_campaign().await.unwrap().unlock().await.unwrap(),
-        Unlocked::Freed
-    );
+
+    let leadership = other.try_campaign().await.unwrap();
+    assert_eq!(leadership.unlock().await.unwrap(), Unlocked::Freed);
     assert_nothing_left_of(&redis, "gone").await;
 }
 
@@ -61,15 +66,18 @@ async fn a_lost_message_costs_one_recheck() {
     // The observer would also ask again when the lease ends.
     let election = redis.client().election("unheard").lease(Lease::fixed(RECHECK * 10));
     let leadership = election.campaign().await.unwrap();
+
     let mut observation = client.election("unheard").observe();
     assert_eq!(
         observation.changed().await.unwrap().unwrap().term,
         Some(leadership.token())
     );
+
     let observing = spawn(async move { observation.changed().await });
     redis.wait_for_subscriber("unheard").await;
     redis.server().remove("unheard");
-    assert_eq!(timed(observing).await.0.unwrap().unwrap(), None);
+    assert_eq!(within_an_hour(observing).await.unwrap().unwrap(), None);
+
     let [.., before, last] = &*client.link.calls(&Matcher::requests()) else {
         panic!("fewer than two queries")
     };
@@ -84,10 +92,12 @@ async fn an_observation_outlives_an_outage_and_reports_it() {
     let client = redis.client_from(Keeper::builder().unreachable_after(ms(800)));
     let mut observation = client.election("outage").observe();
     assert_eq!(observation.changed().await.unwrap(), None);
+
     let refusing = client.link.on(Matcher::any()).refuse_connections();
     redis.server().drop_subscribers();
     let error = soon("the outage", observation.changed()).await.unwrap_err();
     assert!(matches!(error, Error::Unreachable { .. }), "{error:?}");
+
     let leadership = redis.client().election("outage").campaign().await.unwrap();
     refusing.remove();
     let missed = soon("what was missed", observation.changed()).await;
@@ -105,16 +115,19 @@ async fn a_cut_leader_stops_before_the_next_one_leads() {
     let election = client.election("cut").lease(Lease::renewed(lease));
     let leadership = election.campaign().await.unwrap();
     let campaigning = spawn(async move { other.campaign().await });
+
     client.link.partition();
     let reason = soon("the loss", leadership.lost()).await;
     assert!(matches!(reason, LossReason::RenewalFailed(_)), "{reason:?}");
     // Drift and margin take 167 ms.
     assert_eq!(began.elapsed(), lease - ms(167));
     assert_eq!(leadership.state(), HoldState::Lost(reason.clone()));
+
     let next = soon("the next leader", campaigning).await.unwrap().unwrap();
     // The candidate's timer follows the key's TTL, and adds a millisecond.
     assert_eq!(began.elapsed(), lease + ms(1) + ROUND_TRIP * 2);
     assert!(next.token() > leadership.token());
+
     client.link.heal();
     assert_lost!(leadership.unlock().await, reason);
     assert_eq!(client.inspect("cut").await.unwrap().holders[0].owner, next.owner());

@@ -61,17 +61,18 @@ fn idle_subscriber(redis: &SimulatedRedis, owner: &str) -> impl Send + use<> {
 }
 
 /// Waits for this many queue entries, and until their callers have subscribed.
-async fn queued(redis: &SimulatedRedis, count: usize) {
+async fn wait_for_queue(redis: &SimulatedRedis, count: usize) {
     wait_until("the queue", || redis.server().members(QUEUE).len() == count).await;
     sleep(ROUND_TRIP * 3).await;
 }
 
 fn assert_no_queue(redis: &SimulatedRedis) {
-    assert!(!redis.server().exists(QUEUE) && !redis.server().exists(ENDS));
+    assert!(!redis.server().exists(QUEUE));
+    assert!(!redis.server().exists(ENDS));
 }
 
 /// Starts callers that each take one turn. They arrive in order, since those with the same time would all poll.
-async fn turns(mutex: &Mutex, count: usize) -> Vec<JoinHandle<Result<Unlocked, Error>>> {
+async fn start_turns(mutex: &Mutex, count: usize) -> Vec<JoinHandle<Result<Unlocked, Error>>> {
     let turn = async |mutex: Mutex| mutex.lock().await?.unlock().await;
     let mut callers = Vec::new();
     for _ in 0..count {
@@ -91,7 +92,7 @@ fn assert_graces(took: Duration, count: u32) {
 }
 
 /// Returns how long it takes until all callers have had their turn.
-async fn all_served(callers: Vec<JoinHandle<Result<Unlocked, Error>>>) -> Duration {
+async fn time_until_all_served(callers: Vec<JoinHandle<Result<Unlocked, Error>>>) -> Duration {
     let (results, took) = timed(join_all(callers)).await;
     for result in results {
         result.unwrap().unwrap();
@@ -106,13 +107,14 @@ async fn each_dead_waiter_costs_one_grace((count, stays_subscribed): (u32, bool)
     let redis = new_redis();
     let (mutex, guard) = held(&redis).await;
     let _idle = stays_subscribed.then(|| idle_subscriber(&redis, DEAD));
-    for (_, owner) in (0..count).zip([DEAD, ALSO_DEAD]) {
+    for owner in [DEAD, ALSO_DEAD].into_iter().take(count as usize) {
         enqueue(&redis, owner, HOUR);
     }
-    let behind = turns(&mutex, 1).await;
+    let behind = start_turns(&mutex, 1).await;
     sleep(ROUND_TRIP * 4).await;
+
     guard.unlock().await.unwrap();
-    assert_graces(all_served(behind).await, count);
+    assert_graces(time_until_all_served(behind).await, count);
     assert_no_queue(&redis);
 }
 
@@ -123,12 +125,13 @@ async fn a_dead_process_costs_one_grace_however_many_waiters_it_had() {
     let mut live = Vec::new();
     for number in 1..=30 {
         enqueue(&redis, &format!("{}{number:02}:10000", &DEAD[..DEAD.len() - 2]), HOUR);
-        live.extend(turns(&mutex, 1).await);
-        queued(&redis, 2 * number).await;
+        live.extend(start_turns(&mutex, 1).await);
+        wait_for_queue(&redis, 2 * number).await;
     }
+
     guard.unlock().await.unwrap();
     // Each living waiter takes a round trip.
-    assert_graces(all_served(live).await - ROUND_TRIP * 30, 1);
+    assert_graces(time_until_all_served(live).await - ROUND_TRIP * 30, 1);
     assert_no_queue(&redis);
 }
 
@@ -141,8 +144,9 @@ async fn a_queue_of_only_dead_waiters_is_no_obstacle() {
     let dead = client(&redis);
     let _guard = dead.fair_mutex("f").lease(Lease::fixed(lease)).lock().await.unwrap();
     enqueue(&redis, DEAD, secs(300));
+
     dead.link.crash();
-    let took = all_served(turns(&client(&redis).fair_mutex("f"), 1).await).await;
+    let took = time_until_all_served(start_turns(&client(&redis).fair_mutex("f"), 1).await).await;
     assert_graces(took - lease, 1);
 }
 
@@ -154,12 +158,16 @@ async fn a_peer_that_gives_up_in_silence_strands_nobody() {
     let (mutex, guard) = held(&redis).await;
     enqueue(&redis, JAVA, secs(330));
     let behind = locking(&mutex);
-    queued(&redis, 2).await;
+    wait_for_queue(&redis, 2).await;
+
     guard.unlock().await.unwrap();
+
+    // The Redisson waiter removes its entry, and publishes nothing.
     redis
         .server()
         .set_items(QUEUE, redis.server().members(QUEUE).split_off(1));
     redis.server().remove_score(ENDS, JAVA);
+
     let (granted, took) = timed(behind).await;
     let _next = granted.unwrap().unwrap();
     assert!(took <= POLL, "{took:?}");
@@ -173,7 +181,8 @@ async fn an_entry_behind_a_peer_survives_the_peers_grant() {
     // This Redisson entry expires soon, since Redisson does not extend it while waiting.
     enqueue(&redis, JAVA, secs(40));
     let _behind = locking(&mutex);
-    queued(&redis, 2).await;
+    wait_for_queue(&redis, 2).await;
+
     let ours = &redis.server().members(QUEUE)[1];
     for _ in 0..30 {
         assert!(time_left(&redis, ours) > secs(300) + GRACE);
@@ -187,14 +196,16 @@ async fn giving_up_in_a_slow_moment_leaves_no_ghost() {
     let redis = new_redis();
     let (near, guard) = held(&redis).await;
     let far = client(&redis);
+
     let slow = far.link.on(releases("f")).times(1).delay_replies(secs(3));
     let (ended, took) = timed(far.fair_mutex("f").max_wait(ms(500)).lock()).await;
     assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");
     assert_eq!(took, ms(500));
+
     slow.fired().await;
     assert_no_queue(&redis);
     guard.unlock().await.unwrap();
-    assert_eq!(all_served(turns(&near, 1).await).await, ROUND_TRIP * 2);
+    assert_eq!(time_until_all_served(start_turns(&near, 1).await).await, ROUND_TRIP * 2);
 }
 
 /// The caller gives up before its enqueue request is answered. Its entry must be removed. From redisson/redisson#7223.
@@ -203,13 +214,16 @@ async fn an_entry_whose_reply_was_lost_is_removed() {
     let redis = new_redis();
     let _held = held(&redis).await;
     let far = client(&redis);
+
     let held_back = far.link.on(acquires("f")).times(1).hold_replies();
     let caller = locking(&far.fair_mutex("f"));
     held_back.fired().await;
     assert_eq!(redis.server().members(QUEUE).len(), 1);
+
     caller.abort();
     sleep(ROUND_TRIP).await;
     assert_no_queue(&redis);
+
     held_back.release();
     sleep(secs(3)).await;
     assert_no_queue(&redis);
@@ -222,17 +236,19 @@ async fn nobody_polls_fast_in_any_state() {
     let (_near, guard) = held(&redis).await;
     let far = client(&redis);
     enqueue(&redis, JAVA, secs(330));
-    let behind = turns(&far.fair_mutex("f"), 3).await;
-    queued(&redis, 4).await;
+    let behind = start_turns(&far.fair_mutex("f"), 3).await;
+    wait_for_queue(&redis, 4).await;
+
     redis.network.clear_log();
     // Behind a Redisson waiter, one of the three polls once a second.
     sleep(POLL * 5).await;
-    assert_eq!(far.traffic("f")[0], 5);
+    assert_eq!(far.traffic("f").acquires, 5);
+
     guard.unlock().await.unwrap();
     redis.network.clear_log();
-    all_served(behind).await;
+    time_until_all_served(behind).await;
     // These expire the frozen head. The others get the lock by hand-offs.
-    assert_eq!(far.traffic("f")[0], 5);
+    assert_eq!(far.traffic("f").acquires, 5);
 }
 
 /// Only one waiter polls, and the others get no message.
@@ -240,11 +256,12 @@ async fn nobody_polls_fast_in_any_state() {
 async fn all_waiters_are_served_after_the_server_lost_the_queue() {
     let redis = new_redis();
     let (mutex, _guard) = held(&redis).await;
-    let callers = turns(&mutex, 50).await;
-    queued(&redis, 50).await;
+    let callers = start_turns(&mutex, 50).await;
+    wait_for_queue(&redis, 50).await;
+
     redis.server().flush();
     // Each waiter needs one attempt and one release, and no poll of its own.
-    let took = all_served(callers).await;
+    let took = time_until_all_served(callers).await;
     assert!(took <= POLL * 2 + ROUND_TRIP * 2 * 50, "{took:?}");
 }
 
@@ -252,10 +269,12 @@ async fn all_waiters_are_served_after_the_server_lost_the_queue() {
 async fn every_waiter_reports_an_error_that_the_polling_one_gets() {
     let redis = new_redis();
     let (mutex, _guard) = held(&redis).await;
-    let callers = turns(&mutex, 400).await;
-    queued(&redis, 400).await;
+    let callers = start_turns(&mutex, 400).await;
+    wait_for_queue(&redis, 400).await;
+
     redis.server().set_text("f", "data", None);
     let (results, took) = timed(join_all(callers)).await;
+
     for result in results {
         assert!(matches!(result, Ok(Err(Error::WrongKind { .. }))), "{result:?}");
     }
@@ -267,9 +286,10 @@ async fn every_waiter_reports_an_error_that_the_polling_one_gets() {
 async fn polls_keep_the_last_timeout_in_the_future() {
     let redis = new_redis();
     let (mutex, _guard) = held(&redis).await;
-    let _callers = turns(&mutex, 2).await;
-    queued(&redis, 2).await;
+    let _callers = start_turns(&mutex, 2).await;
+    wait_for_queue(&redis, 2).await;
     enqueue(&redis, DEAD, Duration::ZERO);
+
     for _ in 0..10 {
         sleep(POLL).await;
         assert_ne!(time_left(&redis, DEAD), Duration::ZERO);
@@ -282,8 +302,9 @@ async fn a_long_lease_does_not_extend_a_dead_waiter() {
     let redis = new_redis();
     let (mutex, guard) = held(&redis).await;
     let next = locking(&mutex.lease(Lease::fixed(HOUR)));
-    queued(&redis, 1).await;
+    wait_for_queue(&redis, 1).await;
     enqueue(&redis, DEAD, Duration::ZERO);
+
     guard.unlock().await.unwrap();
     let _next = soon("the next turn", next).await.unwrap().unwrap();
     assert_eq!(time_left(&redis, DEAD), secs(5) - ROUND_TRIP / 2);

@@ -7,7 +7,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::new_redis;
-use crate::fixture::{LAYOUTS, ROUND_TRIP, SimulatedRedis, ms, secs, soon, spawn, timed, wait_until};
+use crate::fixture::{LAYOUTS, ROUND_TRIP, SimulatedRedis, duration_of, ms, secs, soon, spawn, timed, wait_until};
 
 const NAME: &str = "shared";
 
@@ -45,9 +45,11 @@ async fn a_release_wakes_waiters_of_every_kind(held: Kind) {
         let waiting = spawn(wanted.lock(waiter.keeper.clone()));
         sleep(ms(20)).await;
         assert!(!waiting.is_finished(), "two holders at once");
+
         drop(guard);
         let (granted, took) = timed(waiting).await;
         granted.unwrap();
+
         // The release and its signal take one round trip. A waiter that gets no hand-off needs another.
         let most = match (wanted, held) {
             (Kind::Spinning, _) => ms(50),
@@ -66,6 +68,7 @@ async fn a_key_of_another_kind_is_not_waited_for(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
     redis.server().set_items(NAME, vec!["data".to_owned()]);
     let mutex = redis.client().mutex(NAME);
+
     for mutex in [mutex.clone().max_wait(ms(300)), mutex] {
         let (rejected, took) = timed(mutex.lock()).await;
         let Err(Error::WrongKind { wanted, .. }) = rejected else {
@@ -98,6 +101,7 @@ async fn a_waiter_that_polls_has_its_turns_beside_a_queue() {
     let redis = new_redis();
     let _crowd = crowd(&redis, 5).await;
     let client = redis.client();
+
     for (way, mutex) in [
         ("a spin mutex", client.spin_mutex(NAME)),
         ("a mutex that polls", client.mutex(NAME).polling(Polling::every(ms(40)))),
@@ -107,6 +111,7 @@ async fn a_waiter_that_polls_has_its_turns_beside_a_queue() {
             sleep(ms(100)).await;
         }
     }
+
     let mutex = client.mutex(NAME);
     let trying = async {
         for _ in 0..5 {
@@ -118,6 +123,20 @@ async fn a_waiter_that_polls_has_its_turns_beside_a_queue() {
     soon("five turns by trying", trying).await;
 }
 
+/// Waits until the lock has been free for longer than a waiter needs to take it.
+async fn wait_for_yield(redis: &SimulatedRedis) {
+    let mut free_for = Duration::ZERO;
+    let is_yielded = || {
+        if redis.server().exists(NAME) {
+            free_for = Duration::ZERO;
+        } else {
+            free_for += ms(1);
+        }
+        free_for > ROUND_TRIP * 2
+    };
+    wait_until("a yield", is_yielded).await;
+}
+
 /// Without yields the lock would be free only for a round trip, because each release wakes a waiter.
 #[test(paused)]
 async fn a_foreign_poller_gets_its_turn_and_may_release_in_silence() {
@@ -125,20 +144,13 @@ async fn a_foreign_poller_gets_its_turn_and_may_release_in_silence() {
     let _crowd = crowd(&redis, 4).await;
     let server = redis.server();
     for _ in 0..3 {
-        let mut free_for = Duration::ZERO;
-        wait_until("a yield", || {
-            free_for = if server.exists(NAME) {
-                Duration::ZERO
-            } else {
-                free_for + ms(1)
-            };
-            free_for > ROUND_TRIP * 2
-        })
-        .await;
+        wait_for_yield(&redis).await;
+
         server.occupy(NAME, Layout::Plain, Some(secs(60)));
         sleep(ms(20)).await;
         server.remove(NAME);
-        let ((), took) = timed(wait_until("a waiter's hold", || server.exists(NAME))).await;
+
+        let took = duration_of(wait_until("a waiter's hold", || server.exists(NAME))).await;
         // Waiters in this layout poll ten times a second, with a tenth of jitter.
         assert!(took <= ms(110) + ROUND_TRIP, "{took:?}");
     }
@@ -160,6 +172,7 @@ async fn pollers_get_their_turns_however_long_the_holds_are() {
                         crowd.spawn(hold_again_and_again(mutex, hold));
                     }
                 }
+
                 let spinning = keeper.spin_mutex(NAME).layout(layout);
                 for _ in 0..3 {
                     sleep(hold * 2).await;

@@ -34,11 +34,13 @@ async fn a_lost_message_only_delays_the_result(ended: LatchEnd) {
     there.try_set_count(1).await.unwrap();
     let waiting = waiting(redis.client().latch("a"));
     sleep(secs(5)).await;
+
     match ended {
         LatchEnd::Open => drop(there.count_down().await.unwrap()),
         LatchEnd::Removed => drop(there.remove().await.unwrap()),
         _ => redis.server().remove("a"),
     }
+
     let (reported, took) = timed(waiting).await;
     assert_eq!(reported.unwrap().unwrap(), ended);
     // A re-check comes after a second and its jitter. Without a stored result, a last message gets another second.
@@ -51,6 +53,7 @@ async fn a_lost_message_only_delays_the_result(ended: LatchEnd) {
 async fn a_latch_that_expires_is_noticed_at_once() {
     let redis = new_redis();
     redis.server().set_text("java", "1", Some(secs(2)));
+
     let (ended, took) = timed(redis.client().latch("java").wait()).await;
     // The waiter allows one second for a last message.
     assert_eq!(ended.unwrap(), LatchEnd::Vanished);
@@ -63,11 +66,13 @@ async fn a_latch_that_expires_is_noticed_at_once() {
 async fn a_count_that_was_set_is_taken_for_no_removal() {
     let redis = new_redis();
     let waiting = waiting_for_a_peer(&redis, redis.client().latch("java")).await;
+
     // Deliver the "count set" message, so that the next check overtakes the opening message.
     redis.server().remove("java");
     redis.server().publish(CHANNEL, "1");
     sleep(ms(900)).await;
     assert_eq!(redis.network.count(&operations("java")), 3);
+
     redis.server().publish(CHANNEL, "0");
     let (ended, took) = timed(waiting).await;
     assert_eq!(ended.unwrap().unwrap(), LatchEnd::Open);
@@ -79,10 +84,12 @@ async fn a_count_that_was_set_is_taken_for_no_removal() {
 async fn an_opening_is_not_covered_by_the_next_message() {
     let redis = new_redis();
     let waiting = waiting_for_a_peer(&redis, redis.client().latch("java")).await;
+
     // Both messages arrive before the reply that the latch is gone.
     redis.server().remove("java");
     redis.server().publish(CHANNEL, "0");
     redis.server().publish(CHANNEL, "1");
+
     let (ended, took) = timed(waiting).await;
     assert_eq!(ended.unwrap().unwrap(), LatchEnd::Open);
     assert_eq!(took, ROUND_TRIP * 3 / 2);
@@ -96,14 +103,17 @@ async fn a_last_check_without_time_left_is_no_outage() {
     let began = Instant::now();
     let latch = redis.client().latch("java");
     let waiting = waiting_for_a_peer(&redis, latch.clone().max_wait(timeout)).await;
+
     let held = redis.network.on(operations("java")).hold_replies();
     // Wake the waiter in time to send a check, but too late for the reply.
     sleep_until(began + timeout - ms(100)).await;
     redis.server().publish(CHANNEL, "1");
+
     let ended = soon("the end", waiting).await.unwrap();
     assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");
     assert_eq!(held.times_fired(), 1);
     assert_eq!(began.elapsed(), timeout);
+
     // A longer silence is reported as unreachable.
     let (ended, took) = timed(latch.max_wait(ms(600)).wait()).await;
     assert!(matches!(ended, Err(Error::Unreachable { .. })), "{ended:?}");

@@ -35,7 +35,8 @@ async fn assert_nothing_left_of(redis: &SimulatedRedis, name: &str) {
     let server = redis.server();
     assert_eq!(server.channels(), [""; 0]);
     for key in server.keys() {
-        assert!(key != name && server.ttl(&key).is_some(), "{key} is left");
+        assert!(key != name, "{key} is left");
+        assert!(server.ttl(&key).is_some(), "{key} is left");
         assert!(!key.contains("rwlock_timeout"), "{key} is left");
     }
 }

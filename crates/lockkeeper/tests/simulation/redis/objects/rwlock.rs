@@ -6,7 +6,7 @@ use lockkeeper::{Error, HoldState, Lease, LossReason, Scope, Unlocked};
 use tokio::time::sleep;
 
 use super::{assert_nothing_left_of, new_redis};
-use crate::fixture::{ms, secs, soon, timed};
+use crate::fixture::{Traffic, ms, secs, soon, timed};
 
 const LEASE: Duration = ms(600);
 
@@ -18,6 +18,7 @@ async fn nothing_is_renewed_after_the_last_release() {
         let scope = Scope::new();
         let client = redis.client();
         let lock = client.rwlock("a").lease(Lease::renewed(LEASE));
+
         let writer = if writes {
             Some(scope.write(&lock).await.unwrap())
         } else {
@@ -25,16 +26,19 @@ async fn nothing_is_renewed_after_the_last_release() {
         };
         let readers = [scope.read(&lock).await.unwrap(), scope.read(&lock).await.unwrap()];
         sleep(LEASE / 2).await;
+
         if let Some(writer) = writer {
             writer.unlock().await.unwrap();
         }
         for reader in readers {
             reader.unlock().await.unwrap();
         }
-        assert_eq!(client.traffic("a"), [1, 1, 1]);
+
+        assert_eq!(client.traffic("a"), Traffic::NONE.acquires(1).renewals(1).releases(1));
         assert_nothing_left_of(&redis, "a").await;
+
         sleep(LEASE * 3).await;
-        assert_eq!(client.traffic("a"), [1, 1, 1]);
+        assert_eq!(client.traffic("a"), Traffic::NONE.acquires(1).renewals(1).releases(1));
     }
 }
 
@@ -51,11 +55,14 @@ async fn a_flush_while_held_is_reported() {
         redis.server().flush();
         assert_eq!(soon("the loss", reader.lost()).await, LossReason::GoneOnServer);
         assert_lost!(reader.unlock().await, LossReason::GoneOnServer);
+
         let writer = lock.write().await.unwrap();
         redis.server().flush();
         assert_eq!(soon("the loss", writer.lost()).await, LossReason::GoneOnServer);
         assert_lost!(writer.unlock().await, LossReason::GoneOnServer);
-        assert_eq!(client.traffic("a")[..2], [2, 2]);
+        assert_eq!(client.traffic("a").acquires, 2);
+        assert_eq!(client.traffic("a").renewals, 2);
+
         let reader = lock.read().await.unwrap();
         for _ in 0..30 {
             sleep(LEASE / 10).await;
@@ -72,15 +79,10 @@ async fn a_writer_need_not_wait_for_a_hash_that_outlasts_its_crashed_readers() {
     let crashing = redis.client();
     let mut guards = Vec::new();
     for _ in 0..20 {
-        guards.push(
-            crashing
-                .rwlock("a")
-                .lease(Lease::renewed(secs(5)))
-                .read()
-                .await
-                .unwrap(),
-        );
+        let lock = crashing.rwlock("a").lease(Lease::renewed(secs(5)));
+        guards.push(lock.read().await.unwrap());
     }
+
     let lock = redis.client().rwlock("a").lease(Lease::fixed(secs(600)));
     lock.read().await.unwrap().unlock().await.unwrap();
 

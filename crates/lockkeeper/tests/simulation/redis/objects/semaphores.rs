@@ -8,7 +8,7 @@ use lockkeeper::{Error, HoldState, LatchEnd, Lease, LossReason, Semaphore, Unloc
 use tokio::time::{Instant, sleep};
 
 use super::{new_redis, operations};
-use crate::fixture::{ROUND_TRIP, SimulatedRedis, ms, releases, secs, spawn, timed};
+use crate::fixture::{ROUND_TRIP, SimulatedRedis, Traffic, duration_of, ms, releases, secs, spawn, timed};
 
 /// Returns the available and the held permits. Their sum must equal the configured total.
 async fn counts(semaphore: &Semaphore) -> (i64, u32) {
@@ -38,13 +38,15 @@ async fn no_acquire_waits_out_its_timeout_while_permits_are_free() {
         leased(0, name).try_set_permits(1).await.unwrap();
         plain(0, name).try_set_permits(1).await.unwrap();
     }
-    redis
-        .network
-        .choose(|_| Some(Fault::DelayRequest(ms(fastrand::u64(0..3)))));
+
+    let random_delay = |_: &_| Some(Fault::DelayRequest(ms(fastrand::u64(0..3))));
+    redis.network.choose(random_delay);
+
     let workers = (0..50).map(async |worker| {
         for round in 0..12 {
             // A few names are hot, so that there is something to wait for.
-            let name = (worker * 7 + round * 13) % if round % 3 == 0 { NAMES } else { 5 };
+            let choices = if round % 3 == 0 { NAMES } else { 5 };
+            let name = (worker * 7 + round * 13) % choices;
             if (worker + round) % 2 == 0 {
                 leased(worker, name).acquire().await.unwrap().unlock().await.unwrap();
             } else {
@@ -53,8 +55,10 @@ async fn no_acquire_waits_out_its_timeout_while_permits_are_free() {
             }
         }
     });
-    let (_, took) = timed(join_all(workers)).await;
+
+    let took = duration_of(join_all(workers)).await;
     assert!(took < secs(1), "{took:?}");
+
     for name in 0..NAMES {
         assert_eq!(counts(&leased(1, name)).await, (1, 0));
         assert_eq!(plain(1, name).available_permits().await.unwrap(), 1);
@@ -71,25 +75,27 @@ async fn a_late_message_still_wakes_the_waiter() {
     let waiter = redis.client();
     let permit = leased.acquire().await.unwrap();
     plain.acquire().await.unwrap();
+
     waiter.link.on(Matcher::signals()).delay_replies(delay);
     let waiting_leased = waiter.semaphore("leased");
     let waiting_plain = waiter.counting_semaphore("plain");
+
     let releasing = async {
         sleep(ms(100)).await;
         let (freed, released) = tokio::join!(permit.unlock(), plain.release(1));
         (freed.unwrap(), released.unwrap())
     };
-    let (permit, number, _) = tokio::join!(
+    let ((permit, leased_took), (counted, plain_took), _) = tokio::join!(
         timed(waiting_leased.acquire()),
         timed(waiting_plain.acquire()),
         releasing
     );
+
     let woken = ms(100) + delay + ROUND_TRIP * 2;
-    permit.0.map(drop).unwrap();
-    assert_eq!(permit.1, woken);
-    let (result, took) = number;
-    result.unwrap();
-    assert_eq!(took, woken);
+    drop(permit.unwrap());
+    assert_eq!(leased_took, woken);
+    counted.unwrap();
+    assert_eq!(plain_took, woken);
 }
 
 /// A zero wait is one full attempt, however slow the network is. From redisson/redisson#4033.
@@ -98,13 +104,13 @@ async fn a_zero_wait_succeeds_on_a_slow_network() {
     let redis = new_redis();
     let zero = Duration::ZERO;
     let (leased, plain) = both_with(&redis, 1).await;
+
     let slow = redis.network.on(Matcher::requests()).delay_replies(secs(1));
     let permit = leased.clone().max_wait(zero).acquire().await.unwrap();
     plain.max_wait(zero).acquire().await.unwrap();
-    assert_eq!(
-        redis.client().latch("open").max_wait(zero).wait().await.unwrap(),
-        LatchEnd::Open
-    );
+    let latch_end = redis.client().latch("open").max_wait(zero).wait().await;
+    assert_eq!(latch_end.unwrap(), LatchEnd::Open);
+
     let busy = redis.client().semaphore("leased").max_wait(zero).acquire().await;
     assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
     assert_eq!(slow.times_fired(), 4);
@@ -117,18 +123,22 @@ async fn a_lost_reply_costs_no_permit() {
     let redis = new_redis();
     let (leased, plain) = both_with(&redis, 2).await;
     let client = redis.client();
+
     for name in ["leased", "plain"] {
         let acquires = Matcher::kind(CallKind::Acquire).named(name);
         client.link.on(acquires).times(2).swallow_reply_then_reset();
     }
+
     // The retry uses the same ids and gets the first request's result.
     let permit = client.semaphore("leased").acquire_many(2).await.unwrap();
     client.counting_semaphore("plain").acquire_many(2).await.unwrap();
     sleep(secs(5)).await;
-    assert_eq!(client.traffic("leased"), [3, 0, 0]);
-    assert_eq!(client.traffic("plain"), [3, 0, 0]);
+
+    assert_eq!(client.traffic("leased"), Traffic::NONE.acquires(3));
+    assert_eq!(client.traffic("plain"), Traffic::NONE.acquires(3));
     assert_eq!(counts(&leased).await, (0, 2));
     assert_eq!(plain.available_permits().await.unwrap(), 0);
+
     assert_eq!(permit.unlock().await.unwrap(), Unlocked::Freed);
     plain.release(2).await.unwrap();
     assert_eq!(counts(&leased).await, (2, 0));
@@ -141,6 +151,7 @@ async fn a_cancelled_acquire_releases_its_permits() {
     let redis = new_redis();
     let (leased, plain) = both_with(&redis, 2).await;
     let client = redis.client();
+
     let held_back = client.link.on(Matcher::kind(CallKind::Acquire)).hold_replies();
     let one = client.semaphore("leased");
     let other = client.counting_semaphore("plain");
@@ -148,11 +159,13 @@ async fn a_cancelled_acquire_releases_its_permits() {
     held_back.fired_times(2).await;
     assert_eq!(counts(&leased).await, (0, 2));
     assert_eq!(plain.available_permits().await.unwrap(), 0);
+
     call.abort();
     assert!(call.await.unwrap_err().is_cancelled());
     sleep(ROUND_TRIP).await;
     assert_eq!(counts(&leased).await, (2, 0));
     assert_eq!(plain.available_permits().await.unwrap(), 2);
+
     held_back.release();
     sleep(secs(5)).await;
     assert_eq!(counts(&leased).await, (2, 0));
@@ -165,6 +178,7 @@ async fn a_lost_reply_counts_down_once() {
     let client = redis.client();
     let other = redis.client().latch("lost");
     other.try_set_count(3).await.unwrap();
+
     for left in (0..3).rev() {
         let lost = client.link.on(operations("lost")).swallow_reply_then_reset();
         assert_eq!(client.latch("lost").count_down().await.unwrap(), left);
@@ -180,6 +194,7 @@ async fn permits_of_dead_holders_return_within_a_lease() {
     let lease = ms(1_500);
     let (semaphore, _) = both_with(&redis, 3).await;
     let clients = [(); 3].map(|()| redis.client());
+
     let began = Instant::now();
     let permits = join_all(clients.iter().map(async |client| {
         let permit = client.semaphore("leased").lease(Lease::renewed(lease)).acquire().await;
@@ -188,6 +203,7 @@ async fn permits_of_dead_holders_return_within_a_lease() {
     }))
     .await;
     assert_eq!(counts(&semaphore).await, (0, 3));
+
     let all = semaphore.acquire_many(3).await.unwrap();
     assert_eq!(began.elapsed(), lease + ms(1) + ROUND_TRIP * 2);
     for permit in &permits {
@@ -197,13 +213,15 @@ async fn permits_of_dead_holders_return_within_a_lease() {
             "{state:?}"
         );
     }
+
     // Late releases from the former holders change nothing.
     redis.network.heal_all();
     redis.network.clear_log();
     drop(permits);
     sleep(secs(5)).await;
-    assert!(clients.iter().all(|client| client.traffic("leased")[2] > 0));
+    assert!(clients.iter().all(|client| client.traffic("leased").releases > 0));
     assert_eq!(counts(&semaphore).await, (0, 3));
+
     assert_eq!(all.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!(counts(&semaphore).await, (3, 0));
 }
@@ -215,9 +233,10 @@ async fn a_lost_release_takes_effect_once(fault: Fault) {
     let (semaphore, _) = both_with(&redis, 2).await;
     let client = redis.client();
     let permit = client.semaphore("leased").acquire_many(2).await.unwrap();
+
     client.link.on(releases("leased")).nth(1).inject(fault);
     assert_eq!(permit.unlock().await.unwrap(), Unlocked::Ended);
-    assert_eq!(client.traffic("leased"), [1, 0, 2]);
+    assert_eq!(client.traffic("leased"), Traffic::NONE.acquires(1).releases(2));
     assert_eq!(counts(&semaphore).await, (2, 0));
 }
 
@@ -227,16 +246,19 @@ async fn names_used_once_leave_only_keys_that_end() {
     let redis = new_redis();
     let client = redis.client();
     let server = redis.server();
+
     let semaphore = client.semaphore("once").lease(Lease::fixed(ms(100)));
     semaphore.try_set_permits_for(2, ms(800)).await.unwrap();
     let _permit = semaphore.acquire().await.unwrap();
     let latch = client.latch("latch");
     latch.try_set_count(1).await.unwrap();
     latch.count_down().await.unwrap();
+
     client.link.crash();
     for key in server.keys() {
         assert!(server.ttl(&key).is_some(), "{key} never ends");
     }
+
     sleep(ms(800)).await;
     let mut left = server.keys();
     left.retain(|key| key.contains("once") && !key.starts_with("lockkeeper_result:"));
@@ -250,10 +272,12 @@ async fn a_timeout_says_if_the_permits_were_never_set() {
     let semaphore = keeper.semaphore("unset").max_wait(secs(2));
     let set = lockkeeper::MultiLock::new().mutex(keeper.mutex("free"));
     let set = set.permit(keeper.semaphore("unset")).max_wait(secs(2));
+
     for error in [semaphore.acquire().await.unwrap_err(), set.lock().await.unwrap_err()] {
         assert!(matches!(error, Error::TimedOut { .. }), "{error:?}");
         assert!(error.to_string().contains("has no permits"), "{error}");
     }
+
     semaphore.set_permits(1).await.unwrap();
     let _permit = semaphore.acquire().await.unwrap();
     let error = semaphore.acquire().await.unwrap_err();

@@ -9,7 +9,7 @@ use lockkeeper::{Keeper, MultiLock};
 use tokio::time::{Instant, sleep};
 
 use super::new_redis;
-use crate::fixture::{ROUND_TRIP, SimulatedRedis, ms, secs, spawn, timed, wait_until};
+use crate::fixture::{ROUND_TRIP, SimulatedRedis, ms, secs, spawn, timed, wait_until, within_an_hour};
 
 const WORK: Duration = ms(50);
 
@@ -22,21 +22,25 @@ async fn longest_wait(sets: impl Iterator<Item = MultiLock>) -> Duration {
             let mut longest = Duration::ZERO;
             for _ in 0..5 {
                 let (guard, waited) = timed(set.lock()).await;
+
                 let alone = inside.try_lock().expect("two holders");
                 sleep(WORK).await;
                 drop(alone);
+
                 guard.unwrap().unlock().await.unwrap();
                 longest = longest.max(waited);
             }
             longest
         })
     });
+
     join_all(callers).await.into_iter().map(Result::unwrap).max().unwrap()
 }
 
 /// Sixteen processes lock one name on two servers. Half of them add the servers in the opposite order.
 async fn one_name_on_two_servers(addresses: [[&'static str; 2]; 2]) -> Duration {
     let servers = [new_redis(), new_redis()];
+
     let mutex = |redis: &SimulatedRedis, address| {
         let options = ModelOptions {
             address,
@@ -44,6 +48,7 @@ async fn one_name_on_two_servers(addresses: [[&'static str; 2]; 2]) -> Duration 
         };
         redis.client_with(Keeper::builder(), options).mutex("order")
     };
+
     let set = |caller: usize| {
         let [first, second] = [caller % 2, 1 - caller % 2].map(|at| mutex(&servers[at], addresses[caller % 2][at]));
         MultiLock::new().mutex(first).mutex(second)
@@ -61,6 +66,7 @@ async fn one_name_on_two_servers_is_served_in_turn(addresses: [[&'static str; 2]
 async fn one_name_on_two_servers_has_two_tokens() {
     let servers = [new_redis(), new_redis()];
     let [first, second] = servers.each_ref().map(|redis| redis.client().mutex("order"));
+
     let guard = MultiLock::new().mutex(first).mutex(second).lock().await.unwrap();
     assert_eq!(guard.tokens().count(), 2);
     assert_eq!(guard.token_of("order"), None);
@@ -79,10 +85,13 @@ async fn a_set_gives_way_to_a_peer_that_waits_for_ever_in_the_opposite_order() {
     let client = redis.client();
     let peer = redis.client();
     let outer = peer.mutex("b").lock().await.unwrap();
+
     let waiting = spawn(async move { client.multi_lock(["a", "b"]).lock().await });
     wait_until("the first member", || redis.server().exists("a")).await;
+
     let (inner, waited) = timed(peer.mutex("a").lock()).await;
     assert!((ms(50)..=ms(100) + ROUND_TRIP * 2).contains(&waited), "{waited:?}");
+
     inner.unwrap().unlock().await.unwrap();
     outer.unlock().await.unwrap();
     let (guard, waited) = timed(waiting).await;
@@ -93,6 +102,7 @@ async fn a_set_gives_way_to_a_peer_that_waits_for_ever_in_the_opposite_order() {
 #[test(paused, model = [1_usize, 4])]
 async fn sets_are_served_beside_peers_that_keep_locking_in_the_opposite_order(count: usize) {
     let redis = new_redis();
+
     let peer = |_| {
         let peer = redis.client();
         spawn(async move {
@@ -102,7 +112,8 @@ async fn sets_are_served_beside_peers_that_keep_locking_in_the_opposite_order(co
             }
         })
     };
-    let peers = Vec::from_iter((0..count).map(peer));
+    let peers: Vec<_> = (0..count).map(peer).collect();
+
     let longest = longest_wait((0..count).map(|_| redis.client().multi_lock(["a", "b"]))).await;
     assert!(longest <= secs(15), "{longest:?}");
     assert!(peers.iter().all(|peer| !peer.is_finished()));
@@ -141,7 +152,7 @@ async fn holds_of_a_crowd(locking: Locking) -> usize {
         }));
     }
 
-    let (counts, _) = timed(join_all(callers)).await;
+    let counts = within_an_hour(join_all(callers)).await;
     counts.into_iter().map(Result::unwrap).sum()
 }
 

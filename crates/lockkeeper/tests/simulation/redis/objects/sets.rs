@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::new_redis;
 use crate::fixture::{
-    LAYOUTS, ROUND_TRIP, SimulatedRedis, acquires, locking, ms, secs, soon, spawn, timed, wait_until,
+    LAYOUTS, ROUND_TRIP, SimulatedRedis, acquires, duration_of, locking, ms, secs, soon, spawn, timed, wait_until,
 };
 
 const LONG_WAIT: Duration = secs(180);
@@ -26,6 +26,7 @@ async fn a_frozen_server_ends_the_wait_on_time_and_blocks_no_other_member() {
     let healthy = new_redis();
     let frozen = new_redis();
     let both = a_and_b(&healthy, &frozen);
+
     frozen.network.freeze(0);
     let (ended, took) = timed(both.clone().max_wait(secs(1)).lock()).await;
     assert!(matches!(ended, Err(Error::Unreachable { .. })), "{ended:?}");
@@ -38,6 +39,7 @@ async fn a_frozen_server_ends_the_wait_on_time_and_blocks_no_other_member() {
     frozen.network.thaw(0);
     let guard = soon("both", waiting).await.unwrap().unwrap();
 
+    // The release on the healthy server does not wait for the frozen one either.
     frozen.network.freeze(0);
     let unlocking = spawn(guard.unlock());
     healthy.assert_nothing_left().await;
@@ -50,10 +52,12 @@ async fn a_frozen_server_ends_the_wait_on_time_and_blocks_no_other_member() {
 async fn a_short_wait_outlasts_a_shorter_outage() {
     let redis = new_redis();
     let both = redis.client().multi_lock(["a", "b"]).max_wait(ms(400));
+
     redis.network.stop(0);
     let waiting = spawn(async move { both.lock().await });
     sleep(ms(20)).await;
     redis.network.start(0);
+
     drop(waiting.await.unwrap().unwrap());
 }
 
@@ -64,8 +68,10 @@ async fn a_frozen_server_hides_no_loss_of_another_member_from_carry() {
     // Nothing renews these, so only the release can find the loss.
     let both = a_and_b(&healthy, &frozen).lease(Lease::fixed(LONG_WAIT));
     let guard = both.lock().await.unwrap();
+
     healthy.server().remove("a");
     frozen.network.freeze(0);
+
     let carried = soon("the result", guard.carry(async |_| Ok::<_, Error>(()))).await;
     assert_lost!(carried, LossReason::GoneOnServer);
     frozen.network.thaw(0);
@@ -81,12 +87,15 @@ async fn a_member_that_expires_before_the_last_grant_is_never_returned(wait: Dur
         .mutex(short)
         .mutex(far.client().mutex("slow"))
         .max_wait(wait);
+
     let held_back = far.network.on(acquires("slow")).hold_replies();
     let locking = both.clone();
     let call = spawn(async move { locking.lock().await.map(|guard| guard.state()) });
+
     held_back.fired().await;
     sleep(ms(700)).await;
     held_back.release();
+
     let result = soon("the call", call).await.unwrap();
     if wait.is_zero() {
         assert_lost!(result, LossReason::DeadlinePassed);
@@ -103,6 +112,7 @@ async fn a_slow_server_spends_nothing_of_the_fixed_lease_on_another(wait: Durati
     let short = near.client().mutex("a").lease(Lease::fixed(secs(1)));
     let slow = far.client();
     let whole = short.lock().await.unwrap().remaining();
+
     slow.link.set_latency(ms(150));
     let both = MultiLock::new().mutex(short).mutex(slow.mutex("b")).max_wait(wait);
     assert_eq!(soon("both", both.lock()).await.unwrap().remaining(), whole);
@@ -114,11 +124,14 @@ async fn a_member_that_expires_during_a_refresh_fails_a_try_and_is_otherwise_acq
     let servers = [new_redis(), new_redis()];
     let [near, far] = servers.each_ref().map(SimulatedRedis::client);
     far.link.set_latency(ms(150));
+
     let both = MultiLock::new()
         .mutex(far.mutex("a").lease(Lease::fixed(secs(2))))
         .mutex(near.mutex("b").max_hold(ms(200)));
+
     let tried = soon("the try", both.try_lock()).await;
     assert_lost!(tried, LossReason::MaxHoldReached);
+
     let guard = soon("both", both.lock()).await.unwrap();
     assert!(guard.remaining() >= ms(180), "{:?}", guard.remaining());
 }
@@ -140,20 +153,25 @@ async fn a_member_that_is_lost_during_the_wait_for_another_is_acquired_again() {
     let other = redis.client();
     let both = client.multi_lock(["a", "b"]).lease(Lease::renewed(ms(90)));
     let held = other.mutex("b").lock().await.unwrap();
+
     let waiting = spawn(async move { both.lock().await });
     wait_until("the first member", || redis.server().exists("a")).await;
     redis.server().remove("a");
     let thief = other.mutex("a").lock().await.unwrap();
+
     // The first renewal finds the loss, before the set's hold time ends.
     sleep(ms(36)).await;
+
     held.unlock().await.unwrap();
     sleep(secs(1)).await;
     assert!(!waiting.is_finished(), "two holders");
     assert!(!redis.server().exists("b"));
+
     let token = thief.token();
     thief.unlock().await.unwrap();
     let guard = soon("both", waiting).await.unwrap().unwrap();
-    assert!(guard.state() == HoldState::Held && guard.token_of("a") > Some(token));
+    assert_eq!(guard.state(), HoldState::Held);
+    assert!(guard.token_of("a") > Some(token));
 }
 
 /// The caller has one member, and the grant of the other is on its way. From redisson/redisson#2714.
@@ -161,12 +179,14 @@ async fn a_member_that_is_lost_during_the_wait_for_another_is_acquired_again() {
 async fn a_cancelled_call_releases_every_member() {
     let redis = new_redis();
     let client = redis.client();
+
     let held_back = client.link.on(acquires("b")).hold_replies();
     let both = client.multi_lock(["a", "b"]);
     let call = spawn(async move { both.lock().await });
     held_back.fired().await;
     sleep(ROUND_TRIP).await;
     assert_eq!(["a", "b"].map(|name| redis.server().exists(name)), [true; 2]);
+
     call.abort();
     assert!(call.await.unwrap_err().is_cancelled());
     sleep(ROUND_TRIP).await;
@@ -177,6 +197,7 @@ async fn a_cancelled_call_releases_every_member() {
 #[test(paused)]
 async fn of_two_callers_that_only_try_one_succeeds() {
     let servers = [new_redis(), new_redis()];
+
     let tries = [0, 1].map(async |far| {
         let clients = servers.each_ref().map(SimulatedRedis::client);
         clients[far].link.set_latency(ms(10));
@@ -185,6 +206,7 @@ async fn of_two_callers_that_only_try_one_succeeds() {
             .mutex(clients[1].mutex("b"));
         both.try_lock().await
     });
+
     let results = join_all(tries).await;
     assert!(matches!(results[..], [Err(Error::Busy { .. }), Ok(_)]), "{results:?}");
 }
@@ -195,6 +217,7 @@ async fn a_multi_mutex_on_a_quorum_has_the_layout_of_its_names(layout: Layout) {
     let client = redis.client();
     let other = redis.client();
     let _both = client.multi_lock(["a", "b"]).layout(layout).lock().await.unwrap();
+
     for name in ["a", "b"] {
         let busy = other.mutex(name).try_lock().await;
         assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
@@ -207,20 +230,17 @@ async fn the_requests_for_a_thousand_names_grow_only_with_their_number() {
     let redis = new_redis();
     let client = redis.client();
     let other = redis.client();
-    let names = Vec::from_iter((0..1_000).map(|number| format!("{number:03}")));
-    let busy = join_all(
-        names
-            .iter()
-            .step_by(10)
-            .map(async |name| other.mutex(name).lock().await),
-    )
-    .await;
+    let names: Vec<_> = (0..1_000).map(|number| format!("{number:03}")).collect();
+    let every_tenth = names.iter().step_by(10);
+    let busy = join_all(every_tenth.map(async |name| other.mutex(name).lock().await)).await;
+
     let all = client.multi_lock(&names);
     let waiting = spawn(async move { all.lock().await });
     for guard in busy.into_iter().map(Result::unwrap) {
         redis.wait_for_subscriber(&format!("{{{}}}", guard.name())).await;
         guard.unlock().await.unwrap();
     }
+
     assert_eq!(soon("all", waiting).await.unwrap().unwrap().tokens().count(), 1_000);
     let requests = client.link.count(&Matcher::kind(CallKind::Acquire));
     assert!(requests < 4_000, "{requests}");
@@ -229,17 +249,20 @@ async fn the_requests_for_a_thousand_names_grow_only_with_their_number() {
 #[test(paused)]
 async fn a_wait_for_any_name_reports_a_frozen_server_and_outlasts_it() {
     let redis = new_redis();
-    let names = Vec::from_iter((0..20).map(|number| format!("id:{number}")));
+    let names: Vec<_> = (0..20).map(|number| format!("id:{number}")).collect();
     let _held = redis.client().multi_lock(&names[1..]).lock().await.unwrap();
     let ids = redis.client().any_mutex(&names);
+
     redis.network.freeze(0);
     let long_waiter = ids.clone().max_wait(LONG_WAIT);
     let waiting = spawn(async move { long_waiter.lock().await });
+
     let (ended, took) = timed(ids.clone().max_wait(secs(1)).lock()).await;
     assert!(matches!(ended, Err(Error::Unreachable { .. })), "{ended:?}");
     assert_eq!(took, secs(1));
     let tried = ids.try_lock().await;
     assert!(matches!(tried, Err(Error::Unreachable { .. })), "{tried:?}");
+
     redis.network.thaw(0);
     let guard = soon("the free name", waiting).await.unwrap().unwrap();
     assert_eq!(guard.name(), "id:0");
@@ -256,10 +279,11 @@ async fn a_waiter_beside_a_waiting_set_joins_the_queue() {
     let set = client.any_mutex(["a", "b"]);
     let _set = spawn(async move { set.lock().await });
     redis.wait_for_subscriber("{a}").await;
+
     let _single = locking(&client.mutex("a"));
     let joined = wait_until("the waiter", || redis.server().inspect("a").waiting.len() == 1);
     // It asks again after a second and its jitter, and not only at the next re-check.
-    let ((), took) = timed(joined).await;
+    let took = duration_of(joined).await;
     assert!(took <= ms(1_100) + ROUND_TRIP * 4, "{took:?}");
 }
 
@@ -269,6 +293,7 @@ async fn a_busy_member_does_not_hide_an_unreachable_one(wait: Duration) {
     let dead = new_redis();
     let _held = busy.client().mutex("a").lock().await.unwrap();
     let _refusing = dead.network.on(Matcher::any()).refuse_connections();
+
     let result = a_and_b(&busy, &dead).max_wait(wait).lock().await;
     assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
 }
@@ -279,6 +304,7 @@ async fn a_wait_that_ends_during_the_first_attempts_has_timed_out() {
     let slow = new_redis();
     let _held = busy.client().mutex("a").lock().await.unwrap();
     let _late = slow.network.on(acquires("b")).delay_replies(ms(200));
+
     let result = a_and_b(&busy, &slow).max_wait(ms(100)).lock().await;
     assert!(
         matches!(&result, Err(Error::TimedOut { name, .. }) if name == "a"),
@@ -292,6 +318,7 @@ async fn a_wait_that_ends_during_a_retry_may_have_had_an_effect() {
     let far = new_redis();
     let _refused = far.network.on(acquires("b")).nth(1).refuse_connections();
     far.network.set_latency(ms(100));
+
     let error = a_and_b(&near, &far).max_wait(ms(150)).lock().await.unwrap_err();
     assert_eq!(error.effect(), lockkeeper::Effect::Possible, "{error:?}");
 }

@@ -6,7 +6,7 @@ use lockkeeper::simulation::Matcher;
 use lockkeeper::{CloseReport, Error, HoldState, Keeper, Layout, Lease, LossReason, Refusal};
 use tokio::time::sleep;
 
-use super::unreachable_after;
+use super::time_until_unreachable;
 use crate::fixture::{SimulatedRedis, acquires, locking, ms, releases, secs, spawn, timed};
 
 /// How often `close` checks whether the clean-up is done.
@@ -19,16 +19,19 @@ async fn a_direct_attempt_reports_that_the_keeper_closed() {
     let client = redis.client();
     let other = redis.client();
     let _held = other.mutex("seat").lock().await.unwrap();
+
     let slow = client.link.on(acquires("seat")).times(1).hold_requests();
     let direct = locking(&client.mutex("seat"));
     slow.fired().await;
+
     let keeper = client.keeper.clone();
     let closing = spawn(async move { keeper.close().await });
     sleep(ms(100)).await;
     slow.release();
+
     assert!(matches!(direct.await.unwrap(), Err(Error::Closed)));
     assert_eq!(closing.await.unwrap(), CloseReport::default());
-    assert_eq!(client.traffic("seat")[0], 1);
+    assert_eq!(client.traffic("seat").acquires, 1);
     assert_eq!(redis.server().inspect("seat").waiting.len(), 0);
 }
 
@@ -37,12 +40,15 @@ async fn a_direct_attempt_reports_that_the_keeper_closed() {
 async fn closing_waits_for_attempts_on_their_way() {
     let redis = SimulatedRedis::new(Layout::Redisson);
     let client = redis.client();
+
     let slow = client.link.on(acquires("seat")).times(1).hold_replies();
     let direct = locking(&client.mutex("seat"));
     slow.fired().await;
+
     let closing = spawn(async move { client.close().await });
     sleep(ms(100)).await;
     assert!(!closing.is_finished());
+
     slow.release();
     let (report, took) = timed(closing).await;
     assert!(!report.unwrap().timed_out);
@@ -61,6 +67,7 @@ async fn a_waiter_that_is_closed_is_not_reported_as_freed() {
         let waiting = locking(&client.mutex("seat"));
         sleep(waited).await;
         assert!(waited < ms(7) || redis.server().inspect("seat").waiting.len() == 1);
+
         assert_eq!(client.close().await, CloseReport::default(), "{waited:?}");
         assert!(matches!(waiting.await.unwrap(), Err(Error::Closed)));
         assert_eq!(redis.server().inspect("seat").waiting.len(), 0, "{waited:?}");
@@ -73,7 +80,9 @@ async fn a_release_that_the_server_refused_is_not_reported_as_freed() {
     let client = redis.client();
     let guard = client.mutex("seat").lock().await.unwrap();
     client.link.on(releases("seat")).refuse(Refusal::Permission);
+
     let (report, took) = timed(client.close()).await;
+
     assert!(redis.server().exists("seat"));
     assert_eq!(report.freed, [""; 0]);
     assert_eq!(report.unconfirmed, ["seat"]);
@@ -87,7 +96,8 @@ async fn closing_does_not_wait_for_a_server_that_was_never_asked(kind: &'static 
     let client = redis.client();
     let wait = ms(300);
     redis.network.stop(0);
-    let waited = unreachable_after(async {
+
+    let waited = time_until_unreachable(async {
         match kind {
             "mutex" => client.mutex("seat").max_wait(wait).lock().await.map(drop),
             "fair" => client.fair_mutex("seat").max_wait(wait).lock().await.map(drop),
@@ -98,6 +108,7 @@ async fn closing_does_not_wait_for_a_server_that_was_never_asked(kind: &'static 
         }
     })
     .await;
+
     let (report, took) = timed(client.close()).await;
     assert_eq!(waited, wait);
     assert_eq!(report, CloseReport::default());
@@ -114,12 +125,15 @@ async fn close_within_keeps_its_timeout_despite_a_queue_entry() {
     let waiting = locking(&client.fair_mutex("seat").max_wait(secs(2)));
     redis.wait_for_subscriber("seat").await;
     assert_eq!(redis.server().inspect("seat").waiting.len(), 1);
+
     redis.network.freeze(0);
     waiting.await.unwrap().unwrap_err();
+
     let (report, took) = timed(client.close_within(ms(200))).await;
     assert!(report.timed_out);
     assert_eq!(report.freed.len(), 0);
     assert_eq!(took, ms(200));
+
     redis.network.thaw(0);
     held.unlock().await.unwrap();
     assert!(!client.close_within(secs(10)).await.timed_out);
@@ -133,14 +147,18 @@ async fn closing_ends_calls_that_the_server_leaves_unanswered() {
     let mutex = client.mutex("seat").lease(Lease::fixed(secs(600)));
     let guard = mutex.lock().await.unwrap();
     let election = client.election("scheduler");
+
     let held = client.link.on(Matcher::requests()).hold_requests();
     let extending = spawn(async move { timed(guard.extend(secs(900))).await });
     let asking = spawn(async move { timed(election.leader()).await });
     held.fired_times(2).await;
+
     client.close_within(ms(100)).await;
+
     let (extended, took) = extending.await.unwrap();
     assert_lost!(extended, LossReason::KeeperClosed);
     assert_eq!(took, Duration::ZERO);
+
     let (asked, took) = asking.await.unwrap();
     assert!(matches!(asked, Err(Error::Closed)));
     assert_eq!(took, Duration::ZERO);
@@ -152,8 +170,10 @@ async fn closing_in_a_black_hole_ends_on_time_and_is_honest() {
     let redis = SimulatedRedis::new(Layout::Redisson);
     let client = redis.client();
     let guard = client.mutex("stuck").lock().await.unwrap();
+
     client.link.partition();
     let (report, took) = timed(client.close_within(ms(400))).await;
+
     assert!(report.timed_out);
     assert_eq!(took, ms(400));
     assert_eq!(report.freed.len(), 0);

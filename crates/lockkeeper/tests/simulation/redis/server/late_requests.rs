@@ -4,7 +4,7 @@ use lockkeeper::Layout;
 use lockkeeper::simulation::{Fault, Matcher, Rule};
 use tokio::time::sleep;
 
-use super::{times_out_after, unreachable_after};
+use super::{time_until_timeout, time_until_unreachable};
 use crate::fixture::{Client, SimulatedRedis, locking, ms, secs};
 
 /// One server, and a quorum.
@@ -21,6 +21,7 @@ fn overloaded(nodes: usize) -> (SimulatedRedis, Client, Rule) {
         .link
         .on(Matcher::requests().named("late"))
         .inject(Fault::MissUseBy);
+
     let keeper = client.keeper.clone();
     tokio::spawn(async move {
         for _ in 0..100 {
@@ -35,7 +36,11 @@ fn overloaded(nodes: usize) -> (SimulatedRedis, Client, Rule) {
 async fn other_replies_excuse_late_requests(nodes: usize) {
     let (_redis, client, late) = overloaded(nodes);
     let mutex = client.mutex("late");
-    assert_eq!(times_out_after(mutex.clone().max_wait(secs(5)).lock()).await, secs(5));
+    assert_eq!(
+        time_until_timeout(mutex.clone().max_wait(secs(5)).lock()).await,
+        secs(5)
+    );
+
     let unlimited = locking(&mutex);
     sleep(secs(20)).await;
     late.remove();
@@ -47,9 +52,13 @@ async fn other_replies_excuse_late_requests(nodes: usize) {
 async fn late_requests_are_no_sign_of_life(nodes: usize) {
     let (_redis, client, _late) = overloaded(nodes);
     let _silence = client.link.on(Matcher::requests().named("other")).black_hole();
+
     let mutex = client.mutex("late");
-    assert_eq!(unreachable_after(mutex.clone().max_wait(secs(5)).lock()).await, secs(5));
-    assert!(unreachable_after(mutex.lock()).await < secs(11));
+    assert_eq!(
+        time_until_unreachable(mutex.clone().max_wait(secs(5)).lock()).await,
+        secs(5)
+    );
+    assert!(time_until_unreachable(mutex.lock()).await < secs(11));
 }
 
 /// The third node grants each attempt, and confirms its release.
@@ -59,5 +68,5 @@ async fn the_replies_of_a_minority_are_no_sign_of_life() {
     let client = redis.client();
     let majority = Matcher::requests().when(|call| call.node < 2);
     let _late = client.link.on(majority).inject(Fault::MissUseBy);
-    assert!(unreachable_after(client.mutex("late").lock()).await < secs(11));
+    assert!(time_until_unreachable(client.mutex("late").lock()).await < secs(11));
 }

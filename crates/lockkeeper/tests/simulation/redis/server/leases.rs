@@ -5,7 +5,7 @@ use std::time::Duration;
 use lockkeeper::{Error, InvalidInput, Layout, Lease, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 
-use crate::fixture::{LAYOUTS, SimulatedRedis, acquires, ms, secs};
+use crate::fixture::{LAYOUTS, SimulatedRedis, Traffic, acquires, ms, secs};
 
 const DAY: Duration = secs(24 * 60 * 60);
 
@@ -43,12 +43,14 @@ async fn durations_that_are_no_lease_are_rejected_before_anything_is_sent(layout
         secs(u64::MAX / 2),
         Duration::MAX,
     ];
+
     for duration in invalid_leases {
         for lease in [Lease::fixed(duration), Lease::renewed(duration)] {
             assert_no_lease(mutex.clone().lease(lease).lock().await, duration);
             assert_no_lease(mutex.clone().lease(lease).try_lock().await, duration);
         }
     }
+
     let margin = mutex.clone().margin(Duration::MAX).lock().await;
     assert_invalid(margin, "or a smaller margin");
     assert_eq!(redis.network.sent(), 0);
@@ -58,7 +60,8 @@ async fn durations_that_are_no_lease_are_rejected_before_anything_is_sent(layout
     for duration in invalid_leases {
         assert_no_lease(guard.extend(duration).await, duration);
     }
-    assert_eq!(client.traffic("lease"), [1, 0, 0]);
+
+    assert_eq!(client.traffic("lease"), Traffic::NONE.acquires(1));
     assert_eq!(redis.server().ttl("lease"), Some(secs(20) - ms(1)));
     assert!(matches!(other.mutex("lease").try_lock().await, Err(Error::Busy { .. })));
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
@@ -68,6 +71,7 @@ async fn durations_that_are_no_lease_are_rejected_before_anything_is_sent(layout
 async fn accepted_leases_are_rounded_up_to_milliseconds(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
     let client = redis.client();
+
     for (duration, expected) in [
         (Duration::from_micros(100_001), ms(101)),
         (ms(250), ms(250)),
@@ -77,9 +81,11 @@ async fn accepted_leases_are_rounded_up_to_milliseconds(layout: Layout) {
         redis.network.clear_log();
         let mutex = client.mutex("whole").lease(Lease::fixed(duration));
         let guard = mutex.lock().await.unwrap();
+
         assert!(guard.remaining() < duration);
         assert_eq!(client.link.calls(&acquires("whole"))[0].lease, Some(expected));
         assert_eq!(redis.server().ttl("whole"), Some(expected - ms(1)));
+
         assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
         redis.assert_nothing_left().await;
     }

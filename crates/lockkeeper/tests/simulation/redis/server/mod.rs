@@ -22,15 +22,16 @@ use crate::fixture::{secs, timed};
 const RESPONSE_TIMEOUT: Duration = secs(2);
 
 /// Asserts that a call reports an unreachable server, and not contention. Returns how long it took.
-async fn unreachable_after<T: Debug>(call: impl Future<Output = Result<T, Error>>) -> Duration {
+async fn time_until_unreachable<T: Debug>(call: impl Future<Output = Result<T, Error>>) -> Duration {
     let (outcome, took) = timed(call).await;
     let error = outcome.unwrap_err();
-    assert!(error.is_unreachable() && !error.is_busy(), "{error:?}");
+    assert!(error.is_unreachable(), "{error:?}");
+    assert!(!error.is_busy(), "{error:?}");
     took
 }
 
 /// Asserts that a wait times out. Returns how long it took.
-async fn times_out_after<T: Debug>(call: impl Future<Output = Result<T, Error>>) -> Duration {
+async fn time_until_timeout<T: Debug>(call: impl Future<Output = Result<T, Error>>) -> Duration {
     let (outcome, took) = timed(call).await;
     assert!(matches!(outcome, Err(Error::TimedOut { .. })), "{outcome:?}");
     took

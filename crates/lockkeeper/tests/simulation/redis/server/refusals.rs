@@ -6,7 +6,7 @@ use lockkeeper::simulation::Matcher;
 use lockkeeper::{Effect, Error, HoldState, Layout, Lease, Refusal, Unlocked};
 use tokio::time::sleep;
 
-use crate::fixture::{ROUND_TRIP, SimulatedRedis, acquires, locking, ms, releases, secs, spawn, timed};
+use crate::fixture::{ROUND_TRIP, SimulatedRedis, Traffic, acquires, locking, ms, releases, secs, spawn, timed};
 
 const TRANSIENT: [Refusal; 4] = [
     Refusal::ReadOnly,
@@ -22,7 +22,8 @@ fn assert_refused<T: Debug>(outcome: Result<T, Error>, expected: Refusal) {
         matches!(error, Error::Refused { refusal, effect: Effect::None, .. } if refusal == expected),
         "{error:?}"
     );
-    assert!(!error.is_busy() && !error.is_unreachable(), "{error:?}");
+    assert!(!error.is_busy(), "{error:?}");
+    assert!(!error.is_unreachable(), "{error:?}");
 }
 
 #[test(paused, model = [Refusal::OutOfMemory, Refusal::Permission, Refusal::ScriptMissing])]
@@ -35,16 +36,19 @@ async fn a_lasting_refusal_is_reported_at_once_and_never_retried(refusal: Refusa
         .lock()
         .await
         .unwrap();
+
     let refusing = client.link.on(acquires("denied")).refuse(refusal);
     let mutex = client.mutex("denied").max_wait(secs(5));
     for (outcome, took) in [timed(mutex.try_lock()).await, timed(mutex.lock()).await] {
         assert_refused(outcome, refusal);
         assert_eq!(took, ROUND_TRIP);
     }
+
     sleep(ms(1_600)).await;
-    assert_eq!(client.traffic("denied"), [2, 0, 0]);
+    assert_eq!(client.traffic("denied"), Traffic::NONE.acquires(2));
     assert_eq!(held.state(), HoldState::Held);
-    assert_eq!(client.traffic("held"), [1, 5, 0]);
+    assert_eq!(client.traffic("held"), Traffic::NONE.acquires(1).renewals(5));
+
     refusing.remove();
     drop(mutex.try_lock().await.unwrap());
 }
@@ -55,11 +59,13 @@ async fn a_transient_refusal_is_waited_for(refusal: Refusal) {
     let redis = SimulatedRedis::new(Layout::Redisson);
     let client = redis.client();
     let held = client.mutex("held").lock().await.unwrap();
+
     let refusing = client.link.on(Matcher::requests()).refuse(refusal);
     let (outcome, took) = timed(client.mutex("short").max_wait(ms(400)).lock()).await;
     assert_refused(outcome, refusal);
     assert_eq!(took, ms(400));
-    let [attempts, ..] = client.traffic("short");
+
+    let attempts = client.traffic("short").acquires;
     // Missing replicas end an attempt at once. Other refusals are also retried within it.
     let most = if refusal == Refusal::Durability { 11 } else { 16 };
     assert!((3..=most).contains(&attempts), "no storm, but {attempts}");
@@ -67,12 +73,15 @@ async fn a_transient_refusal_is_waited_for(refusal: Refusal) {
     let waiting = locking(&client.mutex("patient"));
     let extending = spawn(async move { held.extend(secs(40)).await.map(|()| held) });
     sleep(secs(3)).await;
-    assert!(!waiting.is_finished() && !extending.is_finished());
+    assert!(!waiting.is_finished());
+    assert!(!extending.is_finished());
+
     refusing.remove();
-    let (both, took) = timed(async { (extending.await, waiting.await) }).await;
+    let ((extended, locked), took) = timed(async { (extending.await, waiting.await) }).await;
     assert!(took <= secs(1) + ROUND_TRIP, "the longest pause, but {took:?}");
-    let held = both.0.unwrap().unwrap();
-    let (guard, _) = both.1.unwrap().unwrap();
+
+    let held = extended.unwrap().unwrap();
+    let (guard, _) = locked.unwrap().unwrap();
     assert!(held.remaining() > secs(38));
     assert_eq!(held.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
@@ -84,13 +93,17 @@ async fn a_transient_refusal_is_waited_for(refusal: Refusal) {
 async fn a_release_that_was_refused_is_retried(refusal: Refusal) {
     let redis = SimulatedRedis::new(Layout::Redisson);
     let client = redis.client();
+
     let lock = async |name| {
         client.link.on(releases(name)).times(2).refuse(refusal);
         client.mutex(name).lease(Lease::fixed(secs(60))).lock().await.unwrap()
     };
+
     drop(lock("dropped").await);
     assert_eq!(lock("unlocked").await.unlock().await.unwrap(), Unlocked::Freed);
     sleep(ms(100)).await;
+
     redis.assert_nothing_left().await;
-    assert_eq!(["dropped", "unlocked"].map(|name| client.traffic(name)), [[1, 0, 3]; 2]);
+    assert_eq!(client.traffic("dropped"), Traffic::NONE.acquires(1).releases(3));
+    assert_eq!(client.traffic("unlocked"), Traffic::NONE.acquires(1).releases(3));
 }

@@ -6,15 +6,15 @@ use lockkeeper::simulation::Matcher;
 use lockkeeper::{Error, Keeper, Layout, Polling, TimeoutCause};
 use tokio::time::sleep;
 
-use super::{times_out_after, unreachable_after};
+use super::{time_until_timeout, time_until_unreachable};
 use crate::fixture::{SimulatedRedis, ms, secs};
 
 const OBJECTS: [&str; 9] = [
     "mutex", "plain", "fair", "several", "reader", "writer", "permit", "leader", "latch",
 ];
 
-/// Waits for an object that is free.
-async fn wait_for(object: &str, keeper: &Keeper, wait: Duration) -> Result<(), Error> {
+/// Makes the waiting call of an object that is free.
+async fn acquire(object: &str, keeper: &Keeper, wait: Duration) -> Result<(), Error> {
     match object {
         "mutex" => keeper.mutex("a").max_wait(wait).lock().await.map(drop),
         "plain" => (keeper.mutex("a").layout(Layout::Plain).max_wait(wait).lock().await).map(drop),
@@ -33,29 +33,34 @@ async fn wait_for(object: &str, keeper: &Keeper, wait: Duration) -> Result<(), E
 async fn a_wait_without_time_for_an_answer_is_no_outage(object: &'static str) {
     let redis = SimulatedRedis::new(Layout::Redisson);
     let client = redis.client();
+
     let slow = client.link.on(Matcher::any()).delay_replies(ms(100));
-    assert_eq!(times_out_after(wait_for(object, &client, ms(10))).await, ms(10));
+    assert_eq!(time_until_timeout(acquire(object, &client, ms(10))).await, ms(10));
+
     slow.remove();
     redis.network.freeze(0);
-    let error = wait_for(object, &client, ms(10)).await.unwrap_err();
-    assert!(!error.is_busy() && error.is_retryable(), "{error:?}");
-    assert_eq!(unreachable_after(wait_for(object, &client, ms(600))).await, ms(600));
+    let error = acquire(object, &client, ms(10)).await.unwrap_err();
+    assert!(!error.is_busy(), "{error:?}");
+    assert!(error.is_retryable(), "{error:?}");
+
+    assert_eq!(time_until_unreachable(acquire(object, &client, ms(600))).await, ms(600));
 }
 
 /// A server that has answered during the wait is unreachable only after a response timeout of silence.
 #[test(paused, model = [(400, false), (1_700, false), (2_100, true)])]
-async fn a_slow_last_reply_is_no_outage(row: (u64, bool)) {
+async fn a_slow_last_reply_is_no_outage((silence, is_outage): (u64, bool)) {
     let redis = SimulatedRedis::new(Layout::Redisson);
-    let (silence, is_outage) = row;
     let wait = secs(5);
     let client = redis.client();
     let holder = redis.client();
     let _held = holder.mutex("a").lock().await.unwrap();
+
     let mutex = client.mutex("a").polling(Polling::every(ms(50))).max_wait(wait);
     let (ended, ()) = tokio::join!(mutex.lock(), async {
         sleep(wait - ms(silence)).await;
         redis.network.freeze(0);
     });
+
     let error = ended.unwrap_err();
     assert_eq!(error.is_unreachable(), is_outage, "{error:?}");
     assert_eq!(error.is_busy(), !is_outage, "{error:?}");
@@ -66,21 +71,25 @@ async fn a_slow_last_reply_is_no_outage(row: (u64, bool)) {
 async fn a_waiter_behind_another_caller_reports_what_that_meets() {
     let redis = SimulatedRedis::new(Layout::Redisson);
     let client = redis.client();
-    let behind = async |name| {
+
+    let error_of_second_caller = async |name| {
         let first = client.mutex(name).max_wait(secs(1));
         let second = client.mutex(name).max_wait(ms(600));
-        tokio::join!(biased; first.lock(), second.lock()).1.unwrap_err()
+        let (_, second_result) = tokio::join!(biased; first.lock(), second.lock());
+        second_result.unwrap_err()
     };
+
     let refusing = client
         .link
         .on(Matcher::requests())
         .refuse(lockkeeper::Refusal::NotReady);
-    let error = behind("refused").await;
+    let error = error_of_second_caller("refused").await;
     assert!(matches!(error, Error::Refused { .. }), "{error:?}");
+
     refusing.remove();
     redis.network.freeze(0);
     // The first caller's request has not failed yet.
-    let error = behind("frozen").await;
+    let error = error_of_second_caller("frozen").await;
     assert!(
         matches!(
             error,

@@ -8,8 +8,8 @@ use lockkeeper::{Error, Layout, Lease, MutexGuard, Polling};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use super::times_out_after;
-use crate::fixture::{LAYOUTS, ROUND_TRIP, SimulatedRedis, locking, ms, secs, soon, spawn, timed};
+use super::time_until_timeout;
+use crate::fixture::{Client, LAYOUTS, ROUND_TRIP, SimulatedRedis, locking, ms, secs, soon, spawn, timed};
 
 type Waiting = JoinHandle<Result<(MutexGuard, Instant), Error>>;
 
@@ -21,7 +21,7 @@ fn subscriptions() -> Matcher {
 const WAKE_UP: Duration = ROUND_TRIP.saturating_mul(2);
 
 /// Unlocks, and returns the time until the waiter has the lock. The waiter unlocks too.
-async fn pass(guard: MutexGuard, waiting: Waiting) -> Duration {
+async fn time_to_wake(guard: MutexGuard, waiting: Waiting) -> Duration {
     let unlocked = Instant::now();
     guard.unlock().await.unwrap();
     let (guard, at) = soon("the freed lock", waiting).await.unwrap().unwrap();
@@ -38,12 +38,14 @@ async fn releases_before_the_subscriptions_are_seen_at_once(layout: Layout) {
         let redis = SimulatedRedis::new(layout);
         let holder = redis.client();
         let waiter = redis.client();
-        let names = Vec::from_iter((0..count).map(|number| format!("gap{number}")));
+        let names: Vec<_> = (0..count).map(|number| format!("gap{number}")).collect();
         let guards = join_all(names.iter().map(async |name| holder.mutex(name).lock().await.unwrap())).await;
+
         let held_back = waiter.link.on(subscriptions()).hold_requests();
-        let waiting = Vec::from_iter(names.iter().map(|name| locking(&waiter.mutex(name))));
+        let waiting: Vec<_> = names.iter().map(|name| locking(&waiter.mutex(name))).collect();
         held_back.fired_times(count).await;
         join_all(guards.into_iter().map(async |guard| guard.unlock().await.unwrap())).await;
+
         held_back.release();
         let let_through = Instant::now();
         for wait in join_all(waiting).await {
@@ -51,6 +53,7 @@ async fn releases_before_the_subscriptions_are_seen_at_once(layout: Layout) {
             assert_eq!(at - let_through, ROUND_TRIP * 2);
             guard.unlock().await.unwrap();
         }
+
         redis.assert_nothing_left().await;
     }
 }
@@ -62,18 +65,26 @@ async fn a_failed_subscription_does_not_poison_the_name(layout: Layout) {
     let holder = redis.client();
     let waiter = redis.client_within(ms(300));
     let guard = holder.mutex("poison").lock().await.unwrap();
+
     let stuck = waiter.link.on(subscriptions()).black_hole();
     let mutex = waiter.mutex("poison");
-    assert_eq!(times_out_after(mutex.clone().max_wait(ms(500)).lock()).await, ms(500));
+    assert_eq!(
+        time_until_timeout(mutex.clone().max_wait(ms(500)).lock()).await,
+        ms(500)
+    );
     assert!(stuck.times_fired() > 0);
+
     stuck.remove();
-    let turns = Vec::from_iter((0..30).map(|_| {
+    let mut turns = Vec::new();
+    for _ in 0..30 {
         let mutex = mutex.clone();
-        spawn(async move { mutex.lock().await?.unlock().await })
-    }));
+        turns.push(spawn(async move { mutex.lock().await?.unlock().await }));
+    }
     redis.wait_for_subscriber("poison").await;
+
     let ((unlocked, turns), took) = timed(async { tokio::join!(guard.unlock(), join_all(turns)) }).await;
-    assert!(unlocked.is_ok() && turns.into_iter().all(|turn| turn.unwrap().is_ok()));
+    unlocked.unwrap();
+    assert!(turns.into_iter().all(|turn| turn.unwrap().is_ok()));
     assert_eq!(took, WAKE_UP + ROUND_TRIP, "local hand-offs take no time");
     redis.assert_nothing_left().await;
 }
@@ -86,12 +97,14 @@ async fn a_waiter_does_not_wait_for_the_channel_of_hand_offs() {
     let waiter = redis.client_within(secs(10));
     let handoffs = subscriptions().containing("lockkeeper_queue");
     let held_back = waiter.link.on(handoffs).hold_requests();
+
     let guard = holder.mutex("a").lock().await.unwrap();
     let waiting = locking(&waiter.mutex("a"));
     redis.wait_for_subscriber("a").await;
+
     assert_eq!(held_back.times_fired(), 1);
-    assert_eq!(waiter.traffic("a")[0], 2);
-    assert_eq!(pass(guard, waiting).await, ROUND_TRIP * 2);
+    assert_eq!(waiter.traffic("a").acquires, 2);
+    assert_eq!(time_to_wake(guard, waiting).await, ROUND_TRIP * 2);
 
     sleep(secs(1)).await;
     let guard = holder.mutex("a").lock().await.unwrap();
@@ -102,7 +115,7 @@ async fn a_waiter_does_not_wait_for_the_channel_of_hand_offs() {
     // Without both channels, the waiter retries after a second and up to 10% of jitter.
     sleep(ms(1_100)).await;
     assert_eq!(redis.server().inspect("a").waiting.len(), 1);
-    pass(guard, waiting).await;
+    time_to_wake(guard, waiting).await;
 }
 
 /// One wait that ends does not disturb the others. From redisson/redisson#3577.
@@ -115,12 +128,14 @@ async fn a_wait_that_times_out_leaves_the_other_subscriptions(layout: Layout) {
     let _given_up = lock("given-up").await;
     let first = lock("first").await;
     let second = lock("second").await;
+
     let waiting = ["first", "second"].map(|name| locking(&waiter.mutex(name)));
     let brief = waiter.mutex("given-up").max_wait(ms(30));
-    assert_eq!(times_out_after(brief.lock()).await, ms(30));
+    assert_eq!(time_until_timeout(brief.lock()).await, ms(30));
+
     for (guard, waiting) in [first, second].into_iter().zip(waiting) {
         assert!(!waiting.is_finished());
-        assert_eq!(pass(guard, waiting).await, WAKE_UP);
+        assert_eq!(time_to_wake(guard, waiting).await, WAKE_UP);
     }
     sleep(ROUND_TRIP).await;
     assert_eq!(redis.server().channels(), [""; 0]);
@@ -134,21 +149,31 @@ async fn a_waiter_that_gave_up_leaves_nothing(layout: Layout) {
     let waiter = redis.client();
     let guard = holder.mutex("stale").lock().await.unwrap();
     let mutex = waiter.mutex("stale");
-    assert_eq!(times_out_after(mutex.clone().max_wait(ms(200)).lock()).await, ms(200));
+
+    assert_eq!(
+        time_until_timeout(mutex.clone().max_wait(ms(200)).lock()).await,
+        ms(200)
+    );
     sleep(ROUND_TRIP).await;
     guard.unlock().await.unwrap();
     redis.assert_nothing_left().await;
+
     // Without this record, the next release does not yield to other libraries.
     redis.server().remove("lockkeeper_yield:{stale}");
     let guard = holder.mutex("stale").lock().await.unwrap();
     redis.network.clear_log();
+
     let waiting = locking(&mutex);
     // In the plain layout, a waiter also polls after 50 to 100 ms.
     let quiet = if layout == Layout::Plain { ms(50) } else { secs(3) };
     sleep(quiet).await;
-    assert_eq!(waiter.traffic("stale")[0], 2, "on arrival, and after the subscription");
-    assert_eq!(pass(guard, waiting).await, WAKE_UP);
-    assert_eq!(waiter.traffic("stale")[0], 3);
+    assert_eq!(
+        waiter.traffic("stale").acquires,
+        2,
+        "on arrival, and after the subscription"
+    );
+    assert_eq!(time_to_wake(guard, waiting).await, WAKE_UP);
+    assert_eq!(waiter.traffic("stale").acquires, 3);
 }
 
 /// A polling waiter does not subscribe. From redisson/redisson#3349.
@@ -158,12 +183,14 @@ async fn polling_makes_no_signal_traffic(layout: Layout) {
     let polling = Polling::every(ms(5));
     // The holder polls too. It would otherwise subscribe when the mutex yields.
     let [holder, waiter] = [redis.client(), redis.client()].map(|client| client.mutex("polled").polling(polling));
+
     for _ in 0..10 {
         let guard = holder.lock().await.unwrap();
         let waiting = locking(&waiter);
         sleep(ms(20)).await;
-        pass(guard, waiting).await;
+        time_to_wake(guard, waiting).await;
     }
+
     assert!(redis.network.count(&Matcher::kind(CallKind::Acquire)) >= 50);
     assert_eq!(redis.network.count(&subscriptions()), 0);
 }
@@ -174,15 +201,19 @@ async fn an_idle_keeper_forgets_its_names(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
     let holder = redis.client();
     let waiter = redis.client();
-    let know = || [&holder, &waiter].map(|client| format!("{:?}", client.keeper).contains("forgotten"));
+    let has_name = |client: &Client| format!("{:?}", client.keeper).contains("forgotten");
+
     let lease = Lease::renewed(secs(1));
     let guard = holder.mutex("forgotten").lease(lease).lock().await.unwrap();
     let waiting = locking(&waiter.mutex("forgotten"));
     redis.wait_for_subscriber("forgotten").await;
-    assert_eq!(know(), [true; 2]);
-    pass(guard, waiting).await;
+    assert!(has_name(&holder));
+    assert!(has_name(&waiter));
+
+    time_to_wake(guard, waiting).await;
     redis.assert_nothing_left().await;
-    assert_eq!(know(), [false; 2]);
+    assert!(!has_name(&holder));
+    assert!(!has_name(&waiter));
 }
 
 /// The waiter retries after it has subscribed again, so a release in between is not lost. From redis-rs/redis-rs#404.
@@ -194,10 +225,11 @@ async fn a_release_while_the_subscription_is_broken_is_found(layout: Layout) {
     let guard = holder.mutex("cut").lock().await.unwrap();
     let waiting = locking(&waiter.mutex("cut"));
     redis.wait_for_subscriber("cut").await;
+
     waiter.link.on(subscriptions()).times(2).delay_requests(ms(20));
     redis.server().drop_subscribers();
     sleep(ms(10)).await;
-    assert_eq!(pass(guard, waiting).await, ms(10) + ROUND_TRIP * 2);
+    assert_eq!(time_to_wake(guard, waiting).await, ms(10) + ROUND_TRIP * 2);
     redis.assert_nothing_left().await;
 }
 
@@ -206,6 +238,7 @@ async fn a_release_while_the_subscription_is_broken_is_found(layout: Layout) {
 async fn subscribers_killed_again_and_again_lose_no_wake_up(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
     let clients = [(); 2].map(|()| redis.client());
+
     let work = join_all((0..8).map(async |task| {
         for _ in 0..15 {
             let guard = clients[task % 2].mutex("killed").lock().await.unwrap();
@@ -213,6 +246,7 @@ async fn subscribers_killed_again_and_again_lose_no_wake_up(layout: Layout) {
             guard.unlock().await.unwrap();
         }
     }));
+
     let mut killed = 0;
     let killing = async {
         // A waiter that missed its signal would sleep for seconds.
@@ -222,11 +256,13 @@ async fn subscribers_killed_again_and_again_lose_no_wake_up(layout: Layout) {
             redis.server().drop_subscribers();
         }
     };
+
     tokio::select! {
         biased;
         _ = work => {}
         () = killing => panic!("a wake-up was lost"),
     }
+
     assert!(killed > 30, "{killed}");
     redis.assert_nothing_left().await;
 }

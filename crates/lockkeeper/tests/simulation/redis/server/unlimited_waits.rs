@@ -6,7 +6,7 @@ use lockkeeper::simulation::{CallKind, Matcher, ModelOptions};
 use lockkeeper::{Keeper, Layout, Lease};
 use tokio::time::sleep;
 
-use super::unreachable_after;
+use super::time_until_unreachable;
 use crate::fixture::{Client, SimulatedRedis, locking, ms, secs};
 
 const LONG_TIMEOUT: Duration = secs(2);
@@ -27,18 +27,20 @@ async fn behind_a_release_that_is_never_answered() {
     let client = client_with_short_timeouts(&redis);
     let mutex = client.mutex("seat").lease(Lease::fixed(secs(60)));
     let guard = mutex.lock().await.unwrap();
+
     client.link.partition();
     drop(guard);
-    assert_eq!(unreachable_after(mutex.lock()).await, LONG_TIMEOUT);
+    assert_eq!(time_until_unreachable(mutex.lock()).await, LONG_TIMEOUT);
 }
 
 #[test(paused)]
 async fn at_a_lock_that_nobody_asked_for_before() {
     let redis = SimulatedRedis::new(Layout::Redisson);
     let client = client_with_short_timeouts(&redis);
+
     client.link.partition();
     let mutex = client.mutex("seat").lease(Lease::renewed(secs(6)));
-    assert_eq!(unreachable_after(mutex.lock()).await, LONG_TIMEOUT);
+    assert_eq!(time_until_unreachable(mutex.lock()).await, LONG_TIMEOUT);
 }
 
 /// An outage that an earlier caller saw must not fail a later caller.
@@ -47,15 +49,17 @@ async fn long_after_an_outage() {
     let redis = SimulatedRedis::new(Layout::Redisson);
     let client = client_with_short_timeouts(&redis);
     let mutex = client.mutex("seat").lease(Lease::renewed(secs(3)));
+
     client.link.partition();
     assert_eq!(
-        unreachable_after(mutex.clone().max_wait(ms(1_500)).lock()).await,
+        time_until_unreachable(mutex.clone().max_wait(ms(1_500)).lock()).await,
         ms(1_500)
     );
+
     client.link.heal();
     sleep(LONG_TIMEOUT).await;
     client.link.partition();
-    assert_eq!(unreachable_after(mutex.lock()).await, LONG_TIMEOUT);
+    assert_eq!(time_until_unreachable(mutex.lock()).await, LONG_TIMEOUT);
 }
 
 /// While the queue waits for its subscription, `try_lock` must not return a stale "busy".
@@ -65,11 +69,16 @@ async fn a_try_asks_while_a_subscription_hangs() {
     let client = client_with_short_timeouts(&redis);
     let other = redis.client();
     let _held = other.mutex("seat").lock().await.unwrap();
+
     let hanging = client.link.on(Matcher::kind(CallKind::Subscribe)).black_hole();
     let _waiting = locking(&client.mutex("seat"));
     hanging.fired().await;
+
     client.link.partition();
     // The queue reuses its last busy reply for 100 ms.
     sleep(ms(101)).await;
-    assert_eq!(unreachable_after(client.mutex("seat").try_lock()).await, SHORT_TIMEOUT);
+    assert_eq!(
+        time_until_unreachable(client.mutex("seat").try_lock()).await,
+        SHORT_TIMEOUT
+    );
 }
