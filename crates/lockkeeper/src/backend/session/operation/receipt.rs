@@ -10,7 +10,8 @@
 
 use tokio::time::sleep;
 
-use super::{CLEAN_UP_INTERVAL, RecordWriter};
+use super::RecordWriter;
+use super::clean_up::CLEAN_UP_INTERVAL;
 use crate::backend::session::draft::DraftProgress::{Done, RunAgain};
 use crate::backend::session::draft::{DraftOutcome, LocalWaiters};
 use crate::backend::session::pool::SessionUse;
@@ -30,6 +31,12 @@ pub(super) struct UnansweredWrite {
     /// The local callers that wait at the latch or barrier, as the write would leave them.
     pub(super) waiters: LocalWaiters,
     pub(super) outcomes: Vec<(Operation, DraftOutcome)>,
+}
+
+impl UnansweredWrite {
+    pub(super) fn idempotency_keys(&self) -> impl Iterator<Item = &Owner> {
+        self.outcomes.iter().map(|(operation, _)| &operation.idempotency_key)
+    }
 }
 
 impl SessionEngine {
@@ -84,7 +91,7 @@ impl RecordWriter {
                 // `write.waiters` was computed before the write was sent. Drop the callers that have given up since.
                 self.forget_callers();
                 for (operation, outcome) in write.outcomes {
-                    self.keep(&operation, outcome);
+                    self.results.keep_if_unrepeatable(&operation, outcome);
                 }
             }
             Some(write) if !self.engine.is_alive(&*write.session) => {
@@ -95,7 +102,9 @@ impl RecordWriter {
                         (Action::Barrier(BarrierAction::Arrive { .. }), Ok(Done(Outcome::ParticipantState(state)))) => {
                             barrier::doubt_arrival(&mut self.waiters, &operation, state);
                         }
-                        _ => self.keep(&operation, Err(StepError::possible(Cause::ResultLost))),
+                        _ => self
+                            .results
+                            .keep_if_unrepeatable(&operation, Err(StepError::possible(Cause::ResultLost))),
                     }
                 }
             }
