@@ -10,7 +10,9 @@
 
 use tokio_postgres::types::Type;
 
-use super::{AdditionRow, CallRow, ConditionRow, TransactReply, TransactRequest};
+use super::merged::{MergedAddition, MergedRequest};
+use super::reply::TransactReply;
+use super::request::{AdditionRow, TransactRequest};
 use crate::backend::postgres::error::malformed_reply;
 use crate::backend::postgres::procedure::ProcedureCall;
 use crate::backend::postgres::rows::{EntryRow, SnapshotRow};
@@ -30,25 +32,18 @@ pub(super) enum TypedProcedure {
 impl TypedProcedure {
     /// The typed procedure that can perform the request of one call. `None` if it needs `transact`.
     pub(super) fn of(request: &TransactRequest) -> Option<Self> {
-        // A call needs `transact` if it asks for either of these:
-        //
-        // - A flush that the typed procedures do not offer: before other clients see the write (`is_durable`), or
-        //   although nothing is written (`must_flush`).
-        // - Any condition other than "the name has no entries". That one is called a hint, because it only saves a try
-        //   from adding an entry to a busy lock.
-        let has_only_hints = request
-            .conditions
-            .iter()
-            .all(|condition| matches!(condition.row, ConditionRow::Empty { .. }));
-        let is_lock = |role| EXCLUSIVE_ROLES.contains(&role) || matches!(role, "reader" | "writer");
+        // The typed procedures offer no special flush, and no condition other than "the name has no entries".
+        if request.flush.any() || request.has_strict_condition() {
+            return None;
+        }
 
+        let is_lock = |role| EXCLUSIVE_ROLES.contains(&role) || matches!(role, "reader" | "writer");
         match (&request.additions[..], &request.reads[..]) {
-            _ if request.is_durable || request.must_flush || !has_only_hints => None,
             ([], []) if !request.removals.is_empty() => Some(Self::Remove),
             // One new entry without a fixed position, so at the end of the queue. Of a long queue, `add_v1` returns
             // only the entries that matter to the new entry's owner id. So the call's read must be limited to that
             // owner id too.
-            ([CallRow { row, .. }], [read]) if is_lock(row.role) && row.position.is_none() => {
+            ([row], [read]) if is_lock(row.role) && row.position.is_none() => {
                 (read.owners.as_ref()?.last() == Some(&row.owner)).then_some(Self::Add)
             }
             _ => None,
@@ -56,9 +51,9 @@ impl TypedProcedure {
     }
 
     /// Builds the call of the SQL procedure for a whole batch. Each field of the rows becomes one array.
-    pub(super) fn call(self, request: &TransactRequest) -> ProcedureCall {
-        fn column<R, T>(rows: &[CallRow<R>], value: impl Fn(&R) -> T) -> Vec<T> {
-            rows.iter().map(|row| value(&row.row)).collect()
+    pub(super) fn call(self, request: &MergedRequest) -> ProcedureCall {
+        fn column<R, T>(rows: &[R], value: impl Fn(&R) -> T) -> Vec<T> {
+            rows.iter().map(value).collect()
         }
 
         let added = &request.additions;
@@ -70,16 +65,16 @@ impl TypedProcedure {
         match self {
             Self::Add => ProcedureCall::new("add_v1", request.session)
                 .with(request.generation.map(u64::cast_signed), Type::INT8)
-                .with(column(added, |row| row.name.clone()), Type::TEXT_ARRAY)
-                .with(column(added, |row| row.owner.clone()), Type::TEXT_ARRAY)
-                .with(column(added, |row| row.id), Type::INT8_ARRAY)
-                .with(column(added, |row| row.role), Type::TEXT_ARRAY)
-                .with(column(added, |row| row.text.clone()), Type::TEXT_ARRAY)
+                .with(column(added, |entry| entry.row.name.clone()), Type::TEXT_ARRAY)
+                .with(column(added, |entry| entry.row.owner.clone()), Type::TEXT_ARRAY)
+                .with(column(added, |entry| entry.row.id), Type::INT8_ARRAY)
+                .with(column(added, |entry| entry.row.role), Type::TEXT_ARRAY)
+                .with(column(added, |entry| entry.row.text.clone()), Type::TEXT_ARRAY)
                 .with(if_empty.collect::<Vec<_>>(), Type::BOOL_ARRAY),
             Self::Remove => ProcedureCall::new("remove_v1", request.session)
-                .with(column(removed, |row| row.name.clone()), Type::TEXT_ARRAY)
-                .with(column(removed, |row| row.key.owner.clone()), Type::TEXT_ARRAY)
-                .with(column(removed, |row| row.key.id), Type::INT8_ARRAY),
+                .with(column(removed, |entry| entry.row.name.clone()), Type::TEXT_ARRAY)
+                .with(column(removed, |entry| entry.row.key.owner.clone()), Type::TEXT_ARRAY)
+                .with(column(removed, |entry| entry.row.key.id), Type::INT8_ARRAY),
         }
     }
 }
@@ -109,7 +104,7 @@ impl Addition {
 
 /// Decodes the reply of `add_v1`, which has two `numbers` for each call.
 pub(super) fn added(
-    request: TransactRequest,
+    request: MergedRequest,
     numbers: &[u64],
     snapshots: Vec<SnapshotRow>,
 ) -> Result<Vec<TransactReply>, StepError> {
@@ -125,7 +120,7 @@ pub(super) fn added(
 
 /// The reply for one call of `add_v1`. It takes the next of `snapshots`, unless the name was empty.
 fn reply_to(
-    CallRow { call, row }: CallRow<AdditionRow>,
+    MergedAddition { call, row, .. }: MergedAddition,
     session: i64,
     numbers: &[u64],
     snapshots: &mut impl Iterator<Item = SnapshotRow>,
