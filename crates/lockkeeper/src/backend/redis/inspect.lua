@@ -86,7 +86,7 @@ for _, entry in ipairs(entries) do
   -- A disconnected process keeps its entry until a release skips it. A user without PUBSUB gets all entries.
   local process = string.match(entry, '^%d+ %d+ ([^:]*)')
   local subscribers = pcall('PUBSUB', 'NUMSUB', KEYS.queue .. ':' .. (process or ''))
-  if subscribers.err or subscribers[2] > 0 then
+  if subscribers.err or subscribers[${SUBSCRIBER_COUNT}] > 0 then
     queue[#queue + 1] = entry
   end
 end

@@ -1,6 +1,6 @@
 --!df flags=allow-undeclared-keys
 -- fair_mutex/release: releases this owner's hold, or removes the owner from the queue. If possible, the lock is handed
--- off to the head of the queue without being free in between. Otherwise the head is woken. queue.rs explains the terms.
+-- off to the head of the queue without being free in between. Otherwise the head is woken. queue/ explains the terms.
 --
 -- KEYS[1]  lock          a hash of `<owner id>` = 1 and `<owner id>:token` = the grant record
 -- KEYS[2]  clock         a sorted set that keeps the fencing tokens rising (store/token.rs)
@@ -46,7 +46,7 @@ local function hand_off()
   -- The head must be subscribed, and no waiter of an ordinary mutex may listen on the lock's own channel.
   local key_channel = KEYS.channel .. ':' .. head
   local subscribers = pcall('PUBSUB', 'NUMSUB', KEYS.channel, key_channel)
-  if subscribers[2] ~= 0 or subscribers[4] == 0 then
+  if subscribers[${SUBSCRIBER_COUNT}] ~= 0 or subscribers[${SECOND_SUBSCRIBER_COUNT}] == 0 then
     return
   end
 

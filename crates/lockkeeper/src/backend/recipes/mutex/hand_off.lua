@@ -7,7 +7,7 @@ end
 
 -- Asks the head of the queue to retry in `after` milliseconds.
 local function notify_head(after)
-  local entry = pcall('ZRANGE', KEYS.queue, 0, 0)[1]
+  local entry = pcall('ZRANGE', KEYS.queue, 0, 0)[${FIRST_MEMBER}]
   local owner = entry and string.match(entry, '^%d+ %d+ (.+)$')
   if owner then
     publish(process_channel(owner), 'retry-after ' .. after)
@@ -42,7 +42,7 @@ local function hand_off()
 
   local function has_outside_listener()
     -- The holder's process and each entry explain one subscriber.
-    local subscribers = pcall('PUBSUB', 'NUMSUB', KEYS.channel)[2] or 0
+    local subscribers = pcall('PUBSUB', 'NUMSUB', KEYS.channel)[${SUBSCRIBER_COUNT}] or 0
     local entries = tonumber(pcall('ZCARD', KEYS.queue)) or 0
     return subscribers > entries + 1 or pcall('EXISTS', KEYS.fair_queue) == 1
   end
@@ -63,7 +63,7 @@ local function hand_off()
       break
     end
 
-    if subscribers and subscribers[2] > 0 then
+    if subscribers and subscribers[${SUBSCRIBER_COUNT}] > 0 then
       local length = start_yield(KEYS.yield_record, tonumber(since), has_outside_listener)
       if not length then
         return not serve(entry, ttl, size, owner, key_process) and '${RELEASED}'

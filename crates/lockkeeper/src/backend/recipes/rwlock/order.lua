@@ -80,8 +80,8 @@ local function writer_turn(held)
   no_grant = take_turn(role, no_grant, no_grant and 0 or 1, 1)
 
   -- Overlapping readers send no signal, so only a poll restores an expired queue.
-  if no_grant and role ~= 'ignores' and no_grant[4] < 0 then
-    no_grant[4] = ${HEAD_POLL_MS}
+  if no_grant and role ~= 'ignores' and no_grant[${RETRY_AFTER}] < 0 then
+    no_grant[${RETRY_AFTER}] = ${HEAD_POLL_MS}
   end
   return no_grant
 end

@@ -17,6 +17,7 @@
 //!
 //! - A library is split into *paragraphs* at the empty lines between its functions. Each paragraph defines one `local`,
 //!   and may use only the definitions above it.
+//! - The code reads a field of a reply by its name in [`fields`], unless the same line shows what the field is.
 //! - A script that builds key names must start with `--!df flags=allow-undeclared-keys`. Dragonfly, a server that is
 //!   compatible with Redis, requires that line, and for Redis it is a comment.
 //! - A script whose name ends in `_uncontended` must be fast, and gets no check of its permissions. An ACL must still
@@ -28,6 +29,7 @@
 //! If the server refuses a command of an `_uncontended` script, that script declines the request. The client then runs
 //! the object's general script, which reports the error.
 
+mod fields;
 mod names;
 mod permissions;
 pub(crate) mod status;
@@ -36,6 +38,10 @@ use std::sync::OnceLock;
 
 use redis::{Arg, Cmd, ToRedisArgs};
 
+use self::fields::{
+    FIRST_MEMBER, FIRST_SCORE, MICROSECONDS, RETRY_AFTER, SECOND_SUBSCRIBER_COUNT, SECONDS, STATUS, SUBSCRIBER_COUNT,
+    TIME_LEFT,
+};
 use self::status::{BUSY, DECLINED, DONE, LATE, NAME_DECLINED, NOT_HELD, NOT_THERE, WRONG_KIND};
 use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::message::RELEASED;
@@ -72,7 +78,16 @@ const COMMON: &[LuaLibrary] = &[
         NOT_THERE,
         LATE,
         WRONG_KIND,
-        NOT_HELD
+        NOT_HELD,
+        STATUS,
+        TIME_LEFT,
+        RETRY_AFTER,
+        SECONDS,
+        MICROSECONDS,
+        FIRST_MEMBER,
+        FIRST_SCORE,
+        SUBSCRIBER_COUNT,
+        SECOND_SUBSCRIBER_COUNT
     ),
     library!(
         "grant.lua",

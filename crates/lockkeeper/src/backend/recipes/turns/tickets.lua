@@ -5,10 +5,12 @@
 -- Returns the number and the ticket at an index of a queue, or nil if the queue is empty.
 local function number_at(key, index)
   local found = pcall('ZRANGE', key, index, index, 'WITHSCORES')
-  if not found[1] then
+  if not found[${FIRST_MEMBER}] then
     return nil
   end
-  return math.floor(math.max(0, math.min(tonumber(found[2]), ${MAX_TICKET_NUMBER}))), found[1]
+
+  local score = tonumber(found[${FIRST_SCORE}])
+  return math.floor(math.max(0, math.min(score, ${MAX_TICKET_NUMBER}))), found[${FIRST_MEMBER}]
 end
 
 -- Returns the lowest number from `arrival` on that puts a ticket behind all others.
@@ -104,7 +106,7 @@ local function take_turn(role, no_grant, available, wanted)
     retry = cut_ttl(KEYS.tickets, ${TICKETS_TTL_MS}) + 1
   end
 
-  local left = no_grant and no_grant[3] or -1
+  local left = no_grant and no_grant[${TIME_LEFT}] or -1
   local signals = math.max(1, ahead + 1 - math.max(available, 0))
   return {${BUSY}, now, left, retry, number and {number, signals}}
 end
@@ -114,7 +116,7 @@ local function take_turn_at_lock(no_grant, is_holder)
   if is_holder then
     return nil, true
   end
-  if no_grant and no_grant[1] ~= ${BUSY} then
+  if no_grant and no_grant[${STATUS}] ~= ${BUSY} then
     return no_grant
   end
   return take_turn(ARGV.role, no_grant, no_grant and 0 or 1, 1)
