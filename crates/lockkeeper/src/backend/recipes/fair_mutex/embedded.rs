@@ -1,9 +1,9 @@
 //! The embedded steps of the fair mutex. They do on the in-memory store what its Lua scripts do on Redis.
 //!
-//! `queue.rs` explains the rules and the terms of the queue, which Lockkeeper shares with Redisson.
+//! `queue/` explains the rules and the terms of the queue, which Lockkeeper shares with Redisson.
 
 use super::FairMutexSteps;
-use super::queue::{FAIR_POLL_INTERVAL, FairQueue, WOKEN_TTL, handoff_ttl, process_of};
+use super::queue::{FAIR_POLL_INTERVAL, FairQueue, handoff_ttl, process_of};
 use crate::backend::recipes::message::{Message, RELEASED};
 use crate::backend::recipes::mutex::{self, MutexSteps};
 use crate::backend::recipes::steps::{HeldBy, Steps, held_by};
@@ -143,10 +143,9 @@ fn hand_off(queue: &mut FairQueue<'_, '_>, owner: &str) -> Option<()> {
     let token_count = 1;
     let block = token::next_block(store, target, token_count).ok()?;
 
-    // If the head is in another process, that process may be frozen. So write its wake-up record, which denies it
-    // further hand-offs until it sends a request. Only the existence of the key matters for that.
+    // If the head is in another process, that process may be frozen.
     if process_of(&head) != process_of(owner) {
-        store.put_text(&woken, "", WOKEN_TTL);
+        queue.suspend_handoffs(&head);
     }
 
     // The timeouts are in a key of their own, which may have been evicted or deleted. A head without a timeout gets no
