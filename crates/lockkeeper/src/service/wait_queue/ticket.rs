@@ -6,15 +6,18 @@ use std::time::Duration;
 use super::WaitQueue;
 use super::waiter::LocalWaiter;
 use crate::base::lease::whole_milliseconds;
-use crate::engine::{Channel, ELECTION, Rank, ReturnTicket, Step, StepOrigin, Ticket, TicketRole, WRITER};
+use crate::engine::ticket_timing::POLLER_JOINS_AFTER;
+use crate::engine::{Channel, ELECTION, Rank, ReturnTicket, Step, StepOrigin, Target, Ticket, TicketRole, WRITER};
 use crate::service::traffic::RequestClass;
 
-/// A waiter without signals notices its turn late, which slows the whole queue. So it joins only once its process has
-/// found the object busy for this long, without a grant.
-///
-/// Time in the local queue does not count. In a backlog, every waiter would otherwise join at once, each grant would
-/// wait for a poll, and the backlog would never end.
-const POLLER_JOINS_AFTER: Duration = Duration::from_secs(1);
+/// How an attempt takes part in the queue. Each case is the [`TicketRole`] of that name, still without its ticket.
+#[derive(Clone, Copy)]
+pub(super) enum Participation {
+    Ignores,
+    Respects,
+    Joins,
+    JoinsBehindReaders,
+}
 
 /// The ticket that a dispatcher has sent, from then until a grant or its return.
 #[derive(Default)]
@@ -26,47 +29,61 @@ impl TicketSlot {
     /// Decides how the next attempt for `waiter` takes part in the queue.
     ///
     /// `releases` is the dispatcher's subscription, and `place_age` how long it has tried without a grant.
-    pub(super) fn role_for(
-        &mut self,
-        queue: &WaitQueue,
+    pub(super) fn participation(
+        &self,
+        target: &Target,
         waiter: &LocalWaiter,
         releases: Option<&Channel>,
         place_age: Duration,
-    ) -> TicketRole {
-        let spec = queue.target.spec;
-        let permits = waiter.request.spec.permits;
-        if !queue.target.has_tickets_for(permits) {
-            return TicketRole::Ignores;
+    ) -> Participation {
+        if !target.has_tickets_for(waiter.request.spec.permits) {
+            return Participation::Ignores;
         }
 
         // A dispatcher without a subscription makes one right after its first busy reply.
         let gets_signals = waiter.request.polling.is_none() && releases.is_none_or(Channel::is_live);
-        let waited = queue.core.clock_now().since(waiter.since);
 
         // The head of a queue polls. A fleet whose leader has never changed needs no order, and stays quiet.
-        if spec == &ELECTION && releases.is_none_or(|channel| channel.messages() == 0) {
+        if target.spec == &ELECTION && releases.is_none_or(|channel| channel.messages() == 0) {
             return if gets_signals {
-                TicketRole::Respects
+                Participation::Respects
             } else {
-                TicketRole::Ignores
+                Participation::Ignores
             };
         }
 
         let is_queued = self.ticket.as_ref().is_some_and(|ticket| ticket.number.is_some());
         if is_queued || gets_signals || place_age >= POLLER_JOINS_AFTER {
-            TicketRole::Joins(self.ticket(queue, permits, waited))
-        } else if spec == &WRITER {
+            Participation::Joins
+        } else if target.spec == &WRITER {
             // Overlapping readers never leave the lock free by chance.
-            TicketRole::JoinsBehindReaders(self.ticket(queue, permits, waited))
+            Participation::JoinsBehindReaders
         } else {
-            TicketRole::Ignores
+            Participation::Ignores
         }
     }
 
-    fn ticket(&mut self, queue: &WaitQueue, permits: u32, waited: Duration) -> Ticket {
+    /// Carries out that decision, and returns the role for the request. An attempt that may join takes the ticket.
+    pub(super) fn take_part(
+        &mut self,
+        participation: Participation,
+        queue: &WaitQueue,
+        waiter: &LocalWaiter,
+    ) -> TicketRole {
+        match participation {
+            Participation::Ignores => TicketRole::Ignores,
+            Participation::Respects => TicketRole::Respects,
+            Participation::Joins => TicketRole::Joins(self.issue_or_update(queue, waiter)),
+            Participation::JoinsBehindReaders => TicketRole::JoinsBehindReaders(self.issue_or_update(queue, waiter)),
+        }
+    }
+
+    /// Issues a ticket if the slot is empty, and notes in it how long `waiter` has waited. Returns a copy to send.
+    fn issue_or_update(&mut self, queue: &WaitQueue, waiter: &LocalWaiter) -> Ticket {
+        let waited = queue.core.clock_now().since(waiter.since);
         let ticket = self.ticket.get_or_insert_with(|| Ticket {
             id: queue.target.spec.owner_ids.next(&queue.core.owners, 1),
-            permits,
+            permits: waiter.request.spec.permits,
             number: None,
             waited_ms: 0,
         });

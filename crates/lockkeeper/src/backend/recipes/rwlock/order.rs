@@ -8,13 +8,10 @@
 use super::hash::RwLockHash;
 use crate::backend::recipes::store::{Store, signed};
 use crate::backend::recipes::turns::tickets::{
-    Demand, HEAD_POLL_MS, TICKETS_TTL_MS, TURN_MS, cut_ttl, last_number_from, number_for, numbers, rank, store_ticket,
-    take_turn,
+    Demand, cut_ttl, last_number_from, number_for, numbers, rank, store_ticket, take_turn,
 };
+use crate::engine::ticket_timing::{HEAD_POLL_MS, READERS_TTL_MS, TICKETS_TTL_MS, TURN_MS};
 use crate::engine::{Acquire, Busy, Rank, Target, Ticket, TicketRole};
-
-/// The TTL of the readers' tickets. It is long, because no reader polls to renew it. A writer cuts it to one turn.
-pub(super) const READERS_TTL_MS: u64 = 60_000;
 
 /// Returns the busy reply for a reader that does not hold the lock yet, or `None` if it may enter.
 pub(super) fn reader_turn(store: &mut Store<'_>, step: &Acquire, lock: Option<&RwLockHash>) -> Option<Busy> {

@@ -1,6 +1,5 @@
 //! Builds the script calls of the read-write lock.
 
-use super::order::READERS_TTL_MS;
 use super::{RWLOCK_LUA, RwLockSteps, RwSide, WAKE_ALL, WAKE_ONE};
 use crate::backend::recipes::calls::{
     Calls, RENEW, RETURN_TICKET, Window, grant_call, number_argument, queue_arguments, renew_locks_call, renewal_call,
@@ -8,6 +7,7 @@ use crate::backend::recipes::calls::{
 };
 use crate::backend::recipes::library::library;
 use crate::backend::recipes::script::{NO_ARGUMENTS, Script, ScriptCall, scripts};
+use crate::engine::ticket_timing::READERS_TTL_MS;
 use crate::engine::{Acquire, ObjectSpec, READER, Release, Renew, StepError, Target};
 
 scripts! { "rwlock" with [RWLOCK_LUA, library!("order.lua", READERS_TTL_MS)];

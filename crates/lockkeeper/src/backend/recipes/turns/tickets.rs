@@ -5,24 +5,14 @@
 //! the ticket again. The queue may therefore be lost at any time, and that is how it gets rid of dead waiters: the
 //! whole key expires unless the *head*, the waiter with the lowest number, keeps asking.
 //!
-//! `ARCHITECTURE.md` has the whole picture, and `rwlock/order.rs` adds the readers. This file is the Rust model of
-//! `tickets.lua`.
+//! `ARCHITECTURE.md` has the whole picture, `engine/ticket_timing.rs` has the times, and `rwlock/order.rs` adds the
+//! readers. This file is the Rust model of `tickets.lua`.
 
 use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::message::RELEASED;
 use crate::backend::recipes::store::{Store, signed};
+use crate::engine::ticket_timing::{BINDS_AFTER_US, HEAD_POLL_MS, TICKETS_TTL_MS, TURN_MS};
 use crate::engine::{Acquire, Busy, Rank, ReturnTicket, Ticket, TicketRole};
-
-/// How often the head asks, which keeps the queue alive.
-pub(crate) const HEAD_POLL_MS: u64 = 1_000;
-
-pub(crate) const TICKETS_TTL_MS: u64 = 2 * HEAD_POLL_MS;
-
-/// How long a free object is kept for the head. That is enough for a round trip to another continent.
-pub(crate) const TURN_MS: u64 = 250;
-
-/// The queue refuses nobody until its head has waited this long, because very short holds are faster without order.
-const BINDS_AFTER_US: u64 = 10_000;
 
 /// Another client may have stored any score. Up to this one, Lua counts exactly.
 const MAX_TICKET_NUMBER: i64 = 1 << 52;

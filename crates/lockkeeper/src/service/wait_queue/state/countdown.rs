@@ -7,13 +7,8 @@
 use std::time::Duration;
 
 use crate::base::clock::Moment;
+use crate::engine::ticket_timing::{MAX_POSTPONED_POLL, MAX_SIGNAL_TIMEOUT, TIMEOUT_PER_SIGNAL};
 use crate::engine::{Channel, Rank, Seen};
-
-const TIMEOUT_PER_SIGNAL: Duration = Duration::from_millis(50);
-const MAX_SIGNAL_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Signals show that the object is changing hands, so they postpone a shorter timer, but only up to this time.
-const MAX_POSTPONED_POLL: Duration = Duration::from_secs(1);
 
 /// How long a waiter sleeps without a signal if it awaits this many.
 fn signal_timeout(signals: u64) -> Duration {

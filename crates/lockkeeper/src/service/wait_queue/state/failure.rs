@@ -1,0 +1,102 @@
+//! What the wait queue does after an attempt that got an error or no reply.
+//!
+//! - A lasting error, such as a missing permission, fails the affected waiters at once.
+//! - After a transient error, the dispatcher pauses for a backoff and retries. A waiter with a wait timeout waits on
+//!   until that ends. A waiter without one fails once the outage has lasted for the setting `unreachable_after`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::QueueState;
+use super::dispatching::DispatcherPause;
+use crate::base::clock::Moment;
+use crate::base::timeouts::{NO_REPLY_AFTER, RetryDeadline};
+use crate::error::Error;
+use crate::service::Settings;
+use crate::service::attempt::{Request, WaitTimeout};
+use crate::service::retry::FailureStreak;
+use crate::service::wait_queue::waiter::LocalWaiter;
+
+impl QueueState {
+    /// Handles an attempt that got an error or no reply. Fails the waiters that must give up, and pauses for a backoff.
+    pub(crate) fn failed(
+        &mut self,
+        waiter: &Arc<LocalWaiter>,
+        failures: FailureStreak,
+        settings: &Settings,
+        now: Moment,
+    ) {
+        self.mode.failed(waiter, &failures);
+        self.dispatcher.asks_since = None;
+
+        if failures.error.is_transient() {
+            self.back_off(failures, settings, now);
+        } else {
+            self.fail_for_good(waiter, failures);
+        }
+    }
+
+    /// Fails every waiter that wants the same kind of hold as `waiter`, because it would get the same error.
+    fn fail_for_good(&mut self, waiter: &LocalWaiter, failures: FailureStreak) {
+        self.dispatcher.pause = None;
+        let error = failures.error.into_error("acquiring", &self.target);
+        self.fail_waiters(&error, &|other| other.request.spec == waiter.request.spec);
+    }
+
+    /// Adds transient failures to the outage so far, and pauses before the next attempt.
+    fn back_off(&mut self, failures: FailureStreak, settings: &Settings, now: Moment) {
+        self.fail_unretryable(now);
+
+        let outage = failures.after(self.failures.take());
+        let error = outage.error_at(now).into_error("waiting", &self.target);
+        self.fail_unlimited(&error, outage.since(), settings, now);
+
+        self.failures = Some(outage);
+        self.dispatcher.pause = Some(DispatcherPause::until(now.plus(self.backoff.next())));
+    }
+
+    /// Fails each waiter that has no wait timeout, once an outage has lasted for the setting `unreachable_after`.
+    ///
+    /// A waiter that arrived during the outage counts from its own arrival.
+    pub(super) fn fail_unlimited(&mut self, error: &Error, outage_since: Moment, settings: &Settings, now: Moment) {
+        self.fail_waiters(error, &|waiter| {
+            let waited = now.since(outage_since.max(waiter.since));
+            waiter.request.wait_timeout == WaitTimeout::Unlimited && waited >= settings.unreachable_after
+        });
+    }
+
+    /// Fails the waiters for which the mode allows no further attempt (`mode/counted_permits.rs`).
+    pub(super) fn fail_unretryable(&mut self, now: Moment) {
+        for (waiter, failures) in self.mode.take_unretryable(now) {
+            self.leave(&waiter);
+            let error = failures.error_at(now).into_error("waiting", &self.target);
+            self.commands.fail.push((waiter, error));
+        }
+    }
+
+    /// When an attempt that the dispatcher starts at `now` stops retrying.
+    ///
+    /// An attempt normally gives up once the server has been silent for the setting `unreachable_after`. But a waiter
+    /// without a wait timeout must fail that long after the outage *began*. If earlier attempts have already failed,
+    /// its attempt therefore gets only the rest of that time. For example, 7 seconds into an outage, it gets 3 of the
+    /// default 10 seconds.
+    pub(crate) fn retry_deadline(&self, request: &Request, settings: &Settings, now: Moment) -> RetryDeadline {
+        let silence = match &self.failures {
+            Some(outage) if request.wait_timeout == WaitTimeout::Unlimited => silence_left(outage, settings, now),
+            _ => settings.unreachable_after,
+        };
+        RetryDeadline::for_silence(silence, now)
+    }
+}
+
+/// How much longer an outage may last until it fails the waiters without a wait timeout.
+fn silence_left(outage: &FailureStreak, settings: &Settings, now: Moment) -> Duration {
+    let left = outage.since().plus(settings.unreachable_after).since(now);
+
+    // With too little time, the attempt would fail even if the server has recovered.
+    if left < NO_REPLY_AFTER {
+        left.max(settings.response_timeout / 4)
+    } else {
+        left
+    }
+}
