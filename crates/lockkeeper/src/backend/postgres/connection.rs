@@ -37,7 +37,7 @@ const OLDEST_SERVER: i32 = 14;
 /// The keeper closes a connection when a call on it times out. If the network is cut, the kernel must keep resending
 /// that close until the cut ends. Otherwise the server would keep the connection for hours, and a few short cuts would
 /// use up its `max_connections`. No call waits for this timeout, because each has its own, and waiters poll.
-const SOCKET_TIMEOUT: Duration = Duration::from_secs(60);
+const LONG_SOCKET_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An SQL comment that makes the pooler Pgpool-II send a query to the primary. Without it, Pgpool-II may send a
 /// `SELECT` to a standby. Calls of procedures need no such comment, because they always go to the primary.
@@ -129,7 +129,7 @@ impl PostgresConnection {
         let stream = match &address {
             // No TLS yet, because PostgreSQL negotiates it within its own protocol.
             Some(address) => address
-                .open_tcp(SOCKET_TIMEOUT)
+                .open_tcp(LONG_SOCKET_TIMEOUT)
                 .await
                 .map(|stream| Box::new(stream) as ServerStream),
             None => open_socket(&config.session.members[0]).await,

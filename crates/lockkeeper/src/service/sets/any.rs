@@ -90,7 +90,8 @@ async fn try_others(
     let mut others: Vec<_> = queues.iter().filter(|queue| !Arc::ptr_eq(queue, tried)).collect();
     fastrand::shuffle(&mut others);
 
-    // Wait for this process's pending releases. A read that overtook one would find the name busy.
+    // Wait for this process's pending releases. A read that overtook one would find the name busy. Unlike in
+    // `let_releases_pass`, all names share one timeout, which ends with the call's own at the latest.
     let released = async {
         for queue in &others {
             core.wait_for_releases(&queue.target.name).await;
