@@ -9,7 +9,7 @@ use lockkeeper::{Error, Keeper};
 use lockkeeper_testkit::{Authority, Ensemble, Identity, Need, PostgresServer, RedisServer, Store, needs};
 
 /// Runs a script in the folder of `identity`, with its certificate in `$CERT` and its key in `$KEY`.
-fn run_for(identity: &Identity, script: &str) {
+fn run_script(identity: &Identity, script: &str) {
     let mut shell = Command::new("sh");
     shell.env("CERT", identity.certificate()).env("KEY", identity.key());
     shell.current_dir(identity.key().parent().unwrap());
@@ -21,7 +21,7 @@ fn run_for(identity: &Identity, script: &str) {
 fn self_signed(options: &str) -> Identity {
     let identity = Identity::self_signed(&[]);
     let request = format!("openssl req -x509 -key $KEY -out $CERT -subj /CN=store.test {options}");
-    run_for(&identity, &request);
+    run_script(&identity, &request);
     identity
 }
 
@@ -62,7 +62,8 @@ async fn lock_at(url: &str) -> Result<(), Error> {
     keeper.mutex("a").lock().await?.unlock().await.map(drop)
 }
 
-fn listing(url: &str, identity: &Identity, name: &str) -> String {
+/// Extends `url` so that the client trusts the certificate of `identity`, and expects the server name `name`.
+fn trusting(url: &str, identity: &Identity, name: &str) -> String {
     let parameter = if url.starts_with("postgres") {
         "sslrootcert"
     } else {
@@ -72,7 +73,7 @@ fn listing(url: &str, identity: &Identity, name: &str) -> String {
     format!("{url}&{parameter}={file}&tls-server-name={name}")
 }
 
-/// Returns the error's message.
+/// Asserts that locking fails with the TLS fault `expected`. Returns the error's message.
 async fn assert_fault(url: &str, expected: &str) -> String {
     let error = lock_at(url).await.unwrap_err();
     assert!(
@@ -89,16 +90,19 @@ async fn a_listed_certificate_is_trusted_for_its_own_names(scheme: &'static str)
     let Some((_server, url)) = serve(scheme, &identity).await else {
         return;
     };
-    lock_at(&listing(&url, &identity, "store.test")).await.unwrap();
-    assert_fault(&listing(&url, &identity, "other.test"), "wrong name").await;
-    assert_fault(&listing(&url, &self_signed(NAME), "store.test"), "unknown issuer").await;
+
+    lock_at(&trusting(&url, &identity, "store.test")).await.unwrap();
+
+    // The client expects another name, and then lists another certificate.
+    assert_fault(&trusting(&url, &identity, "other.test"), "wrong name").await;
+    assert_fault(&trusting(&url, &self_signed(NAME), "store.test"), "unknown issuer").await;
 }
 
 #[test(stores, multi_thread)]
 async fn a_listed_certificate_still_expires() {
     let identity = Authority::new().issue_expired(&["store.test"]);
     if let Some((_server, url)) = serve("rediss", &identity).await {
-        assert_fault(&listing(&url, &identity, "store.test"), "out of date").await;
+        assert_fault(&trusting(&url, &identity, "store.test"), "out of date").await;
     }
 }
 
@@ -107,7 +111,7 @@ async fn a_certificate_with_only_a_common_name_gets_advice() {
     needs!(Need::OpenSsl);
     let identity = self_signed("");
     if let Some((_server, url)) = serve("rediss", &identity).await {
-        let message = assert_fault(&listing(&url, &identity, "store.test"), "wrong name").await;
+        let message = assert_fault(&trusting(&url, &identity, "store.test"), "wrong name").await;
         assert!(message.contains("subjectAltName"), "{message}");
     }
 }
@@ -120,11 +124,14 @@ async fn the_advice_for_a_client_certificate_of_version_1_works() {
     let issuer = self_signed(NAME);
     let authority = Authority::new();
     let client = Identity::self_signed(&[]);
+
     let ca = issuer.certificate().display();
     let ca_key = issuer.key().display();
     let sign = format!("openssl x509 -req -in request -CA {ca} -CAkey {ca_key} -set_serial 1 -text -out $CERT");
     let request = "openssl req -new -key $KEY -subj /CN=shop -out request";
-    run_for(&client, &format!("{request}; {sign}"));
+    run_script(&client, &format!("{request}; {sign}"));
+
+    // The server accepts the client certificates of the issuer.
     std::fs::copy(issuer.certificate(), authority.file()).unwrap();
     let server = RedisServer::builder().tls(&issuer, &authority).start();
     let url = format!(
@@ -132,7 +139,7 @@ async fn the_advice_for_a_client_certificate_of_version_1_works() {
         server.tls_address(),
         client.parameters()
     );
-    let url = listing(&url, &issuer, "store.test");
+    let url = trusting(&url, &issuer, "store.test");
 
     if read_to_string(client.certificate()).unwrap().contains("Version: 1") {
         let message = Keeper::connect(&url).await.unwrap_err().to_string();
@@ -140,8 +147,11 @@ async fn the_advice_for_a_client_certificate_of_version_1_works() {
             message.contains("version 1") && message.contains("-extfile"),
             "{message}"
         );
+
+        // The message ends with the line that the extension file needs.
         let line = message.split(' ').next_back().unwrap();
-        run_for(&client, &format!("echo {line} >FILE; {sign} -extfile FILE"));
+        run_script(&client, &format!("echo {line} >FILE; {sign} -extfile FILE"));
     }
+
     lock_at(&url).await.unwrap();
 }

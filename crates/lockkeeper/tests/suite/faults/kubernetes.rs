@@ -34,7 +34,7 @@ fn assert_refused<T: std::fmt::Debug>(result: Result<T, Error>, expected: Refusa
 async fn a_role_for_one_name_suffices(may_watch: bool) {
     let cluster = KubernetesCluster::shared().await;
     let namespace = cluster.fresh_namespace();
-    let verbs = Vec::from_iter(ELECT.into_iter().chain(may_watch.then_some("watch")));
+    let verbs: Vec<_> = ELECT.into_iter().chain(may_watch.then_some("watch")).collect();
     let token = cluster.account(&namespace, "app", &verbs, &["janitor"]).await;
     let first = connect(cluster, &namespace, &token).await.unwrap();
     let second = connect(cluster, &namespace, &token).await.unwrap();
@@ -47,6 +47,7 @@ async fn a_role_for_one_name_suffices(may_watch: bool) {
         second.stats().round_trips >= requests + 3
     })
     .await;
+
     leadership.unlock().await.unwrap();
     drop(soon("the next leader", next).await.unwrap().unwrap());
 
@@ -71,6 +72,7 @@ async fn a_wrong_token_namespace_or_certificate_is_reported_as_such() {
     let untrusted = Keeper::connect(&format!("kubernetes://:token@{}/default", cluster.address())).await;
     let is_unknown = matches!(untrusted, Err(Error::Tls { fault, .. }) if fault == TlsFault::UnknownIssuer);
     assert!(is_unknown, "{untrusted:?}");
+
     let plain = Keeper::connect(&format!("kubernetes+http://{}/default", cluster.address())).await;
     assert!(plain.is_err());
 }
@@ -81,6 +83,7 @@ async fn a_credentials_function_provides_the_token() {
     let token = |_| async { Ok(Credentials::password(KubernetesCluster::ADMIN_TOKEN)) };
     let url = cluster.url_of(cluster.address(), &cluster.fresh_namespace(), "outdated");
     let keeper = Keeper::builder().credentials(token).connect(&url).await.unwrap();
+
     assert_eq!(keeper.election("janitor").leader().await.unwrap(), None);
 }
 
@@ -91,9 +94,11 @@ async fn the_metadata_of_others_is_kept() {
     let url = format!("kubernetes+http://{}/{namespace}", cluster.proxy_address());
     let election = Keeper::connect(&url).await.unwrap().election("janitor");
     let leadership = election.campaign().await.unwrap();
+
     let owner = json!({ "apiVersion": "apps/v1", "kind": "Deployment", "name": "shop", "uid": "1" });
     let metadata = json!({ "labels": { "app": "shop" }, "annotations": { "team": "a" }, "ownerReferences": [owner] });
     cluster.request_lease("PATCH", &namespace, "janitor", &json!({ "metadata": metadata }));
+
     leadership.extend(Duration::from_secs(60)).await.unwrap();
     assert_eq!(leadership.unlock().await.unwrap(), Unlocked::Freed);
     election.campaign().await.unwrap().unlock().await.unwrap();
@@ -123,6 +128,7 @@ async fn a_replaced_lease_stays_busy() {
         .campaign()
         .await
         .unwrap();
+
     assert!(standby.try_campaign().await.unwrap_err().is_busy());
 
     // This is what `kubectl replace` sends for the manifest of a bare Lease.
@@ -136,6 +142,7 @@ async fn a_replaced_lease_stays_busy() {
 async fn a_lost_reply_costs_no_term() {
     let (keeper, relay, _) = relayed(KubernetesCluster::shared().await).await;
     let leadership = keeper.election("janitor").campaign().await.unwrap();
+
     relay.hold_replies();
     let lose_reply = async {
         wait_for("the reply", async || relay.held_bytes() > 0).await;
@@ -144,6 +151,7 @@ async fn a_lost_reply_costs_no_term() {
     };
     let (extended, ()) = tokio::join!(leadership.extend(Duration::from_secs(60)), lose_reply);
     extended.unwrap();
+
     assert_eq!(leadership.unlock().await.unwrap(), Unlocked::Freed);
 }
 
@@ -152,17 +160,20 @@ async fn a_scan_covers_several_pages_on_few_connections() {
     const LEASES: usize = 210;
     let cluster = KubernetesCluster::shared().await;
     let (keeper, relay, namespace) = relayed(cluster).await;
+
     for number in 0..LEASES {
         let name = format!("job-{number}");
         let holder = if number % 3 == 0 { "go" } else { "" };
         let lease = json!({ "metadata": { "name": name }, "spec": { "holderIdentity": holder } });
         cluster.request_lease("PUT", &namespace, &name, &lease);
     }
+
     let mut scan = keeper.scan("job-*").unwrap();
     let mut found = 0;
     while scan.next().await.unwrap().is_some() {
         found += 1;
     }
+
     assert_eq!(found, LEASES / 3);
     assert!(relay.accepted() <= 16, "{}", relay.accepted());
 }
@@ -174,8 +185,10 @@ async fn a_leader_whose_network_is_silent_steps_down_first() {
     let election = keeper.election("janitor").lease(Lease::renewed(Duration::from_secs(3)));
     let leadership = election.campaign().await.unwrap();
     let standby = Keeper::connect(&cluster.url(&namespace)).await.unwrap();
+
     relay.hold();
     let next = soon("the next leader", standby.election("janitor").campaign()).await;
+
     assert!(matches!(leadership.state(), HoldState::Lost(_)), "two holders");
     assert!(next.unwrap().token() > leadership.token());
 }
@@ -188,6 +201,7 @@ async fn a_term_survives_a_restart_and_a_frozen_etcd() {
     let url = cluster.url_of(cluster.address(), &namespace, &token);
     let first = Keeper::connect(&url).await.unwrap();
     let second = Keeper::connect(&url).await.unwrap();
+
     // Only the extensions below write, so the test does not depend on how long the server takes to start.
     let lease = Duration::from_secs(300);
     let leadership = first
@@ -208,7 +222,9 @@ async fn a_term_survives_a_restart_and_a_frozen_etcd() {
         cluster.etcd().thaw(0);
     };
     let (extended, ()) = tokio::join!(leadership.extend(lease), thaw);
-    assert!(extended.is_ok() && !standby.is_leader(), "{extended:?}");
+    assert!(extended.is_ok(), "{extended:?}");
+    assert!(!standby.is_leader());
+
     leadership.unlock().await.unwrap();
     wait_until("the next leader", LONG_TIMEOUT, async || standby.is_leader()).await;
 }

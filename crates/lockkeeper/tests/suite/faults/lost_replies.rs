@@ -42,90 +42,128 @@ const ALL: [Procedure; 8] = {
 impl Procedure {
     /// Only `keeper` loses a reply.
     async fn run(self, keeper: &Keeper, other: &Keeper, name: &str) -> Result<(), Error> {
-        let rival = other.mutex(name).lease(LEASE).max_wait(LONG_TIMEOUT);
         match self {
-            Self::Mutex => {
-                let guard = keeper.mutex(name).lease(LEASE).lock().await?;
-                assert!(matches!(rival.try_lock().await, Err(Error::Busy { .. })));
-                // Unlike the other calls, this one leaves the retry to its caller.
-                if guard.extend(LONG).await.is_err() {
-                    guard.extend(LONG).await?;
-                }
-                guard.unlock().await?;
-            }
-            Self::Waiting => {
-                let held = rival.lock().await?;
-                let mutex = keeper.fair_mutex(name).lease(LEASE);
-                let token = held.token();
-                let (guard, _) = tokio::try_join!(mutex.lock(), async {
-                    let is_queued = async || other.inspect(name).await.is_ok_and(|found| !found.waiting.is_empty());
-                    wait_until("the waiter", LONG_TIMEOUT, is_queued).await;
-                    held.unlock().await
-                })?;
-                assert!(guard.token() > token);
-                guard.unlock().await?;
-            }
-            Self::MultiMutex => {
-                let names = [name.to_owned(), format!("{name}a"), format!("{name}b")];
-                let guard = keeper.multi_lock(&names).lease(LEASE).lock().await?;
-                for name in &names {
-                    assert!(matches!(other.mutex(name).try_lock().await, Err(Error::Busy { .. })));
-                }
-                guard.unlock().await?;
-                for name in &names {
-                    other.mutex(name).lock().await?.unlock().await?;
-                }
-            }
-            Self::Conversion => {
-                let reader = keeper.rwlock(name).lease(LEASE).write().await?.downgrade().await?;
-                let writer = reader.try_upgrade().await?;
-                assert!(matches!(other.rwlock(name).try_read().await, Err(Error::Busy { .. })));
-                writer.unlock().await?;
-                other.rwlock(name).write().await?.unlock().await?;
-            }
-            Self::Permits => {
-                let semaphore = keeper.semaphore(name).lease(LEASE);
-                let observed = other.semaphore(name);
-                semaphore.add_permits(5).await?;
-                let permits = semaphore.acquire_many(2).await?;
-                assert_eq!(semaphore.drain_permits().await?, 3);
-                assert_eq!(observed.acquired_permits().await?, 2);
-                permits.unlock().await?;
-                assert_eq!(observed.available_permits().await?, 2);
-            }
-            Self::Job => {
-                assert!(runs(&hourly(keeper, name).lease(LEASE)).await?);
-                assert!(!runs(&hourly(other, name)).await?);
-                assert_eq!(other.inspect(name).await?.mark, Some(hour(0)));
-            }
-            Self::Latch => {
-                let latch = keeper.latch(name);
-                let observed = other.latch(name);
-                assert!(latch.try_set_count(2).await?);
-                assert_eq!(latch.count_down().await?, 1);
-                assert_eq!(observed.count().await?, 1);
-                let (end, _) = tokio::try_join!(latch.wait(), observed.count_down())?;
-                assert_eq!(end, LatchEnd::Open);
-            }
-            Self::Barrier => {
-                let [first, second] = [keeper, other].map(|keeper| keeper.barrier(name, 2).lease(Lease::renewed(LONG)));
-                let (first, second) = tokio::try_join!(first.wait(), async {
-                    wait_until("the arrival", LONG_TIMEOUT, async || {
-                        matches!(second.waiting().await, Ok(1))
-                    })
-                    .await;
-                    second.wait().await
-                })?;
-                assert_eq!(first.round, second.round);
-                assert_eq!(first.index, 0);
-                assert_eq!(second.index, 1);
-            }
+            Self::Mutex => use_mutex(keeper, other, name).await,
+            Self::Waiting => wait_for_fair_mutex(keeper, other, name).await,
+            Self::MultiMutex => use_multi_mutex(keeper, other, name).await,
+            Self::Conversion => downgrade_and_upgrade(keeper, other, name).await,
+            Self::Permits => use_permits(keeper, other, name).await,
+            Self::Job => run_job(keeper, other, name).await,
+            Self::Latch => use_latch(keeper, other, name).await,
+            Self::Barrier => use_barrier(keeper, other, name).await,
         }
-        if matches!(self, Self::Mutex | Self::Waiting) {
-            rival.lock().await?.unlock().await?;
-        }
-        Ok(())
     }
+}
+
+async fn use_mutex(keeper: &Keeper, other: &Keeper, name: &str) -> Result<(), Error> {
+    let rival = other.mutex(name).lease(LEASE).max_wait(LONG_TIMEOUT);
+    let guard = keeper.mutex(name).lease(LEASE).lock().await?;
+    assert!(matches!(rival.try_lock().await, Err(Error::Busy { .. })));
+
+    // Unlike the other calls, this one leaves the retry to its caller.
+    if guard.extend(LONG).await.is_err() {
+        guard.extend(LONG).await?;
+    }
+
+    guard.unlock().await?;
+    rival.lock().await?.unlock().await?;
+    Ok(())
+}
+
+async fn wait_for_fair_mutex(keeper: &Keeper, other: &Keeper, name: &str) -> Result<(), Error> {
+    let rival = other.mutex(name).lease(LEASE).max_wait(LONG_TIMEOUT);
+    let held = rival.lock().await?;
+    let mutex = keeper.fair_mutex(name).lease(LEASE);
+    let token = held.token();
+
+    let unlock_once_queued = async {
+        let is_queued = async || other.inspect(name).await.is_ok_and(|found| !found.waiting.is_empty());
+        wait_until("the waiter", LONG_TIMEOUT, is_queued).await;
+        held.unlock().await
+    };
+    let (guard, _) = tokio::try_join!(mutex.lock(), unlock_once_queued)?;
+    assert!(guard.token() > token);
+
+    guard.unlock().await?;
+    rival.lock().await?.unlock().await?;
+    Ok(())
+}
+
+async fn use_multi_mutex(keeper: &Keeper, other: &Keeper, name: &str) -> Result<(), Error> {
+    let names = [name.to_owned(), format!("{name}a"), format!("{name}b")];
+    let guard = keeper.multi_lock(&names).lease(LEASE).lock().await?;
+    for name in &names {
+        assert!(matches!(other.mutex(name).try_lock().await, Err(Error::Busy { .. })));
+    }
+
+    guard.unlock().await?;
+    for name in &names {
+        other.mutex(name).lock().await?.unlock().await?;
+    }
+    Ok(())
+}
+
+async fn downgrade_and_upgrade(keeper: &Keeper, other: &Keeper, name: &str) -> Result<(), Error> {
+    let reader = keeper.rwlock(name).lease(LEASE).write().await?.downgrade().await?;
+    let writer = reader.try_upgrade().await?;
+    assert!(matches!(other.rwlock(name).try_read().await, Err(Error::Busy { .. })));
+
+    writer.unlock().await?;
+    other.rwlock(name).write().await?.unlock().await?;
+    Ok(())
+}
+
+async fn use_permits(keeper: &Keeper, other: &Keeper, name: &str) -> Result<(), Error> {
+    let semaphore = keeper.semaphore(name).lease(LEASE);
+    let observed = other.semaphore(name);
+    semaphore.add_permits(5).await?;
+
+    let permits = semaphore.acquire_many(2).await?;
+    assert_eq!(semaphore.drain_permits().await?, 3);
+    assert_eq!(observed.acquired_permits().await?, 2);
+
+    permits.unlock().await?;
+    assert_eq!(observed.available_permits().await?, 2);
+    Ok(())
+}
+
+async fn run_job(keeper: &Keeper, other: &Keeper, name: &str) -> Result<(), Error> {
+    assert!(runs(&hourly(keeper, name).lease(LEASE)).await?);
+    assert!(!runs(&hourly(other, name)).await?);
+    assert_eq!(other.inspect(name).await?.mark, Some(hour(0)));
+    Ok(())
+}
+
+async fn use_latch(keeper: &Keeper, other: &Keeper, name: &str) -> Result<(), Error> {
+    let latch = keeper.latch(name);
+    let observed = other.latch(name);
+    assert!(latch.try_set_count(2).await?);
+
+    assert_eq!(latch.count_down().await?, 1);
+    assert_eq!(observed.count().await?, 1);
+
+    let (end, _) = tokio::try_join!(latch.wait(), observed.count_down())?;
+    assert_eq!(end, LatchEnd::Open);
+    Ok(())
+}
+
+async fn use_barrier(keeper: &Keeper, other: &Keeper, name: &str) -> Result<(), Error> {
+    let first = keeper.barrier(name, 2).lease(LEASE);
+    let second = other.barrier(name, 2).lease(LEASE);
+
+    let arrive_second = async {
+        wait_until("the arrival", LONG_TIMEOUT, async || {
+            matches!(second.waiting().await, Ok(1))
+        })
+        .await;
+        second.wait().await
+    };
+    let (first, second) = tokio::try_join!(first.wait(), arrive_second)?;
+
+    assert_eq!(first.round, second.round);
+    assert_eq!(first.index, 0);
+    assert_eq!(second.index, 1);
+    Ok(())
 }
 
 /// What stands between a keeper and its servers.
@@ -160,26 +198,35 @@ impl Network {
     }
 }
 
+/// A URL, and the network that it leads through.
+struct Route {
+    url: String,
+    network: Network,
+}
+
 /// Runs a procedure with a new keeper, so that all runs get the same replies up to the lost one. Returns their number.
-async fn run_losing(lost: u64, procedure: Procedure, (url, network): &(String, Network), other: &Keeper) -> u64 {
+async fn run_losing(lost: u64, procedure: Procedure, Route { url, network }: &Route, other: &Keeper) -> u64 {
     let name = format!("{procedure:?}-{lost}");
     network.lose_reply(0);
     let keeper = Keeper::connect(url).await.unwrap();
     let bystander = keeper.mutex(format!("beside {name}")).lease(LEASE);
     let bystander = bystander.lock().await.unwrap();
+
     network.lose_reply(lost);
     let result = real_time::timeout(LONG_TIMEOUT, procedure.run(&keeper, other, &name)).await;
     assert!(matches!(result, Ok(Ok(()))), "{name}: {result:?}");
     let replies = network.replies();
+
     assert!(!matches!(bystander.state(), HoldState::Lost(_)), "{name}");
     bystander.unlock().await.unwrap();
     keeper.close().await;
     replies
 }
 
-/// Each route is a URL and the network that it leads through. The routes share the runs.
-async fn lose_each_reply(procedures: &[Procedure], routes: &[(String, Network)], direct_url: &str) {
+/// Counts the replies of each procedure, and then loses each of them in a run of its own. The routes share the runs.
+async fn lose_each_reply(procedures: &[Procedure], routes: &[Route], direct_url: &str) {
     let other = Keeper::connect(direct_url).await.unwrap();
+
     let mut runs = Vec::new();
     for &procedure in procedures {
         let replies = run_losing(0, procedure, &routes[0], &other).await;
@@ -187,6 +234,7 @@ async fn lose_each_reply(procedures: &[Procedure], routes: &[(String, Network)],
         assert!(replies >= 2);
         runs.extend((1..=replies).map(|lost| (lost, procedure)));
     }
+
     join_all(routes.iter().enumerate().map(async |(index, route)| {
         for &(lost, procedure) in runs.iter().skip(index).step_by(routes.len()) {
             run_losing(lost, procedure, route, &other).await;
@@ -200,17 +248,24 @@ async fn in_sessions(store: Store) {
     let path = ensemble.fresh_root() + "?connect-timeout=20s";
     let routes = join_all((0..ROUTES).map(async |_| {
         let relay = ensemble.lossy_relay(0).await;
-        (ensemble.url_of(&[relay.address()]) + &path, Network::Session(relay))
+        Route {
+            url: ensemble.url_of(&[relay.address()]) + &path,
+            network: Network::Session(relay),
+        }
     }));
+
     lose_each_reply(&ALL, &routes.await, &(ensemble.url() + &path)).await;
 }
 
 /// Routes through a proxy for each server. `url_of` gets their addresses, separated by commas.
-fn proxied(servers: &[RedisServer], url_of: impl Fn(String) -> String) -> Vec<(String, Network)> {
+fn proxied(servers: &[RedisServer], url_of: impl Fn(String) -> String) -> Vec<Route> {
     let route = |_| {
         let proxies: Vec<_> = servers.iter().map(|server| Proxy::start(server.address())).collect();
         let addresses: Vec<_> = proxies.iter().map(|proxy| proxy.address().to_string()).collect();
-        (url_of(addresses.join(",")), Network::Redis(proxies))
+        Route {
+            url: url_of(addresses.join(",")),
+            network: Network::Redis(proxies),
+        }
     };
     (0..ROUTES).map(route).collect()
 }
@@ -230,13 +285,15 @@ async fn on_postgres() {
     let server = PostgresServer::shared().await;
     let schema = PostgresServer::fresh_schema();
     let query = format!("?lockkeeper-schema={schema}&sslmode=disable&connect-timeout=20s");
+
     let routes = join_all((0..ROUTES / 3).map(async |_| {
         let relay = server.lossy_relay().await;
-        (
-            PostgresServer::url_of(&[relay.address()]) + &query,
-            Network::Session(relay),
-        )
+        Route {
+            url: PostgresServer::url_of(&[relay.address()]) + &query,
+            network: Network::Session(relay),
+        }
     }));
+
     lose_each_reply(&ALL, &routes.await, &(server.url() + &query)).await;
 }
 
@@ -261,10 +318,15 @@ async fn on_a_cluster() {
     let cluster = RedisCluster::start(1, false).await;
     let master = cluster.master(0);
     let proxy = Proxy::start(master.address());
+
     let mut announce = cmd("CONFIG");
     announce.arg("SET").arg("cluster-announce-port");
     let () = master.query(announce.arg(proxy.address().port())).await;
-    let routes = [(cluster.url(), Network::Redis(vec![proxy]))];
+
+    let routes = [Route {
+        url: cluster.url(),
+        network: Network::Redis(vec![proxy]),
+    }];
     lose_each_reply(&[Procedure::MultiMutex], &routes, &master.url()).await;
 }
 

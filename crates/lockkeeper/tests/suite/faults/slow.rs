@@ -22,6 +22,7 @@ async fn forward(mut client: TcpStream, server: SocketAddr, delay: Arc<OnceLock<
     let (mut from_client, mut to_client) = client.split();
     let (mut from_server, mut to_server) = server.split();
     let (queue, mut queued) = mpsc::unbounded_channel();
+
     let reading = async move {
         let mut buffer = vec![0; 16 << 10];
         while let Ok(count @ 1..) = from_client.read(&mut buffer).await {
@@ -29,31 +30,36 @@ async fn forward(mut client: TcpStream, server: SocketAddr, delay: Arc<OnceLock<
             drop(queue.send((due, buffer[..count].to_vec())));
         }
     };
+
     let writing = async {
         while let Some((due, bytes)) = queued.recv().await {
             sleep_until(due).await;
             drop(to_server.write_all(&bytes).await);
         }
     };
+
     tokio::select! {
         _ = async { tokio::join!(reading, writing) } => Ok(0),
         copied = copy(&mut from_server, &mut to_client) => copied,
     }
 }
 
-async fn holds_and_locks_behind(relay: &Relay, url_of: impl FnOnce(SocketAddr) -> String) {
+async fn assert_holds_and_locks_behind(relay: &Relay, url_of: impl FnOnce(SocketAddr) -> String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let delay = Arc::new(OnceLock::new());
     let url = url_of(listener.local_addr().unwrap());
+
     let server = relay.address();
-    let shared = Arc::clone(&delay);
+    let shared_delay = Arc::clone(&delay);
     spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
-            spawn(forward(client, server, Arc::clone(&shared)));
+            spawn(forward(client, server, Arc::clone(&shared_delay)));
         }
     });
+
     let keeper = Keeper::connect(&url).await.unwrap();
     let first = keeper.mutex("first").lock().await.unwrap();
+
     delay.set(DELAY).unwrap();
     let second = keeper.mutex("second").lock().await.unwrap();
     sleep(Duration::from_secs(40)).await;
@@ -61,6 +67,7 @@ async fn holds_and_locks_behind(relay: &Relay, url_of: impl FnOnce(SocketAddr) -
         assert!(!matches!(guard.state(), HoldState::Lost(_)), "{:?}", guard.state());
         guard.unlock().await.unwrap();
     }
+
     // The session closes meanwhile, so the last call must open one on the slow server.
     sleep(Duration::from_secs(15)).await;
     let third = timeout(Duration::from_secs(120), keeper.mutex("third").lock()).await;
@@ -70,11 +77,11 @@ async fn holds_and_locks_behind(relay: &Relay, url_of: impl FnOnce(SocketAddr) -
 #[test(multi_thread, long = SessionStore::ALL)]
 async fn a_slow_store_with_sessions_costs_no_hold(store: SessionStore) {
     let namespace = RelayedNamespace::on(store).await;
-    holds_and_locks_behind(&namespace.relay, |address| namespace.url_of(&[address])).await;
+    assert_holds_and_locks_behind(&namespace.relay, |address| namespace.url_of(&[address])).await;
 }
 
 #[test(multi_thread, long)]
 async fn a_slow_redis_costs_no_hold() {
     let server = RedisServer::start();
-    holds_and_locks_behind(&Relay::start(server.address()), |address| format!("redis://{address}")).await;
+    assert_holds_and_locks_behind(&Relay::start(server.address()), |address| format!("redis://{address}")).await;
 }

@@ -56,6 +56,7 @@ impl Vault {
             .arg(("SETUSER", "shop", acl_rules("on ~* &* +@all"), &rule))
             .take();
         join_all(servers.iter().map(|server| server.query::<()>(&add))).await;
+
         self.set(password);
         for server in servers {
             let _: () = server
@@ -69,7 +70,10 @@ impl Vault {
 /// Creates a keeper while all servers are down, starts them, and changes the password during a hold.
 async fn starts_first_and_follows_the_password(url: &str, masters: &[&RedisServer], sentinels: &[RedisServer]) {
     let servers = || masters.iter().copied().chain(sentinels);
-    servers().for_each(RedisServer::kill);
+    for server in servers() {
+        server.kill();
+    }
+
     let vault = Vault::new("first");
     let keeper = vault.builder().connect_lazy(url).unwrap();
     let error = keeper.mutex("job").max_wait(BRIEFLY).lock().await.unwrap_err();
@@ -78,10 +82,13 @@ async fn starts_first_and_follows_the_password(url: &str, masters: &[&RedisServe
     // A restarted server lacks the user at first, and a refusal would end the wait.
     vault.set("fail");
     let mutex = keeper.mutex("job").max_wait(SOON);
-    let (guard, ()) = tokio::join!(mutex.lock(), async {
-        servers().for_each(RedisServer::restart_empty);
+    let start_servers = async {
+        for server in servers() {
+            server.restart_empty();
+        }
         vault.rotate(masters, "first").await;
-    });
+    };
+    let (guard, ()) = tokio::join!(mutex.lock(), start_servers);
     let guard = guard.unwrap();
 
     let records = cmd("KEYS").arg("lockkeeper_process:*").take();
@@ -95,11 +102,14 @@ async fn starts_first_and_follows_the_password(url: &str, masters: &[&RedisServe
     // An attempt to connect may have been under way with the old password.
     let other = keeper.mutex("{job}:other").max_wait(SOON);
     drop(wait_until("a new connection", SOON, async || other.lock().await).await);
+
     let peer = vault.builder().connect_lazy(url).unwrap().mutex("job").max_wait(SOON);
     assert!(matches!(peer.try_lock().await, Err(Error::Busy { .. })));
     let (next, unlocked) = tokio::join!(peer.lock(), guard.unlock());
-    assert!(next.is_ok() && unlocked.is_ok(), "{next:?} {unlocked:?}");
+    assert!(next.is_ok(), "{next:?}");
+    assert!(unlocked.is_ok(), "{unlocked:?}");
 
+    // The old password no longer works.
     let refused = Vault::new("first").builder().connect_lazy(url).unwrap();
     let error = refused.mutex("job").max_wait(SOON).lock().await.unwrap_err();
     assert!(
@@ -149,23 +159,15 @@ fn server_with_user() -> RedisServer {
 fn the_blocking_keeper() {
     let server = server_with_user();
     server.kill();
+
     let keeper = Vault::new("right").builder().connect_lazy(&server.url()).unwrap();
-    assert!(
-        keeper
-            .mutex("job")
-            .max_wait(BRIEFLY)
-            .blocking_lock()
-            .unwrap_err()
-            .is_unreachable()
-    );
+    let error = keeper.mutex("job").max_wait(BRIEFLY).blocking_lock().unwrap_err();
+    assert!(error.is_unreachable());
+
     server.restart_empty();
-    keeper
-        .mutex("job")
-        .max_wait(SOON)
-        .blocking_lock()
-        .unwrap()
-        .unlock()
-        .unwrap();
+    let guard = keeper.mutex("job").max_wait(SOON).blocking_lock().unwrap();
+    guard.unlock().unwrap();
+
     let error = keeper.mutex("foreign").blocking_lock().unwrap_err();
     assert!(matches!(error, Error::Refused { refusal, .. } if refusal == Refusal::Permission));
     assert!(!error.to_string().contains("shop"), "{error}");
@@ -177,6 +179,7 @@ async fn a_faulty_credentials_function_fails_only_its_attempt() {
     let vault = Vault::new("fail");
     let builder = vault.builder();
     let lazy = builder.clone().connect_lazy(&server.url()).unwrap();
+
     for (fault, message) in [
         ("fail", "function failed: the vault is sealed"),
         ("panic", "function panicked"),
@@ -190,15 +193,10 @@ async fn a_faulty_credentials_function_fails_only_its_attempt() {
         let error = builder.clone().connect(&url).await.unwrap_err();
         assert!(error.is_unreachable() && error.to_string().contains(message), "{error}");
     }
+
     vault.set("right");
-    lazy.mutex("job")
-        .max_wait(SOON)
-        .lock()
-        .await
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
+    let guard = lazy.mutex("job").max_wait(SOON).lock().await.unwrap();
+    guard.unlock().await.unwrap();
 }
 
 #[test(wire)]
@@ -206,8 +204,10 @@ async fn a_keeper_that_never_connected_closes_and_drops_its_function() {
     let vault = Vault::new("hang");
     let keeper = vault.builder().connect_lazy("redis+cluster://127.0.0.1:1").unwrap();
     let mutex = keeper.mutex("job");
+
     // untimed: the call never ends, so any timeout drops it.
     assert!(tokio::time::timeout(BRIEFLY / 8, mutex.lock()).await.is_err());
+
     assert!(!keeper.close().await.timed_out);
     drop((keeper, mutex));
     wait_until("the function is dropped", SOON, async || {
@@ -219,6 +219,8 @@ async fn a_keeper_that_never_connected_closes_and_drops_its_function() {
 #[test(wire)]
 async fn a_blocked_credentials_function_stops_no_renewal() {
     let server = server_with_user();
+
+    // Once `blocks` is set, the next call of the function clears it, and blocks its thread until the test ends.
     let (_unblock_on_drop, blocked) = mpsc::channel::<()>();
     let blocked = Mutex::new(blocked);
     let blocks = Arc::new(AtomicBool::new(false));
@@ -229,6 +231,7 @@ async fn a_blocked_credentials_function_stops_no_renewal() {
         }
         async { Ok(Credentials::password("right").user("shop")) }
     });
+
     let clock = SteeredClock::running();
     let keeper = builder.clock(clock.clone()).connect(&server.url()).await.unwrap();
     let guard = keeper.mutex("job").lease(Lease::renewed(HOUR)).lock().await.unwrap();
@@ -239,6 +242,7 @@ async fn a_blocked_credentials_function_stops_no_renewal() {
     blocks.store(true, Ordering::SeqCst);
     let _waiter = spawn(async move { keeper.mutex("{job}:busy").max_wait(HOUR).lock().await });
     wait_until("the function blocks", SOON, async || !blocks.load(Ordering::SeqCst)).await;
+
     clock.wait_for_renewal(|| guard.remaining()).await;
 }
 
@@ -252,6 +256,7 @@ async fn each_node_of_a_quorum_gets_its_own_password_from_the_function() {
         let node = addresses.iter().position(|address| *address == server);
         std::future::ready(Ok(Credentials::password(passwords[node.unwrap()])))
     });
+
     let keeper = builder.connect(&url).await.unwrap();
     let _guard = keeper.mutex("job").max_wait(SOON).lock().await.unwrap();
     for server in &servers {
@@ -268,6 +273,7 @@ async fn a_client_of_the_driver_gives_address_password_and_database() {
     let client = redis::Client::open(server.url_for_db(3)).unwrap();
     let keeper = Keeper::builder().connect_client(&client, "").await.unwrap();
     let _guard = keeper.mutex("job").max_wait(SOON).lock().await.unwrap();
+
     let mut connection = server.connection_for_db(3).await;
     let is_there: bool = cmd("EXISTS").arg("job").query_async(&mut connection).await.unwrap();
     assert!(is_there);
@@ -281,6 +287,7 @@ async fn a_client_of_the_driver_gives_address_password_and_database() {
 async fn a_url_that_does_not_fit_the_server_gets_a_remedy() {
     let single = RedisServer::start();
     let node = RedisServer::builder().cluster_node().start();
+
     for (url, remedy) in [
         (format!("redis+cluster://{}", single.address()), "use redis://"),
         (format!("redis://{}/16", single.address()), "lower database number"),

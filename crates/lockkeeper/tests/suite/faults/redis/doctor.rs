@@ -58,13 +58,14 @@ async fn lasting_keys(server: &RedisServer) -> Vec<String> {
     lasting
 }
 
-async fn assert_all_expires(servers: impl IntoIterator<Item = &RedisServer>) {
+async fn assert_all_keys_expire(servers: impl IntoIterator<Item = &RedisServer>) {
     for server in servers {
         assert_eq!(lasting_keys(server).await, [""; 0]);
     }
 }
 
-fn user(rules: &str) -> (RedisServer, String) {
+/// A server with a user who has these ACL rules, and the URL of that user.
+fn server_with_user(rules: &str) -> (RedisServer, String) {
     let server = RedisServer::builder()
         .user("app", &format!("on >hunter2 {rules}"))
         .start();
@@ -78,19 +79,19 @@ async fn everything_works_on_one_server() {
     let report = diagnose(&server.url()).await;
     assert_healthy(&report);
     assert!(server.calls("ping").await > 0);
-    assert_all_expires([&server]).await;
+    assert_all_keys_expire([&server]).await;
 }
 
 #[test(timed)]
 async fn everything_works_on_a_cluster() {
     let cluster = tolerant_cluster(3).await;
     assert_healthy(&diagnose(&cluster.url()).await);
-    assert_all_expires(cluster.nodes()).await;
+    assert_all_keys_expire(cluster.nodes()).await;
 
     // One node alone refuses most names.
     let report = diagnose(&cluster.master(0).url()).await;
     assert_trial(&report, "mutex", Verdict::Fails, "redis+cluster://");
-    assert_all_expires(cluster.nodes()).await;
+    assert_all_keys_expire(cluster.nodes()).await;
 }
 
 #[test(stores)]
@@ -98,13 +99,14 @@ async fn everything_works_on_a_quorum() {
     let (servers, url) = independent_masters(3);
     let report = diagnose(&url).await;
     assert_healthy(&report);
-    assert_all_expires(&servers).await;
+    assert_all_keys_expire(&servers).await;
 }
 
 #[test(stores)]
 async fn the_advice_for_a_user_without_the_helper_keys_works() {
-    let (_server, url) = user("resetkeys ~app:* +@all");
+    let (_server, url) = server_with_user("resetkeys ~app:* +@all");
     let prefixed = with_parameters(&url, "prefix=app:");
+
     for url in [&url, &prefixed] {
         let keeper = Keeper::connect(url).await.unwrap();
         let error = keeper.mutex("app:order").try_lock().await.unwrap_err().to_string();
@@ -114,7 +116,8 @@ async fn the_advice_for_a_user_without_the_helper_keys_works() {
         );
     }
 
-    let (_server, url) = user(&diagnose(&prefixed).await.acl_rule.unwrap());
+    let advised_rule = diagnose(&prefixed).await.acl_rule.unwrap();
+    let (_server, url) = server_with_user(&advised_rule);
     let keeper = Keeper::connect(&with_parameters(&url, "prefix=app:")).await.unwrap();
     keeper.mutex("order").try_lock().await.unwrap().unlock().await.unwrap();
 }
@@ -124,7 +127,8 @@ async fn the_guides_user_is_not_warned_of_other_objects() {
     let guide = include_str!("../../../../src/guide/security.md");
     let (_, rules) = guide.split_once("ACL SETUSER shop on >PASSWORD ").unwrap();
     let rules: Vec<_> = rules.split_once("```").unwrap().0.split_whitespace().collect();
-    let (server, url) = user(&rules.join(" "));
+    let (server, url) = server_with_user(&rules.join(" "));
+
     let report = diagnose(&with_parameters(&url, "prefix=shop:")).await;
     assert_trial(&report, "signal", Verdict::Works, "");
     assert_eq!(
@@ -134,7 +138,7 @@ async fn the_guides_user_is_not_warned_of_other_objects() {
     );
     assert!(format!("{report:?}").contains("fair mutex"), "{report:#?}");
     assert!(!format!("{report:?}").contains("hunter2"));
-    assert_all_expires([&server]).await;
+    assert_all_keys_expire([&server]).await;
 
     let without_prefix = Keeper::connect(&url).await.unwrap();
     let error = without_prefix.mutex("shop:order").try_lock().await.unwrap_err();
@@ -159,7 +163,7 @@ fn rules_in_guide(labels: &[&str]) -> String {
 async fn observers_and_repeated_jobs_need_the_guides_row_for_inspecting(may_inspect: bool) {
     let mut labels = vec!["connecting", "loading", "being woken", "mutex", "election", "job"];
     labels.extend(may_inspect.then_some("inspecting a name"));
-    let (_server, url) = user(&rules_in_guide(&labels));
+    let (_server, url) = server_with_user(&rules_in_guide(&labels));
     let keeper = Keeper::connect(&with_parameters(&url, "prefix=shop:")).await.unwrap();
 
     let election = keeper.election("leader");
@@ -177,32 +181,47 @@ async fn observers_and_repeated_jobs_need_the_guides_row_for_inspecting(may_insp
         let _ = started.send(());
         Ok::<_, lockkeeper::Error>(())
     });
+
     tokio::select! {
-        ended = repeating => assert!(ended.is_err() && !may_inspect, "{ended:?}"),
+        ended = repeating => {
+        assert!(ended.is_err(), "{ended:?}");
+        assert!(!may_inspect, "{ended:?}");
+        }
         Some(()) = starts.recv() => assert!(may_inspect),
     }
 }
 
-#[test(wire = ["-pexpire"], stores = ["-subscribe", "-ping", "-publish", "-hdel -unlink", "-scan", "-wait", "-lpos"], long = ["-evalsha"])]
+#[test(
+    wire = ["-pexpire"],
+    stores = ["-subscribe", "-ping", "-publish", "-hdel -unlink", "-scan", "-wait", "-lpos"],
+    long = ["-evalsha"]
+)]
 async fn a_missing_command_is_named(lacking: &'static str) {
     use Severity::{Note, Serious, Warning};
-    let (what, verdict, wanted) = match lacking {
+    let (trial, verdict, least_severity) = match lacking {
         "-subscribe" | "-publish" => ("signal", Verdict::Slow, Warning),
         "-ping" => ("mutex", Verdict::Works, Warning),
         "-scan" | "-lpos" => ("mutex", Verdict::Works, Note),
         _ => ("mutex", Verdict::Forbidden, Warning),
     };
-    let (server, url) = user(&format!("~* &* +@all {lacking}"));
-    let report = diagnose(&(url + if lacking == "-wait" { "?replicas=1" } else { "" })).await;
+
+    let (server, url) = server_with_user(&format!("~* &* +@all {lacking}"));
+    let parameters = if lacking == "-wait" { "?replicas=1" } else { "" };
+    let report = diagnose(&(url + parameters)).await;
+
     let printed = format!("{report:#?}");
-    assert!(severity(&report, "missing-commands") >= Some(wanted), "{printed}");
+    assert!(
+        severity(&report, "missing-commands") >= Some(least_severity),
+        "{printed}"
+    );
     assert!(
         printed.contains(&format!("\"this user lacks {}, for: ", lacking.replace('-', "+"))),
         "{printed}"
     );
     if lacking != "-hdel -unlink" {
-        assert_trial(&report, what, verdict, "");
+        assert_trial(&report, trial, verdict, "");
     }
+
     assert_eq!(
         severity(&report, "cannot-lock").or(severity(&report, "permissions")),
         (verdict == Verdict::Forbidden).then_some(Serious),
@@ -211,7 +230,8 @@ async fn a_missing_command_is_named(lacking: &'static str) {
     if verdict == Verdict::Slow {
         assert_eq!(severity(&report, "no-signals"), Some(Warning), "{printed}");
     }
-    assert_all_expires([&server]).await;
+
+    assert_all_keys_expire([&server]).await;
 }
 
 /// Puts the high-water mark of a clock key a day ahead of the server's clock.
@@ -241,12 +261,13 @@ async fn a_high_water_mark_that_leads_the_clock_is_found_under_the_prefix() {
     advance_high_water_mark(&server, &format!("{CLOCK_KEY}shop:")).await;
     let bare = server.url();
     let shop = server.url() + "?prefix=shop:";
+
     let keeper = Keeper::connect(&with_parameters(&bare, LONG_CONNECT)).await.unwrap();
     drop(keeper.mutex("a").try_lock().await.unwrap());
-    assert_eq!(
-        tokio::join!(reports_tokens_ahead(&bare), reports_tokens_ahead(&shop)),
-        (vec![false], vec![true])
-    );
+
+    let (without_prefix, with_prefix) = tokio::join!(reports_tokens_ahead(&bare), reports_tokens_ahead(&shop));
+    assert_eq!(without_prefix, [false]);
+    assert_eq!(with_prefix, [true]);
 }
 
 #[test(stores)]
@@ -263,28 +284,22 @@ async fn a_high_water_mark_that_leads_the_clock_is_found_in_any_slot_of_a_cluste
         .await
         .unwrap();
     drop(keeper.mutex("a").try_lock().await.unwrap());
+
     for node in cluster.nodes() {
-        for key in node
-            .query::<Vec<String>>(redis::cmd("KEYS").arg("lockkeeper_clock:*"))
-            .await
-        {
+        let clock_keys: Vec<String> = node.query(redis::cmd("KEYS").arg("lockkeeper_clock:*")).await;
+        for key in clock_keys {
             advance_high_water_mark(node, &key).await;
         }
     }
-    assert_eq!(
-        reports_tokens_ahead(&cluster.url())
-            .await
-            .iter()
-            .filter(|leads| **leads)
-            .count(),
-        1
-    );
+
+    let reported = reports_tokens_ahead(&cluster.url()).await;
+    assert_eq!(reported.iter().filter(|leads| **leads).count(), 1);
 }
 
 #[test(stores)]
 async fn a_forbidden_channel_is_not_taken_for_a_missing_command() {
     RedisFeature::ChannelRules.require();
-    let (_server, url) = user("~* resetchannels +@all");
+    let (_server, url) = server_with_user("~* resetchannels +@all");
     let report = diagnose(&url).await;
     assert_trial(&report, "signal", Verdict::Slow, "no subscription");
     assert_eq!(severity(&report, "missing-commands"), None, "{report:#?}");
@@ -299,6 +314,7 @@ async fn stand_ins_for_rented_redis_work(restriction: Restriction) {
     let withholds_commands = matches!(restriction, Restriction::Renamed(_) | Restriction::Forbidden(_));
     let redis = ManagedRedis::start(restriction).await;
     let mut report = diagnose(redis.url()).await;
+
     if withholds_commands {
         // Of those commands, scripts use only the one that a remote hand-off needs.
         let place = report.findings.iter().position(|found| found.id == "missing-commands");
@@ -309,8 +325,9 @@ async fn stand_ins_for_rented_redis_work(restriction: Restriction) {
         );
         assert_eq!(missing.severity, Severity::Warning);
     }
+
     assert_healthy(&report);
     assert_eq!(severity(&report, "sharded").is_some(), is_sharded, "{report:#?}");
     assert!(report.worst() < Some(Severity::Serious), "{report:#?}");
-    assert_all_expires(redis.servers()).await;
+    assert_all_keys_expire(redis.servers()).await;
 }

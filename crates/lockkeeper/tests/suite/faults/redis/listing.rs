@@ -26,9 +26,9 @@ async fn with_foreign(keeper: &Keeper) -> BTreeMap<String, Inspection> {
 
 async fn collected(mut scan: Scan) -> Result<BTreeMap<String, Inspection>, Error> {
     let mut found = BTreeMap::new();
-    while let Some(one) = scan.next().await? {
-        assert!(!found.contains_key(&one.name), "{} came twice", one.name);
-        found.insert(one.name.clone(), one);
+    while let Some(object) = scan.next().await? {
+        assert!(!found.contains_key(&object.name), "{} came twice", object.name);
+        found.insert(object.name.clone(), object);
     }
     Ok(found)
 }
@@ -72,12 +72,14 @@ async fn redissons_keys_are_recognised_and_unrelated_keys_are_not() {
         ask(&server, words).await;
     }
     let keeper = Keeper::connect(&server.url()).await.unwrap();
+
     let certain = listed(&keeper, "*").await.unwrap();
-    assert_eq!(Vec::from_iter(certain.keys()), ["line", "lock", "permits", "rw"]);
+    assert_eq!(certain.keys().collect::<Vec<_>>(), ["line", "lock", "permits", "rw"]);
+
     let found = with_foreign(&keeper).await;
     let kinds: Vec<_> = found
         .iter()
-        .map(|(name, one)| (name.as_str(), one.kind.unwrap()))
+        .map(|(name, object)| (name.as_str(), object.kind.unwrap()))
         .collect();
     assert_eq!(
         kinds,
@@ -90,6 +92,7 @@ async fn redissons_keys_are_recognised_and_unrelated_keys_are_not() {
             ("rw", ObjectKind::RwLock),
         ]
     );
+
     let lock = &found["lock"];
     assert_eq!(lock.holders[0].owner.as_str(), JAVA);
     assert_eq!(lock.holders[0].holds, 2);
@@ -99,6 +102,7 @@ async fn redissons_keys_are_recognised_and_unrelated_keys_are_not() {
         "nobody holds it, and somebody waits"
     );
     assert_eq!(found["permits"].acquired_permits(), Some(1));
+
     assert_eq!(
         listed(&keeper, "li*").await.unwrap().len(),
         1,
@@ -111,6 +115,7 @@ async fn redissons_keys_are_recognised_and_unrelated_keys_are_not() {
 async fn unrelated_keys_are_not_inspected() {
     let server = RedisServer::start();
     let keeper = Keeper::connect(&server.url()).await.expect("a server");
+
     let mut all = redis::pipe();
     for number in 0..200 {
         all.pset_ex(format!("page:{number}"), "<p>a cached page</p>", 600_000);
@@ -119,6 +124,7 @@ async fn unrelated_keys_are_not_inspected() {
         all.sadd(format!("tags:{number}"), "new");
     }
     all.exec_async(&mut server.connection().await).await.unwrap();
+
     let _guard = keeper.mutex("order:7").lock().await.expect("it is free");
     let before = server.calls("evalsha").await;
     assert!(listed(&keeper, "*").await.expect("a list").keys().eq(["order:7"]));
@@ -140,8 +146,10 @@ async fn values_larger_than_a_lock_are_not_read() {
         command.arg(fill).arg(1).arg(key).arg(fields).arg(size);
         let _: redis::Value = server.query(&command).await;
     }
+
     let keeper = Keeper::connect(&server.url()).await.unwrap();
     let _guard = keeper.mutex("order:7").lock().await.unwrap();
+
     let sent = async || -> u64 {
         server
             .info_field("stats", "total_net_output_bytes")
@@ -153,11 +161,13 @@ async fn values_larger_than_a_lock_are_not_read() {
     assert!(listed(&keeper, "*").await.unwrap().keys().eq(["order:7"]));
     let sent = sent().await - before;
     assert!(sent < 100_000, "{sent} bytes");
+
     // A helper key with invalid UTF-8 does not break the scan either.
     for (key, value) in [("stock", &b"5"[..]), ("lockkeeper_number:{stock}", b"\xff")] {
         let _: redis::Value = server.query(cmd("SET").arg(key).arg(value)).await;
     }
     assert_eq!(with_foreign(&keeper).await["stock"].kind, Some(ObjectKind::Number));
+
     // Inspecting the key by name reports its Redis type.
     let found = keeper.inspect("pages").await.unwrap();
     assert_eq!(found.kind, Some(ObjectKind::Other("hash")));
@@ -172,8 +182,10 @@ async fn listing_scans_in_small_steps_and_never_uses_keys() {
         all.cmd("RPUSH").arg(format!("other:{number}")).arg("x").ignore();
     }
     let _: () = all.query_async(&mut server.connection().await).await.unwrap();
+
     let keeper = Keeper::connect(&server.url()).await.unwrap();
     let guard = keeper.mutex("lock").lock().await.unwrap();
+
     assert_eq!(listed(&keeper, "l*").await.unwrap().len(), 1);
     let steps = server.calls("scan").await;
     assert!(steps >= 2_000 / 100, "{steps} steps for 2,000 keys");
@@ -185,15 +197,16 @@ async fn listing_scans_in_small_steps_and_never_uses_keys() {
 async fn every_master_of_a_cluster_is_listed() {
     let cluster = tolerant_cluster(3).await;
     let keeper = Keeper::connect(&cluster.url()).await.unwrap();
+
     let mut guards = Vec::new();
     let mut shards = BTreeMap::new();
     for number in 0..40 {
         let name = format!("order:{number}");
-        *shards
-            .entry(cluster.first_master_of(cluster.slot(&name).await))
-            .or_insert(0) += 1;
+        let shard = cluster.first_master_of(cluster.slot(&name).await);
+        *shards.entry(shard).or_insert(0) += 1;
         guards.push(keeper.mutex(&name).lock().await.unwrap());
     }
+
     assert_eq!(shards.len(), 3, "{shards:?}");
     assert_eq!(listed(&keeper, "order:*").await.unwrap().len(), 40);
 }
@@ -206,14 +219,17 @@ async fn listing_uses_the_sentinels_master_and_fails_after_a_failover() {
     for number in 0..300 {
         guards.push(keeper.mutex(format!("order:{number}")).lock().await.unwrap());
     }
+
     let mut scan = keeper.scan("order:*").unwrap();
     assert!(scan.next().await.unwrap().is_some());
     group.fail_over().await;
+
     let ended = lockkeeper_testkit::wait_until("the walk ends", SOON, async || match scan.next().await {
         Err(error) if error.to_string().contains("list them again") => Ok(error),
         other => Err(other),
     });
     assert!(ended.await.is_retryable());
+
     lockkeeper_testkit::wait_until("a new walk", SOON, async || match listed(&keeper, "order:*").await {
         Ok(found) if !found.is_empty() => Ok(()),
         other => Err(other.map(|found| found.len())),
@@ -226,19 +242,23 @@ async fn a_quorum_is_listed_while_a_minority_is_away() {
     let nodes = [RedisServer::start(), RedisServer::start(), RedisServer::start()];
     let addresses: Vec<_> = nodes.iter().map(|node| node.address().to_string()).collect();
     let url = format!("quorum://{}?quarantine=1ms", addresses.join(","));
+
     for node in &nodes {
         for number in 0..20 {
             ask(node, &["HSET", &format!("order:{number}"), JAVA, "1"]).await;
         }
     }
+
     let keeper = Keeper::connect(&url).await.unwrap();
     assert_eq!(listed(&keeper, "order:*").await.unwrap().len(), 20);
+
     nodes[0].kill();
     assert_eq!(
         listed(&keeper, "order:*").await.unwrap().len(),
         20,
         "a majority has all of it"
     );
+
     nodes[1].kill();
     assert!(listed(&keeper, "order:*").await.is_err());
 }

@@ -54,14 +54,17 @@ async fn holds_that_are_renewed_together_stay_held(restriction: Restriction) {
     };
     let keeper = connect().await;
     let other = connect().await;
+
     let lease = Lease::renewed(HOUR);
     let mut names = names();
     let write = async |name| keeper.rwlock(format!("{name}/w")).lease(lease).write().await.unwrap();
     let guards = join_all(names.iter().map(write)).await;
+
     // Few names are renewed in another way than many.
     let pair = names.split_off(names.len() - 2);
     let many = keeper.multi_lock(&names).lease(lease).lock().await.unwrap();
     let few = other.multi_lock(&pair).lease(lease).lock().await.unwrap();
+
     let of_sets = || many.remaining().min(few.remaining());
     let shortest = || {
         guards
@@ -70,11 +73,8 @@ async fn holds_that_are_renewed_together_stay_held(restriction: Restriction) {
             .fold(of_sets(), Duration::min)
     };
     clock.wait_for_renewal(shortest).await;
-    for state in guards
-        .iter()
-        .map(RwLockWriteGuard::state)
-        .chain([many.state(), few.state()])
-    {
+    let states = guards.iter().map(RwLockWriteGuard::state);
+    for state in states.chain([many.state(), few.state()]) {
         assert_eq!(state, HoldState::Held);
     }
 }
@@ -97,8 +97,11 @@ async fn a_multi_mutex_excludes_the_callers_of_each_name() {
     for restriction in SHARDED {
         let redis = ManagedRedis::start(restriction).await;
         let [keeper, other] = [(); 2].map(|()| Keeper::connect_lazy(redis.url()).unwrap());
+
         let all = names();
         let tagged: Vec<_> = all.iter().filter(|name| name.starts_with('{')).cloned().collect();
+
+        // All names, those with a common hash tag, and each pair that shares a slot.
         for names in [&all[..], &tagged].into_iter().chain(all.rchunks(2).take(4)) {
             let multi = keeper.multi_lock(names).max_wait(LONG_TIMEOUT);
             let guard = multi.lock().await.unwrap();
@@ -106,21 +109,23 @@ async fn a_multi_mutex_excludes_the_callers_of_each_name() {
             guard.unlock().await.unwrap();
 
             // One busy name leaves all others free.
-            let one = other.mutex(&names[1]).try_lock().await.unwrap();
+            let busy = other.mutex(&names[1]).try_lock().await.unwrap();
             assert!(matches!(multi.try_lock().await, Err(Error::Busy { name, .. }) if name == names[1]));
             let keys = redis.keys().await;
             assert!(names.iter().filter(|name| keys.contains(name)).eq([&names[1]]));
-            one.unlock().await.unwrap();
+            busy.unlock().await.unwrap();
         }
     }
 }
 
 #[test(stores)]
 async fn locks_and_operators_need_none_of_the_withheld_commands() {
-    let each = WITHHELD_COMMANDS.chunks(1);
-    let each = each.flat_map(|one| [Restriction::Renamed(one), Restriction::Forbidden(one)]);
-    for restriction in each.chain([Restriction::Dragonfly]) {
+    let each_withheld = WITHHELD_COMMANDS
+        .chunks(1)
+        .flat_map(|command| [Restriction::Renamed(command), Restriction::Forbidden(command)]);
+    for restriction in each_withheld.chain([Restriction::Dragonfly]) {
         let redis = ManagedRedis::start(restriction).await;
+
         let work = async {
             let keeper = Keeper::connect(redis.url()).await?;
             let lock = keeper.rwlock("rw");
@@ -139,13 +144,11 @@ async fn locks_and_operators_need_none_of_the_withheld_commands() {
 fn assert_refused<T>(result: Result<T, Error>, cause: &str) {
     let error = result.map(drop).unwrap_err();
     let text = error.to_string();
-    assert!(matches!(error, Error::Refused { .. }) && text.contains(cause), "{text}");
-    assert!(
-        !["too old", "older", "TLS", "secret"]
-            .iter()
-            .any(|wrong| text.contains(wrong)),
-        "{text}"
-    );
+    assert!(matches!(error, Error::Refused { .. }), "{text}");
+    assert!(text.contains(cause), "{text}");
+    for wrong_cause in ["too old", "older", "TLS", "secret"] {
+        assert!(!text.contains(wrong_cause), "{text}");
+    }
 }
 
 #[test(stores)]
@@ -161,6 +164,7 @@ async fn a_server_without_hello_is_refused_for_that() {
         .on(Matcher::command("HELLO"))
         .times(u64::MAX / 2)
         .swallow_reply_then_reset();
+
     let twemproxy = twemproxy(&server).await;
     for url in twemproxy.iter().map(|(_, url)| url.clone()).chain([proxy.url()]) {
         let error = Keeper::connect(&url).await.unwrap_err();
@@ -184,6 +188,7 @@ async fn confirmation_by_replicas_is_refused_behind_a_proxy(restriction: Restric
     let url = format!("{}?replicas=1", redis.url());
     let cause = "replicas needs a single server";
     assert_refused(Keeper::connect(&url).await, cause);
+
     // A lazy keeper cannot fail when it is created, so its calls must.
     let lazy = Keeper::connect_lazy(&url).unwrap();
     for _ in 0..2 {
@@ -206,12 +211,14 @@ async fn a_lost_hold_names_the_failure_of_its_renewal() {
     let keeper = Keeper::connect(redis.url()).await.unwrap();
     let lease = Lease::renewed(Duration::from_secs(2));
     let guard = keeper.mutex("a").lease(lease).lock().await.unwrap();
+
     let server = redis.servers().next().unwrap();
     let () = server.query(cmd("ACL").arg(("SETUSER", "app", "-evalsha"))).await;
     wait_until("the loss", LONG_TIMEOUT, async || {
         matches!(guard.state(), HoldState::Lost(_))
     })
     .await;
+
     let text = guard.unlock().await.unwrap_err().to_string();
     let refusal = Refusal::Permission.to_string();
     assert!(text.contains(&refusal) && text.contains("evalsha"), "{text}");

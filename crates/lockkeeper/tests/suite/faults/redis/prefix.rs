@@ -30,12 +30,12 @@ async fn prefixes_keep_names_apart(topology: Topology) {
     let url = deployment.url();
     let (shop, blog, bare) = tokio::join!(connect(url, "shop:"), connect(url, "{blog}:"), connect(url, ""));
 
-    let one = shop.mutex("a").try_lock().await.unwrap();
-    let other = blog.mutex("a").try_lock().await.unwrap();
+    let of_shop = shop.mutex("a").try_lock().await.unwrap();
+    let of_blog = blog.mutex("a").try_lock().await.unwrap();
     // A name that starts like the prefix gets it too.
     let set = ["b", "shop:c", "{d}:1", "{d}:2"];
     let several = shop.multi_lock(set).lock().await.unwrap();
-    assert_eq!(one.name(), "a");
+    assert_eq!(of_shop.name(), "a");
     assert!(set.iter().all(|name| several.token_of(name).is_some()));
 
     assert_eq!(listed(&shop, "*").await, ["a", "b", "shop:c", "{d}:1", "{d}:2"]);
@@ -59,9 +59,10 @@ async fn prefixes_keep_names_apart(topology: Topology) {
 
     let found = shop.inspect("a").await.unwrap();
     assert_eq!(&*found.name, "a");
-    assert_eq!(&*found.holders[0].owner, one.owner());
+    assert_eq!(&*found.holders[0].owner, of_shop.owner());
+
     assert!(shop.force_unlock("a").await.unwrap());
-    assert!(blog.force_unlock_holder("a", other.owner()).await.unwrap());
+    assert!(blog.force_unlock_holder("a", of_blog.owner()).await.unwrap());
     assert_eq!(listed(&bare, "*").await, [""; 0]);
 }
 
@@ -82,13 +83,14 @@ async fn waiters_listen_on_the_channels_of_the_prefixed_name() {
             let channels = server.pubsub_channels().await;
             expected
                 .iter()
-                .all(|wanted| channels.iter().any(|one| one.contains(wanted)))
+                .all(|wanted| channels.iter().any(|channel| channel.contains(wanted)))
         })
         .await;
         same_latch.count_down().await.unwrap();
         guard.unlock().await.unwrap();
     };
     let (opened, locked, ()) = tokio::join!(latch.wait(), mutex.lock(), release);
+
     assert_eq!(opened.unwrap(), LatchEnd::Open);
     locked.unwrap().unlock().await.unwrap();
 }
@@ -99,13 +101,14 @@ async fn the_doctor_tries_a_mutex_under_the_prefix() {
     let rules = "on >secret +@all &* ~*shop:trial:* ~lockkeeper_*";
     let server = RedisServer::builder().user("app", rules).start();
     let url = format!("redis://app:secret@{}?prefix=shop:&{LONG_CONNECT}", server.address());
+
     let report = Keeper::builder()
         .diagnose(&url, Some("trial"))
         .await
         .unwrap()
         .into_vec()
         .remove(0);
-    let verdicts = Vec::from_iter(report.trials.iter().map(|trial| trial.verdict));
+    let verdicts: Vec<_> = report.trials.iter().map(|trial| trial.verdict).collect();
     assert_eq!(verdicts, [Verdict::Works; 2], "{report:#?}");
 }
 

@@ -27,11 +27,13 @@ async fn use_every_lock(keeper: &Keeper, start: &str, is_quorum: bool) {
         join_all(names.iter().map(|name| lock_once(keeper, name, layout))).await;
         join_all([&names[0]; 4].map(|name| lock_once(keeper, name, layout))).await;
     }
+
     let several = keeper.multi_lock([name("one"), name("two")]).lock().await;
     several.unwrap().unlock().await.unwrap();
     if is_quorum {
         return;
     }
+
     let fair = keeper.fair_mutex(name("fair"));
     join_all([(); 3].map(async |()| fair.lock().await.unwrap().unlock().await.unwrap())).await;
     drop(keeper.election(name("leader")).campaign().await.unwrap());
@@ -56,6 +58,7 @@ async fn only_clock_keys_stay(topology: Topology) {
             assert!(!keeper.close().await.timed_out);
         }
     }
+
     let has_slots = [Topology::Cluster, Topology::CHECKS_SLOTS].contains(&topology);
     for server in deployment.masters() {
         wait_until("only clock keys", SOON, async || {
@@ -81,6 +84,7 @@ async fn tokens_count_on_while_the_clock_is_behind() {
     let keeper = Keeper::connect(&server.url()).await.unwrap();
     lock_once(&keeper, "first", Layout::Redisson).await;
     let mut last = put_clock_ahead(&server, CLOCK_KEY).await;
+
     let names: Vec<_> = (0..40).map(|number| number.to_string()).collect();
     for layout in [Layout::Redisson, Layout::Plain] {
         let tokens = join_all(names.iter().map(|name| lock_once(&keeper, name, layout))).await;
@@ -93,6 +97,7 @@ async fn tokens_count_on_while_the_clock_is_behind() {
         assert!(found.holders[0].held_for.is_some_and(|age| age < HOUR / 2));
         guard.unlock().await.unwrap();
     }
+
     assert_eq!(server.keys().await, [""; 0]);
 }
 
@@ -105,16 +110,13 @@ async fn keepers_agree_on_the_clock_key_of_a_slot() {
     lock_once(&knowing, "a", Layout::Redisson).await;
     let keys: Vec<String> = server.query(cmd("KEYS").arg("lockkeeper_clock:*")).await;
     assert_eq!(cluster.slot(&keys[0]).await, cluster.slot("a").await);
+
     let high_water_mark = put_clock_ahead(server, &keys[0]).await;
     let unknowing = Keeper::connect(&server.url()).await.unwrap();
-    assert_eq!(
-        lock_once(&unknowing, "a", Layout::Plain).await.get(),
-        high_water_mark + 1
-    );
-    assert_eq!(
-        lock_once(&knowing, "a", Layout::Redisson).await.get(),
-        high_water_mark + 2
-    );
+    let token = lock_once(&unknowing, "a", Layout::Plain).await;
+    assert_eq!(token.get(), high_water_mark + 1);
+    let token = lock_once(&knowing, "a", Layout::Redisson).await;
+    assert_eq!(token.get(), high_water_mark + 2);
 }
 
 /// Neither keeper knows that the server has all keys, and one of them may not even probe.
@@ -125,9 +127,11 @@ async fn keepers_agree_on_the_clock_key_without_a_probe() {
     let free = Keeper::connect(&server.url()).await.unwrap();
     let url = format!("redis://u:secret@{}", server.address());
     let confined = Keeper::connect(&url).await.unwrap();
+
     let names = ["order:1", "order:2"];
     free.multi_lock(names).lock().await.unwrap().unlock().await.unwrap();
     let high_water_mark = put_clock_ahead(&server, CLOCK_KEY).await;
+
     let guard = confined.multi_lock(names).lock().await.unwrap();
     assert!(guard.tokens().all(|(_, token)| token.unwrap().get() > high_water_mark));
 }
@@ -141,8 +145,10 @@ async fn each_prefix_has_its_own_clock_key() {
     };
     let shop = connect("shop:").await;
     let blog = connect("blog:").await;
+
     lock_once(&blog, "a", Layout::Redisson).await;
     let high_water_mark = put_clock_ahead(&server, &format!("{CLOCK_KEY}blog:")).await;
+
     assert!(lock_once(&shop, "a", Layout::Redisson).await.get() < high_water_mark);
     assert!(lock_once(&blog, "a", Layout::Redisson).await.get() > high_water_mark);
 }
@@ -151,13 +157,16 @@ async fn each_prefix_has_its_own_clock_key() {
 async fn a_grant_record_is_renewed_and_expires_with_its_hold() {
     let server = RedisServer::start();
     let keeper = Keeper::connect(&server.url()).await.unwrap();
+
     let lease = Lease::fixed(HOUR);
     let plain = keeper.mutex("plain").layout(Layout::Plain).lease(lease);
     let plain = plain.lock().await.unwrap();
     let writer = keeper.rwlock("write").lease(lease);
     let writer = writer.write().await.unwrap();
+
     plain.extend(HOUR * 10).await.unwrap();
     writer.extend(HOUR * 10).await.unwrap();
+
     for name in ["plain", "write"] {
         let ttl: i64 = server
             .query(cmd("PTTL").arg(format!("lockkeeper_token:{{{name}}}")))

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockkeeper::{Keeper, Lease};
+use lockkeeper::{Keeper, Lease, MutexGuard};
 use lockkeeper_testkit::{Ensemble, Store, wait_until};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
@@ -27,7 +27,7 @@ async fn two_keepers(store: SessionStore) -> (RelayedNamespace, Keeper, Keeper) 
     (namespace, keeper, other)
 }
 
-async fn has_waiters(keeper: &Keeper, count: usize) {
+async fn wait_for_waiters(keeper: &Keeper, count: usize) {
     wait_until("the waiters", LONG_TIMEOUT, async || {
         sleep(Duration::from_millis(100)).await;
         keeper.inspect("hot").await.unwrap().waiting.len() == count
@@ -41,7 +41,7 @@ fn assert_cheap(namespace: &RelayedNamespace) {
     assert!(bytes < MAX_BYTES_PER_CALLER, "{bytes} bytes for each caller");
 }
 
-/// Counts the readers inside a lock, and panics if a writer meets any other holder.
+/// Counts the readers inside a lock, or is -1 for a writer. Panics if a writer meets any other holder.
 #[derive(Clone, Default)]
 struct Inside(Arc<AtomicI32>);
 
@@ -62,6 +62,7 @@ impl Inside {
 /// Queues fair waiters, calls `disturb`, and checks that they are served one at a time and in their order.
 async fn serve_fair_waiters(keeper: &Keeper, other: &Keeper, count: usize, disturb: impl AsyncFn()) {
     let guard = other.fair_mutex("hot").lock().await.unwrap();
+
     let mut waiters = JoinSet::new();
     let inside = Inside::default();
     for _ in 0..count {
@@ -73,15 +74,19 @@ async fn serve_fair_waiters(keeper: &Keeper, other: &Keeper, count: usize, distu
             (guard.token(), guard.owner().to_owned())
         });
     }
-    has_waiters(other, count).await;
+    wait_for_waiters(other, count).await;
     let queue = other.inspect("hot").await.unwrap().waiting;
+
     disturb().await;
     assert!(waiters.try_join_next().is_none());
+
     guard.unlock().await.unwrap();
     let mut served = timeout(LONG_TIMEOUT * 2, waiters.join_all()).await.unwrap();
+
     served.sort();
-    assert!(served.is_sorted_by(|one, next| one.0 < next.0));
-    assert!(served.iter().map(|one| &one.1).eq(queue.iter().map(|one| &one.owner)));
+    assert!(served.is_sorted_by(|(token, _), (next, _)| token < next));
+    let owners = served.iter().map(|(_, owner)| owner);
+    assert!(owners.eq(queue.iter().map(|waiter| &waiter.owner)));
 }
 
 #[test(multi_thread, long = SessionStore::ALL)]
@@ -110,13 +115,15 @@ async fn readers_do_not_each_read_the_queue(store: SessionStore) {
     let guard = other.rwlock("hot").write().await.unwrap();
     let mut waiters = JoinSet::new();
     let inside = Inside::default();
+
     let lock = keeper.rwlock("hot").max_wait(LONG_TIMEOUT * 2);
     let writer = inside.clone();
     waiters.spawn(async move {
         let _guard = lock.write().await.unwrap();
         writer.write().await;
     });
-    has_waiters(&other, 1).await;
+    wait_for_waiters(&other, 1).await;
+
     for _ in 1..CALLERS {
         let lock = keeper.rwlock("hot").max_wait(LONG_TIMEOUT * 2);
         let inside = inside.clone();
@@ -125,10 +132,12 @@ async fn readers_do_not_each_read_the_queue(store: SessionStore) {
             inside.read().await;
         });
     }
-    has_waiters(&other, CALLERS).await;
+    wait_for_waiters(&other, CALLERS).await;
+
     let guard = guard.downgrade().await.unwrap();
-    has_waiters(&other, CALLERS).await;
+    wait_for_waiters(&other, CALLERS).await;
     assert!(waiters.try_join_next().is_none());
+
     guard.unlock().await.unwrap();
     timeout(LONG_TIMEOUT * 2, waiters.join_all()).await.unwrap();
     assert_cheap(&namespace);
@@ -138,28 +147,38 @@ async fn readers_do_not_each_read_the_queue(store: SessionStore) {
 async fn permits_do_not_each_read_all_others(store: Store) {
     let (namespace, keeper, _other) = two_keepers(store.into()).await;
     let semaphore = keeper.semaphore("hot").permits(u32::try_from(CALLERS).unwrap());
+
     let mut permits = Vec::new();
     for _ in 0..CALLERS {
         permits.push(semaphore.acquire().await.unwrap());
     }
-    assert!(matches!(
-        semaphore.try_acquire().await,
-        Err(lockkeeper::Error::Busy { .. })
-    ));
+
+    let one_more = semaphore.try_acquire().await;
+    assert!(matches!(one_more, Err(lockkeeper::Error::Busy { .. })));
     assert_cheap(&namespace);
 }
 
 #[test(long, multi_thread)]
 async fn a_heartbeat_on_etcd_does_not_share_the_fate_of_other_requests() {
-    heartbeats_pass_a_jammed_request(Store::Etcd.into()).await;
+    assert_heartbeats_pass_a_jammed_request(Store::Etcd.into()).await;
 }
 
 #[test(long, multi_thread)]
 async fn a_heartbeat_on_postgres_does_not_share_the_fate_of_other_requests() {
-    heartbeats_pass_a_jammed_request(SessionStore::Postgres).await;
+    assert_heartbeats_pass_a_jammed_request(SessionStore::Postgres).await;
 }
 
-async fn heartbeats_pass_a_jammed_request(store: SessionStore) {
+/// Waits until the time that remains of a hold rises.
+async fn wait_for_heartbeat(guard: &MutexGuard) {
+    let mut least = guard.remaining();
+    wait_until("a heartbeat", LONG_TIMEOUT / 2, async || {
+        least = least.min(guard.remaining());
+        guard.remaining() > least
+    })
+    .await;
+}
+
+async fn assert_heartbeats_pass_a_jammed_request(store: SessionStore) {
     let (namespace, keeper, _other) = two_keepers(store).await;
     let guard = keeper
         .mutex("held")
@@ -167,29 +186,28 @@ async fn heartbeats_pass_a_jammed_request(store: SessionStore) {
         .lock()
         .await
         .unwrap();
+
     // Only a heartbeat moves the deadline then.
     guard.extend(crate::fixture::HOUR).await.unwrap();
-    let next_heartbeat = async || {
-        let mut least = guard.remaining();
-        wait_until("a heartbeat", LONG_TIMEOUT / 2, async || {
-            least = least.min(guard.remaining());
-            guard.remaining() > least
-        })
-        .await;
-    };
-    next_heartbeat().await;
+    wait_for_heartbeat(&guard).await;
+
     namespace.relay.jam_connections_with("jammed");
     // On PostgreSQL a quiet keeper has only one connection, so its heartbeat needs a new one.
     if store != SessionStore::Postgres {
         namespace.relay.swallow_connections(usize::MAX);
     }
+
     let jammed = keeper
         .mutex("jammed")
         .lease(Lease::renewed(Duration::from_secs(12)))
         .max_wait(LONG_TIMEOUT);
+    let two_heartbeats = async {
+        wait_for_heartbeat(&guard).await;
+        wait_for_heartbeat(&guard).await;
+    };
     tokio::select! {
         result = jammed.lock() => panic!("{result:?}"),
-        () = async { next_heartbeat().await; next_heartbeat().await } => {}
+        () = two_heartbeats => {}
     }
 }
 
@@ -198,10 +216,11 @@ async fn heartbeats_pass_a_jammed_request(store: SessionStore) {
 async fn a_heartbeat_on_zookeeper_overtakes_a_burst_of_requests() {
     let (namespace, keeper, _other) = two_keepers(Store::ZooKeeper.into()).await;
     keeper.mutex("first").lock().await.unwrap().unlock().await.unwrap();
+
     namespace.relay.hold_requests();
     let name = |number| format!("{number:0400}");
     let callers = join_all((0..CALLERS).map(async |number| keeper.mutex(name(number)).lock().await.unwrap()));
-    let (_guards, sent) = tokio::join!(callers, async {
+    let measure_and_release = async {
         wait_until("the first requests", LONG_TIMEOUT, async || {
             namespace.relay.held_bytes() > 20_000
         })
@@ -210,7 +229,9 @@ async fn a_heartbeat_on_zookeeper_overtakes_a_burst_of_requests() {
         let sent = namespace.relay.held_bytes();
         namespace.relay.release();
         sent
-    });
+    };
+    let (_guards, sent) = tokio::join!(callers, measure_and_release);
+
     // The requests of each caller have the name three times.
     assert!(
         sent < CALLERS / 3 * 1_200,
@@ -224,6 +245,7 @@ async fn a_busy_zookeeper_is_not_mistaken_for_another_program() {
     let ensemble = Ensemble::builder(Store::ZooKeeper).tick(Duration::from_millis(1));
     let ensemble = ensemble.start().await;
     let url = ensemble.fresh_url();
+
     for connected in join_all((0..40).map(|_| Keeper::connect(&url))).await {
         if let Err(error) = connected {
             assert!(!error.to_string().contains("not ZooKeeper's"), "{error}");

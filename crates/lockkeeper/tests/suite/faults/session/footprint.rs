@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use futures_util::future::join_all;
 use lockkeeper::{Error, Keeper, Refusal};
 use lockkeeper_testkit::{Ensemble, Store, wait_until, with_parameters};
@@ -37,18 +36,13 @@ async fn children(client: &Client, parent: &str) -> Vec<String> {
 
 /// The paths of all entries.
 async fn entries(namespace: &RelayedNamespace, client: &Client) -> Vec<String> {
-    let below = async |name: String| {
+    let below = async |name: String| -> Vec<String> {
         let parent = namespace.path(&name);
-        Vec::from_iter(
-            children(client, &parent)
-                .await
-                .iter()
-                .map(|child| format!("{parent}/{child}")),
-        )
+        let nodes = children(client, &parent).await;
+        nodes.iter().map(|node| format!("{parent}/{node}")).collect()
     };
-    join_all(children(client, &namespace.root).await.into_iter().map(below))
-        .await
-        .concat()
+    let names = children(client, &namespace.root).await;
+    join_all(names.into_iter().map(below)).await.concat()
 }
 
 /// Fifty names whose entries take about 30,000 bytes.
@@ -79,11 +73,14 @@ async fn a_session_on_zookeeper_stays_far_below_what_the_servers_can_close() {
     let keeper = tolerant_keeper(&namespace.relayed_url()).await;
     let lock = async |group| keeper.multi_lock(long_names(group)).lock().await;
     lock(0).await.unwrap().unlock().await.unwrap();
+
     relay.hold_replies();
-    let (mut results, ()) = tokio::join!(join_all((1..45).map(lock)), async {
+    let release_replies = async {
         wait_until("the first replies", LONG_TIMEOUT, async || relay.held_bytes() > 0).await;
         relay.release();
-    });
+    };
+    let (mut results, ()) = tokio::join!(join_all((1..45).map(lock)), release_replies);
+
     // A call that was slow enough to be sent again may have left room.
     for group in 100..140 {
         results.push(lock(group).await);
@@ -91,13 +88,15 @@ async fn a_session_on_zookeeper_stays_far_below_what_the_servers_can_close() {
             break;
         }
     }
+
     let entries = entries(&namespace, &client).await;
     let bytes: usize = entries.iter().map(|path| path.len() + 4).sum();
     assert!((900_000..=1_000_000).contains(&bytes), "{bytes}");
+
     let (mut guards, errors): (Vec<_>, Vec<_>) = results.into_iter().partition(Result::is_ok);
-    errors
-        .into_iter()
-        .for_each(|error| assert_session_full(&error.unwrap_err()));
+    for error in errors {
+        assert_session_full(&error.unwrap_err());
+    }
     let permits = keeper.semaphore("s".repeat(500)).permits(100);
     assert_session_full(&permits.acquire_many(100).await.unwrap_err());
 
@@ -121,22 +120,21 @@ async fn a_keeper_deletes_the_containers_that_it_has_emptied_and_no_other_parent
         client.mkdir(&namespace.root, &root).await.unwrap();
         client.create(&path, &[], &options).await.unwrap();
     }
+
     let keeper = tolerant_keeper(&namespace.url()).await;
     let other = tolerant_keeper(&namespace.url()).await;
     let use_once = async |name: String| keeper.mutex(name).lock().await.unwrap().unlock().await.unwrap();
     let names = (0..300).map(|number| format!("row{number}"));
-    join_all(
-        names
-            .chain(["curator", "kazoo", "held"].map(String::from))
-            .map(use_once),
-    )
-    .await;
+    let names = names.chain(["curator", "kazoo", "held"].map(String::from));
+    join_all(names.map(use_once)).await;
+
     let guard = other.mutex("held").lock().await.unwrap();
     let semaphore = keeper.semaphore("permits").permits(1);
     semaphore.acquire().await.unwrap().unlock().await.unwrap();
     semaphore.remove().await.unwrap();
     keeper.latch("latch").try_set_count(1).await.unwrap();
     keeper.latch("latch").count_down().await.unwrap();
+
     wait_until("the clean-up", LONG_TIMEOUT, async || {
         let names = children(&client, &namespace.root).await;
         if names == ["curator", "held", "kazoo"] {
@@ -157,12 +155,12 @@ async fn a_keeper_deletes_the_containers_that_it_has_emptied_and_no_other_parent
 async fn names_that_were_locked_once_leave_nothing(store: SessionStore) {
     let (namespace, client) = match store {
         SessionStore::Consensus(Store::ZooKeeper) => {
-            lazy_namespace()
-                .map(|(namespace, client)| (namespace, Some(client)))
-                .await
+            let (namespace, client) = lazy_namespace().await;
+            (namespace, Some(client))
         }
         _ => (RelayedNamespace::on(store).await, None),
     };
+
     let keeper = tolerant_keeper(&namespace.url()).await;
     let use_names = async |task: usize| {
         for round in 0..10 {
@@ -175,45 +173,56 @@ async fn names_that_were_locked_once_leave_nothing(store: SessionStore) {
             }
         }
     };
+
     join_all((0..32).map(use_names)).await;
     keeper.close().await;
-    let left = match client {
+
+    let remaining = match client {
         Some(client) => children(&client, &namespace.root).await,
         None if store == SessionStore::Postgres => namespace.postgres_names("").await,
         None => namespace.etcd_keys(&namespace.path("")),
     };
-    assert_eq!(left, [""; 0]);
+    assert_eq!(remaining, [""; 0]);
+}
+
+/// A namespace in which another program has stored "foreign", except on PostgreSQL. Only ZooKeeper has a client.
+async fn namespace_with_foreign_data(store: SessionStore) -> (RelayedNamespace, Option<Client>) {
+    match store {
+        SessionStore::Postgres => (RelayedNamespace::on(store).await, None),
+        SessionStore::Consensus(Store::Etcd) => {
+            let namespace = RelayedNamespace::on(store).await;
+            let key = namespace.path("foreign/key");
+            let put = namespace.ensemble().etcdctl().args(["put", &key, "value"]).output();
+            assert!(put.unwrap().status.success());
+            (namespace, None)
+        }
+        SessionStore::Consensus(Store::ZooKeeper) => {
+            let (namespace, client) = lazy_namespace().await;
+            let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
+            client.mkdir(&namespace.path("foreign"), &options).await.unwrap();
+            (namespace, Some(client))
+        }
+    }
+}
+
+/// The names under which anything is stored. On etcd a name appears once for each of its keys.
+async fn stored_names(store: SessionStore, namespace: &RelayedNamespace, zookeeper: Option<&Client>) -> Vec<String> {
+    if let Some(client) = zookeeper {
+        return children(client, &namespace.root).await;
+    }
+    if store == SessionStore::Postgres {
+        return namespace.postgres_names("").await;
+    }
+
+    let prefix = namespace.path("");
+    let name_of = |key: &String| Some(key.strip_prefix(&prefix)?.split_once('/')?.0.to_owned());
+    namespace.etcd_keys(&prefix).iter().filter_map(name_of).collect()
 }
 
 #[test(multi_thread, long = SessionStore::ALL)]
 async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(store: SessionStore) {
-    let (namespace, client) = if store == SessionStore::Postgres {
-        (RelayedNamespace::on(store).await, None)
-    } else if store == Store::Etcd.into() {
-        let namespace = RelayedNamespace::on(store).await;
-        let put = namespace
-            .ensemble()
-            .etcdctl()
-            .args(["put", &namespace.path("foreign/key"), "value"])
-            .output();
-        assert!(put.unwrap().status.success());
-        (namespace, None)
-    } else {
-        let (namespace, client) = lazy_namespace().await;
-        let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
-        client.mkdir(&namespace.path("foreign"), &options).await.unwrap();
-        (namespace, Some(client))
-    };
-    let names = async || {
-        if let Some(client) = &client {
-            return children(client, &namespace.root).await;
-        } else if store == SessionStore::Postgres {
-            return namespace.postgres_names("").await;
-        }
-        let prefix = namespace.path("");
-        let name_of = |key: &String| Some(key.strip_prefix(&prefix)?.split_once('/')?.0.to_owned());
-        namespace.etcd_keys(&prefix).iter().filter_map(name_of).collect()
-    };
+    let (namespace, client) = namespace_with_foreign_data(store).await;
+
     let connect = async |records_process: bool| {
         let url = with_parameters(&namespace.url(), "connect-timeout=30s");
         Keeper::builder()
@@ -228,6 +237,7 @@ async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(store: SessionSto
     let holder = connect(false).await;
     let guard = holder.mutex("held").lock().await.unwrap();
     earlier.semaphore("declared").try_set_permits(1).await.unwrap();
+
     for (semaphore, seconds) in [("lasting", 3_600), ("expired", 2)] {
         let length = Duration::from_secs(seconds);
         earlier
@@ -245,7 +255,8 @@ async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(store: SessionSto
         later.latch("latch").remove().await.unwrap();
         later.latch("latch").try_set_count(1).await.unwrap();
         later.close().await;
-        let mut names = names().await;
+
+        let mut names = stored_names(store, &namespace, client.as_ref()).await;
         names.dedup();
         let mut expected = vec![
             "declared",
@@ -260,6 +271,7 @@ async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(store: SessionSto
         if names == expected { Ok(()) } else { Err(names) }
     })
     .await;
+
     assert!(holder.inspect("recent").await.unwrap().mark.is_some());
     guard.unlock().await.unwrap();
 }

@@ -70,6 +70,7 @@ async fn connect(url: &str) -> Keeper {
 async fn cut_off_holder(ensemble: &Ensemble, member: usize) {
     let holder = connect(&url_from(ensemble, member, 1)).await;
     let other = connect(&url_from(ensemble, member + 1, 2)).await;
+
     let first = holder
         .mutex("a")
         .lease(Lease::renewed(Duration::from_secs(5)))
@@ -78,6 +79,7 @@ async fn cut_off_holder(ensemble: &Ensemble, member: usize) {
         .await
         .unwrap();
     let waiter = enqueue_for(&other, "a", Lease::renewed(LONG_TIMEOUT)).await;
+
     ensemble.isolate(member);
 
     let second = waiter.await.unwrap().unwrap();
@@ -93,9 +95,11 @@ async fn a_holder_that_is_cut_off_with_a_follower_stops_before_the_next_starts(s
         let ensemble = Ensemble::start(store, 3).await;
         return cut_off_holder(&ensemble, (ensemble.leader().await + 1) % 3).await;
     }
+
     let ensemble = Ensemble::builder(store).members(3).option("syncLimit", 1_000);
     let ensemble = ensemble.start().await;
     let follower = (ensemble.leader().await + 1) % 3;
+
     let connector = Client::connector().with_session_timeout(Duration::from_secs(5));
     let trusting = connector.connect(&ensemble.address(follower).to_string()).await;
     let trusting = trusting.unwrap();
@@ -127,10 +131,12 @@ async fn a_hold_and_its_queue_survive_the_fault_of_one_member((store, fault): (S
     let ensemble = quick_to_elect(store).await;
     let session_timeout = Duration::from_secs(15);
     let mut last_token = None;
+
     for (after_leader, role) in ["the leader", "a follower"].into_iter().enumerate() {
         let member = (ensemble.leader().await + after_leader) % 3;
         let url = url_from(&ensemble, member, 3);
         let (holder, other) = tokio::join!(connect(&url), connect(&url));
+
         let first = holder
             .mutex("a")
             .lease(Lease::renewed(session_timeout))
@@ -143,13 +149,19 @@ async fn a_hold_and_its_queue_survive_the_fault_of_one_member((store, fault): (S
 
         fault.begin(&ensemble, member);
         let lost = timeout(session_timeout + Duration::from_secs(1), first.lost()).await;
-        assert!(lost.is_err() && !waiter.is_finished(), "{role}: {lost:?}");
-        assert!(last_token.replace(first.token()) < last_token);
+        assert!(lost.is_err(), "{role}: {lost:?}");
+        assert!(!waiter.is_finished(), "{role}");
+
+        assert!(last_token < Some(first.token()));
+        last_token = Some(first.token());
         first.unlock().await.unwrap();
+
         let second = waiter.await.unwrap().unwrap();
         assert_eq!(second.owner(), queued);
-        assert!(last_token.replace(second.token()) < last_token);
+        assert!(last_token < Some(second.token()));
+        last_token = Some(second.token());
         second.unlock().await.unwrap();
+
         fault.end(&ensemble, member).await;
     }
 }
@@ -159,9 +171,10 @@ async fn a_lost_majority_is_an_outage_and_forgets_no_grant(store: Store) {
     let ensemble = quick_to_elect(store).await;
     let url = url_from(&ensemble, 0, 3);
     let (holder, other) = tokio::join!(connect(&url), connect(&url));
+
     let first = holder.mutex("a").lease(Lease::renewed(2 * LONG_TIMEOUT));
     let first = first.lock().await.unwrap();
-    let is_outage = |result: Result<MutexGuard, Error>| {
+    let assert_outage = |result: Result<MutexGuard, Error>| {
         assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
     };
 
@@ -169,19 +182,25 @@ async fn a_lost_majority_is_an_outage_and_forgets_no_grant(store: Store) {
     ensemble.freeze(1);
     ensemble.kill(2);
     for name in ["a", "free"] {
-        is_outage(other.mutex(name).try_lock().await);
-        is_outage(other.mutex(name).max_wait(Duration::from_secs(1)).lock().await);
+        assert_outage(other.mutex(name).try_lock().await);
+        assert_outage(other.mutex(name).max_wait(Duration::from_secs(1)).lock().await);
     }
-    (0..3).for_each(|member| ensemble.kill(member));
+
+    for member in 0..3 {
+        ensemble.kill(member);
+    }
     for member in 0..3 {
         ensemble.restart(member).await;
     }
 
     let is_busy = async || matches!(other.mutex("a").try_lock().await, Err(Error::Busy { .. }));
     wait_until("an answer", LONG_TIMEOUT, is_busy).await;
+
     let token = first.token();
     first.unlock().await.unwrap();
-    assert!(other.mutex("a").max_wait(LONG_TIMEOUT).lock().await.unwrap().token() > token);
+    let next_token = other.mutex("a").max_wait(LONG_TIMEOUT).lock().await.unwrap().token();
+    assert!(next_token > token);
+
     // The attempts without an answer have left nothing.
     drop(holder.mutex("free").max_wait(LONG_TIMEOUT).lock().await.unwrap());
 }
@@ -224,6 +243,7 @@ async fn a_hold_survives_the_removal_of_its_member(store: Store) {
     }
     let ensemble = builder.start().await;
     let member = (ensemble.leader().await + 1) % 3;
+
     let holder = connect(&url_from(&ensemble, member, 3)).await;
     let session_timeout = Duration::from_secs(15);
     let mutex = holder.mutex("a").lease(Lease::renewed(session_timeout));

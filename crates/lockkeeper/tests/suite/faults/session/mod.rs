@@ -39,7 +39,7 @@ async fn enqueue_for(keeper: &Keeper, name: &str, lease: Lease) -> JoinHandle<Re
     waiter
 }
 
-async fn has_waiters(keeper: &Keeper, name: &str, count: usize) {
+async fn wait_for_waiters(keeper: &Keeper, name: &str, count: usize) {
     let is_reached = async || keeper.inspect(name).await.unwrap().waiting.len() == count;
     wait_until("the number of waiters", LONG_TIMEOUT, is_reached).await;
 }

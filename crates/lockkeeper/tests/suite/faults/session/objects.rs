@@ -5,11 +5,11 @@ use lockkeeper::{Keeper, LatchEnd};
 use lockkeeper_testkit::wait_until;
 use tokio::time::timeout;
 
-use super::{ETCD, LONG_TIMEOUT, ZOOKEEPER, has_waiters};
+use super::{ETCD, LONG_TIMEOUT, ZOOKEEPER, wait_for_waiters};
 use crate::fixture::{LASTING, RelayedNamespace, SessionStore};
 
 /// Part of each request that writes a record for an operation.
-fn write(store: SessionStore) -> &'static str {
+fn write_marker(store: SessionStore) -> &'static str {
     match store {
         SessionStore::Consensus(_) => "process-",
         SessionStore::Postgres => r#""role":"process""#,
@@ -36,14 +36,18 @@ async fn a_count_down_whose_reply_is_lost_counts_once(store: SessionStore) {
     let latch = warm_relayed(&namespace).await.latch("l");
     let other = namespace.keeper().await.latch("l");
     other.try_set_count(2).await.unwrap();
-    namespace.relay.hold_replies_from(write(store));
-    let (left, ()) = tokio::join!(latch.count_down(), async {
+
+    namespace.relay.hold_replies_from(write_marker(store));
+    let recreate_and_lose_reply = async {
         wait_until("the write", LONG_TIMEOUT, async || matches!(other.count().await, Ok(1))).await;
         assert_eq!(other.count_down().await.unwrap(), 0);
         assert!(other.try_set_count(2).await.unwrap());
         namespace.lose_replies();
-    });
-    assert_eq!(left.unwrap(), 1);
+    };
+    let (remaining, ()) = tokio::join!(latch.count_down(), recreate_and_lose_reply);
+
+    assert_eq!(remaining.unwrap(), 1);
+
     assert_eq!(other.count().await.unwrap(), 2);
     namespace.wait_for_cleanup(RECEIPTS).await;
 }
@@ -53,14 +57,18 @@ async fn a_count_down_whose_reply_is_lost_counts_once(store: SessionStore) {
 async fn a_change_that_arrives_after_its_retry_has_no_effect(store: SessionStore) {
     let namespace = RelayedNamespace::on(store).await;
     let semaphore = warm_relayed(&namespace).await.semaphore("s");
-    namespace.relay.hold_requests_from(write(store));
-    let (added, ()) = tokio::join!(semaphore.add_permits(3), async {
+
+    namespace.relay.hold_requests_from(write_marker(store));
+    let strand_request = async {
         wait_until("the request", LONG_TIMEOUT, async || namespace.relay.held_bytes() > 0).await;
         namespace.relay.strand();
-    });
+    };
+    let (added, ()) = tokio::join!(semaphore.add_permits(3), strand_request);
     added.unwrap();
+
     assert_eq!(semaphore.total_permits().await.unwrap(), 3);
     assert!(semaphore.remove().await.unwrap());
+
     namespace.relay.release();
     for _ in 0..20 {
         assert_eq!(semaphore.total_permits().await.unwrap(), 0);
@@ -73,12 +81,13 @@ async fn a_cancelled_wait_leaves_the_latch(store: SessionStore) {
     let keeper = namespace.keeper().await;
     let latch = keeper.latch("l");
     latch.try_set_count(1).await.unwrap();
+
     tokio::select! {
         biased;
         end = latch.wait() => panic!("{end:?}"),
-        () = has_waiters(&keeper, "l", 1) => {}
+        () = wait_for_waiters(&keeper, "l", 1) => {}
     }
-    has_waiters(&keeper, "l", 0).await;
+    wait_for_waiters(&keeper, "l", 0).await;
 }
 
 /// Each process has more participants than fit into one transaction.
@@ -86,11 +95,13 @@ async fn a_cancelled_wait_leaves_the_latch(store: SessionStore) {
 async fn a_large_barrier_opens_and_ends_with_its_keepers(store: SessionStore) {
     let namespace = RelayedNamespace::on(store).await;
     let keepers = namespace.keepers(2).await;
+
     let wait = async |keeper: &Keeper| keeper.barrier("b", 300).wait().await.unwrap();
     let mut met = join_all(keepers.iter().cycle().take(300).map(wait)).await;
     met.sort_by_key(|seat| seat.index);
     assert!(met.iter().map(|seat| seat.index).eq(0..300));
     assert!(met.iter().all(|seat| seat.round == met[0].round));
+
     join_all(keepers.iter().map(Keeper::close)).await;
     namespace.wait_for_cleanup("b").await;
     let next = namespace.keeper().await.barrier("b", 1).wait().await.unwrap();
@@ -103,15 +114,18 @@ async fn competing_count_downs_all_succeed_and_leave_nothing(store: SessionStore
     let keepers = namespace.keepers(8).await;
     let latch = keepers[0].latch("done");
     latch.try_set_count(1_200).await.unwrap();
+
     let callers = keepers.iter().cycle().take(400).map(async |keeper| {
         let count_down = async || keeper.latch("done").count_down().await.unwrap();
         [count_down().await, count_down().await, count_down().await]
     });
     let (end, counts) = tokio::join!(timeout(LONG_TIMEOUT, latch.wait()), join_all(callers));
+
     let mut counts = counts.concat();
     counts.sort_unstable();
     assert_eq!(end.unwrap().unwrap(), LatchEnd::Open);
     assert_eq!(counts, (0..1_200).collect::<Vec<_>>());
+
     namespace.wait_for_cleanup("done").await;
     namespace.wait_for_cleanup(RECEIPTS).await;
 }

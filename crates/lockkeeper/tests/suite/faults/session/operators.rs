@@ -16,6 +16,7 @@ const LONG: Duration = Duration::from_secs(3_600);
 async fn a_forced_unlock_reaches_the_holder_without_a_renewal(store: SessionStore) {
     let namespace = RelayedNamespace::on(store).await;
     let (keeper, operator) = tokio::join!(namespace.keeper(), namespace.keeper());
+
     let lease = Lease::renewed(LONG);
     let spared = keeper.mutex("spared").lease(lease).lock().await.unwrap();
     let watched = keeper.mutex("watched").lease(lease).lock().await.unwrap();
@@ -26,6 +27,7 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(store: SessionStor
     let reader = keeper.rwlock("read").lease(lease).read().await.unwrap();
     let permit = keeper.semaphore("permit").permits(2).lease(lease);
     let permit = permit.acquire_many(2).await.unwrap();
+
     let holds = [
         ("watched", watched.view().into()),
         ("fixed", fixed.view().into()),
@@ -33,6 +35,7 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(store: SessionStor
         ("read", reader.view()),
         ("permit", permit.view()),
     ];
+
     for (name, _) in &holds {
         assert!(operator.force_unlock(name).await.unwrap(), "{name}");
     }
@@ -40,6 +43,7 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(store: SessionStor
         let lost = timeout(LONG_TIMEOUT, hold.lost()).await;
         assert_eq!(lost, Ok(LossReason::GoneOnServer), "{name}");
     }
+
     // The other members stay held until the work has stopped.
     assert!(operator.mutex("m1").try_lock().await.unwrap_err().is_busy());
     assert_eq!(multi.unlock().await.ok(), None);
@@ -56,6 +60,7 @@ async fn a_restored_backup_revives_no_released_entry(store: Store) {
     let ensemble = Ensemble::start(store, 1).await;
     let url = ensemble.fresh_url();
     let keeper = Keeper::connect(&url).await.unwrap();
+
     let lease = Lease::renewed(LONG);
     let semaphore = keeper.semaphore("permits").permits(3);
     // The waiter uses another kind of mutex, so it waits in the store and not in the process.
@@ -64,6 +69,8 @@ async fn a_restored_backup_revives_no_released_entry(store: Store) {
     let kept_permit = semaphore.clone().lease(lease).acquire().await.unwrap();
     let waiter = enqueue(&keeper, "kept").await;
     assert!(runs(&hourly(&keeper, "job")).await.unwrap());
+
+    // The backup has these three holds, which are released before it is restored.
     let mutex = keeper.mutex("a/mutex").lock().await.unwrap();
     let writer = keeper.rwlock("writer").write().await.unwrap();
     let permits = semaphore.acquire_many(2).await.unwrap();
@@ -76,16 +83,16 @@ async fn a_restored_backup_revives_no_released_entry(store: Store) {
     let other = Keeper::connect(&url).await.unwrap();
     for (name, count) in [("a/mutex", 0), ("writer", 0), ("permits", 1)] {
         let is_released = async || {
-            other
-                .inspect(name)
-                .await
-                .is_ok_and(|found| found.holders.len() == count)
+            let found = other.inspect(name).await;
+            found.is_ok_and(|found| found.holders.len() == count)
         };
         wait_until(name, LONG_TIMEOUT, is_released).await;
     }
+
     assert!(other.inspect("job").await.unwrap().mark.is_some());
     assert_eq!(other.semaphore("permits").available_permits().await.unwrap(), 2);
     assert_eq!(other.inspect("kept").await.unwrap().waiting.len(), 1);
+
     kept_permit.unlock().await.unwrap();
     kept.unlock().await.unwrap();
     drop(waiter.await.unwrap().unwrap());

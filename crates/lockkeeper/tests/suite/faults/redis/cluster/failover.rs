@@ -21,11 +21,13 @@ async fn a_slot_that_moves_takes_its_locks_along() {
     let index = cluster.first_master_of(slot);
     let from = cluster.master(index);
     let to = cluster.master((index + 1) % 3);
+
     let held = first.mutex("{moving}:held").lock().await.unwrap();
     let waiting = tokio::spawn({
         let mutex = second.mutex("{moving}:held");
         async move { mutex.lock().await }
     });
+
     cluster.begin_move(slot, from, to).await;
     // During a migration, multi-key requests fail if some keys are missing. So a new lock waits until it ends.
     let new = tokio::spawn({
@@ -35,9 +37,12 @@ async fn a_slot_that_moves_takes_its_locks_along() {
     let error = second.mutex("{moving}:tried").try_lock().await.unwrap_err();
     assert!(!error.is_busy() && error.is_retryable(), "{error:?}");
     assert_eq!(held.state(), HoldState::Held);
+
     cluster.end_move(slot, from, to).await;
     let new = soon("a new lock", new).await.unwrap().unwrap();
-    assert!(exists(to, "{moving}:held").await && exists(to, "{moving}:new").await);
+    assert!(exists(to, "{moving}:held").await);
+    assert!(exists(to, "{moving}:new").await);
+
     soon("a renewal on the new master", held.extend(Duration::from_secs(60)))
         .await
         .unwrap();
@@ -54,15 +59,18 @@ async fn an_orderly_failover_keeps_held_locks() {
     let second = keeper(&cluster).await;
     let name = name_on(&cluster, 0).await;
     let lease = Lease::renewed(HOUR);
+
     let held = first.mutex(&name).lease(lease).lock().await.unwrap();
     let waiting = tokio::spawn({
         let mutex = second.mutex(&name);
         async move { mutex.lock().await }
     });
+
     cluster.fail_over(0).await;
     clock.wait_for_renewal(|| held.remaining()).await;
     assert_eq!(held.state(), HoldState::Held);
     assert!(exists(cluster.replica(0), &name).await);
+
     assert_eq!(soon("the unlock", held.unlock()).await.unwrap(), Unlocked::Freed);
     let guard = soon("the waiter", waiting).await.unwrap().unwrap();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
@@ -75,14 +83,17 @@ async fn a_master_that_dies_is_replaced_and_the_others_continue() {
     let name = name_on(&cluster, 0).await;
     let other = name_on(&cluster, 1).await;
     keeper.mutex(&name).lock().await.unwrap().unlock().await.unwrap();
+
     cluster.master(0).kill();
     let guard = keeper.mutex(&other).lock().await.unwrap();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
+
     let started = Instant::now();
     let wait = Duration::from_millis(300);
     let error = keeper.mutex(&name).max_wait(wait).lock().await.unwrap_err();
     assert!(!error.is_busy(), "{error:?}");
     assert_in_time!(started.elapsed() < wait + Duration::from_secs(2));
+
     cluster.takes_over(0).await;
     let guard = soon("the lock on the new master", async {
         loop {
@@ -107,6 +118,7 @@ async fn a_shard_that_is_down_fails_alone() {
         name_on(&cluster, 1).await,
         name_on(&cluster, 2).await,
     ];
+
     let held = keeper
         .mutex(&names[0])
         .lease(Lease::renewed(Duration::from_secs(2)))
@@ -119,6 +131,7 @@ async fn a_shard_that_is_down_fails_alone() {
         .lock()
         .await
         .unwrap();
+
     cluster.master(0).kill();
     let error = keeper
         .mutex(format!("{{{}}}:2", names[0]))
@@ -127,8 +140,10 @@ async fn a_shard_that_is_down_fails_alone() {
         .await
         .unwrap_err();
     assert!(!error.is_busy() && error.is_retryable(), "{error:?}");
+
     soon("the loss", held.lost()).await;
     assert_eq!(safe.state(), HoldState::Held, "renewed beside the shard that is down");
+
     let guard = keeper.mutex(&names[2]).lock().await.unwrap();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!(safe.unlock().await.unwrap(), Unlocked::Freed);
@@ -140,6 +155,7 @@ async fn holds_of_other_shards_are_renewed_beside_a_frozen_one() {
     let cluster = RedisCluster::start(3, false).await;
     let keeper = keeper(&cluster).await;
     let lease = Lease::renewed(Duration::from_secs(6));
+
     let mut frozen = Vec::new();
     let mut healthy = Vec::new();
     for name in names_in_slots_of_their_own(&cluster, 300).await {
@@ -149,19 +165,22 @@ async fn holds_of_other_shards_are_renewed_beside_a_frozen_one() {
             _ => healthy.push(guard),
         }
     }
+
     cluster.master(0).freeze();
     // Each healthy hold is renewed several times during this wait.
     wait_until("the end of all holds on the frozen shard", SOON, async || {
         let doubtful = healthy.iter().filter(|guard| guard.state() != HoldState::Held).count();
         assert_eq!(doubtful, 0, "of {} on the other shards", healthy.len());
-        let left = frozen
+        let not_lost = frozen
             .iter()
             .filter(|guard| !matches!(guard.state(), HoldState::Lost(_)))
             .count();
-        if left == 0 { Ok(()) } else { Err(left) }
+        if not_lost == 0 { Ok(()) } else { Err(not_lost) }
     })
     .await;
-    assert!(frozen.len() > 30 && healthy.len() > 60);
+
+    assert!(frozen.len() > 30);
+    assert!(healthy.len() > 60);
     for guard in healthy {
         assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     }
@@ -174,6 +193,7 @@ async fn a_queued_waiter_is_served_after_an_orderly_failover() {
     let cluster = RedisCluster::start(3, true).await;
     let name = name_on(&cluster, 0).await;
     let guard = keeper(&cluster).await.mutex(&name).lock().await.unwrap();
+
     let holders = Arc::new(AtomicUsize::new(0));
     let mut waiting = JoinSet::new();
     for count in 1..=4 {
@@ -182,14 +202,15 @@ async fn a_queued_waiter_is_served_after_an_orderly_failover() {
         let holders = Arc::clone(&holders);
         waiting.spawn(async move {
             let guard = mutex.lock().await.unwrap();
-            let before = holders.fetch_add(1, Ordering::SeqCst);
+            let other_holders = holders.fetch_add(1, Ordering::SeqCst);
             // Hold long enough to detect an overlap.
             real_time::sleep(Duration::from_millis(100)).await;
             holders.fetch_sub(1, Ordering::SeqCst);
             guard.unlock().await.unwrap();
             drop(keeper);
-            before
+            other_holders
         });
+
         wait_until("a queue entry", SOON, async || {
             let queue = format!("lockkeeper_queue:{{{name}}}");
             let positions: usize = cluster.master(0).query(cmd("ZCARD").arg(queue)).await;
@@ -197,9 +218,10 @@ async fn a_queued_waiter_is_served_after_an_orderly_failover() {
         })
         .await;
     }
+
     cluster.fail_over(0).await;
     guard.unlock().await.unwrap();
-    while let Some(before) = soon("the next waiter", waiting.join_next()).await {
-        assert_eq!(before.unwrap(), 0, "two holders");
+    while let Some(other_holders) = soon("the next waiter", waiting.join_next()).await {
+        assert_eq!(other_holders.unwrap(), 0, "two holders");
     }
 }

@@ -72,22 +72,25 @@ async fn every_name_is_locked_on_its_own_shard() {
     let cluster = tolerant_cluster(3).await;
     let first = keeper(&cluster).await;
     let second = keeper(&cluster).await;
+
     for number in 0..30 {
         let name = match number % 3 {
             0 => format!("order:{number}"),
             1 => format!("{{orders}}:{number}"),
             _ => format!("with space {number}"),
         };
-        for (one, other) in [
+        for (mutex, rival) in [
             (first.mutex(&name), second.mutex(&name)),
             (first.fair_mutex(&name), second.fair_mutex(&name)),
             (first.redisson_fenced_mutex(&name), second.redisson_fenced_mutex(&name)),
         ] {
-            let guard = soon("the lock", one.lock()).await.unwrap();
-            assert!(matches!(other.try_lock().await, Err(Error::Busy { .. })));
+            let guard = soon("the lock", mutex.lock()).await.unwrap();
+            assert!(matches!(rival.try_lock().await, Err(Error::Busy { .. })));
+
             assert_eq!(first.inspect(&name).await.unwrap().holders[0].owner, guard.owner());
             let shard = cluster.first_master_of(cluster.slot(&name).await);
             assert!(exists(cluster.master(shard), &name).await);
+
             guard.extend(Duration::from_secs(40)).await.unwrap();
             assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
         }
@@ -100,6 +103,7 @@ async fn waiters_on_every_shard_are_woken_by_messages_of_their_shard() {
     let cluster = tolerant_cluster(3).await;
     let first = keeper(&cluster).await;
     let second = keeper(&cluster).await;
+
     for index in 0..3 {
         let name = name_on(&cluster, index).await;
         let guard = first.mutex(&name).lease(Lease::fixed(SOON * 4)).lock().await.unwrap();
@@ -107,6 +111,7 @@ async fn waiters_on_every_shard_are_woken_by_messages_of_their_shard() {
             let mutex = second.mutex(&name);
             async move { mutex.lock().await }
         });
+
         let channel = format!("redisson_lock__channel:{{{name}}}");
         wait_until("a subscription in the shard", SOON, async || {
             let reported = cluster.channels_of(index).await;
@@ -117,15 +122,11 @@ async fn waiters_on_every_shard_are_woken_by_messages_of_their_shard() {
             }
         })
         .await;
+
         guard.unlock().await.unwrap();
         // Only the message can wake the waiter in time, since the lease is far longer than this wait.
-        soon("the waiter", waiting)
-            .await
-            .unwrap()
-            .unwrap()
-            .unlock()
-            .await
-            .unwrap();
+        let next = soon("the waiter", waiting).await.unwrap().unwrap();
+        next.unlock().await.unwrap();
     }
 }
 
@@ -135,6 +136,7 @@ async fn read_write_locks_live_on_the_shard_of_their_name() {
     let cluster = tolerant_cluster(3).await;
     let (first, clock) = steered_keeper(&cluster).await;
     let second = keeper(&cluster).await;
+
     let mut renewed = Vec::new();
     for index in 0..3 {
         let plain = name_on(&cluster, index).await;
@@ -142,11 +144,16 @@ async fn read_write_locks_live_on_the_shard_of_their_name() {
             let lease = Lease::renewed(HOUR);
             let lock = first.rwlock(&name).lease(lease);
             let other = second.rwlock(&name);
+
             let reader = lock.read().await.unwrap();
             let beside = other.read().await.unwrap();
             assert!(exists(cluster.master(index), &name).await);
+
+            // The second reader prevents an upgrade.
             let (reader, error) = reader.try_upgrade().await.unwrap_err().into_parts();
             assert!(matches!(error, Error::Busy { .. }), "{error:?}");
+
+            // A writer begins to wait.
             let writing = tokio::spawn({
                 let other = other.clone();
                 async move { other.write().await }
@@ -155,6 +162,8 @@ async fn read_write_locks_live_on_the_shard_of_their_name() {
                 !first.inspect(&name).await.unwrap().waiting.is_empty()
             })
             .await;
+
+            // The only reader left can upgrade and downgrade, ahead of that writer.
             beside.unlock().await.unwrap();
             let writer = soon("the upgrade", reader.try_upgrade()).await.unwrap();
             let reader = writer.downgrade().await.unwrap();
@@ -162,12 +171,15 @@ async fn read_write_locks_live_on_the_shard_of_their_name() {
                 matches!(other.try_read().await, Err(Error::Busy { .. })),
                 "a writer waits"
             );
+
             assert_eq!(reader.unlock().await.unwrap(), Unlocked::Freed);
             let writer = soon("the writer who waited", writing).await.unwrap().unwrap();
             assert_eq!(writer.unlock().await.unwrap(), Unlocked::Freed);
+
             renewed.push(lock.read().await.unwrap());
         }
     }
+
     // Let renewal batches run on several shards.
     let shortest = || renewed.iter().map(RwLockReadGuard::remaining).min().unwrap();
     clock.wait_for_renewal(shortest).await;
@@ -185,72 +197,80 @@ async fn semaphores_and_latches_live_on_the_shards_of_their_names() {
     let cluster = tolerant_cluster(3).await;
     let first = keeper(&cluster).await;
     let second = keeper(&cluster).await;
+
     for index in 0..3 {
         let plain = name_on(&cluster, index).await;
-        for name in [format!("{plain} leased"), format!("{{{plain}}}:leased")] {
-            let semaphore = first.semaphore(&name);
-            semaphore.try_set_permits(2).await.unwrap();
-            let both = semaphore.acquire_many(2).await.unwrap();
-            both.extend(SOON * 4).await.unwrap();
-            let waiting = tokio::spawn({
-                let semaphore = second.semaphore(&name);
-                async move { semaphore.acquire().await }
-            });
-            listened(&cluster, "redisson_sc", &name).await;
-            assert_eq!(both.unlock().await.unwrap(), Unlocked::Freed);
-            soon("a permit", waiting)
-                .await
-                .unwrap()
-                .unwrap()
-                .unlock()
-                .await
-                .unwrap();
-            assert_eq!(semaphore.total_permits().await.unwrap(), 2);
-        }
-        let counting = first.counting_semaphore(format!("{{{plain}}}:plain"));
-        counting.try_set_permits(1).await.unwrap();
-        counting.acquire().await.unwrap();
-        let waiting = tokio::spawn({
-            let counting = second.counting_semaphore(format!("{{{plain}}}:plain"));
-            async move { counting.acquire().await }
-        });
-        listened(&cluster, "redisson_sc", &format!("{{{plain}}}:plain")).await;
-        counting.release(1).await.unwrap();
-        soon("the number", waiting).await.unwrap().unwrap();
-
-        let latch = first.latch(format!("{plain} latch"));
-        latch.try_set_count(1).await.unwrap();
-        let waiting = tokio::spawn({
-            let latch = second.latch(format!("{plain} latch"));
-            async move { latch.wait().await }
-        });
-        listened(
-            &cluster,
-            "redisson_countdownlatch__channel__",
-            &format!("{plain} latch"),
-        )
-        .await;
-        assert_eq!(latch.count_down().await.unwrap(), 0);
-        assert_eq!(soon("the latch", waiting).await.unwrap().unwrap(), LatchEnd::Open);
+        assert_semaphore_wakes_waiter(&cluster, &first, &second, &format!("{plain} leased")).await;
+        assert_semaphore_wakes_waiter(&cluster, &first, &second, &format!("{{{plain}}}:leased")).await;
+        assert_counting_semaphore_wakes_waiter(&cluster, &first, &second, &format!("{{{plain}}}:plain")).await;
+        assert_latch_wakes_waiter(&cluster, &first, &second, &format!("{plain} latch")).await;
     }
+
     let split = first.latch("{orders}:42");
     let refused = split.try_set_count(1).await;
-    let slot = Refusal::CrossSlot;
     assert!(
-        matches!(&refused, Err(Error::Refused { refusal, .. }) if *refusal == slot),
+        matches!(&refused, Err(Error::Refused { refusal, .. }) if *refusal == Refusal::CrossSlot),
         "{refused:?}"
     );
     assert_eq!(split.count().await.unwrap(), 0, "nothing was set");
 }
 
+async fn assert_semaphore_wakes_waiter(cluster: &RedisCluster, first: &Keeper, second: &Keeper, name: &str) {
+    let semaphore = first.semaphore(name);
+    semaphore.try_set_permits(2).await.unwrap();
+    let both = semaphore.acquire_many(2).await.unwrap();
+    both.extend(SOON * 4).await.unwrap();
+
+    let waiting = tokio::spawn({
+        let semaphore = second.semaphore(name);
+        async move { semaphore.acquire().await }
+    });
+    wait_for_shard_subscriber(cluster, "redisson_sc", name).await;
+
+    assert_eq!(both.unlock().await.unwrap(), Unlocked::Freed);
+    let permit = soon("a permit", waiting).await.unwrap().unwrap();
+    permit.unlock().await.unwrap();
+    assert_eq!(semaphore.total_permits().await.unwrap(), 2);
+}
+
+async fn assert_counting_semaphore_wakes_waiter(cluster: &RedisCluster, first: &Keeper, second: &Keeper, name: &str) {
+    let counting = first.counting_semaphore(name);
+    counting.try_set_permits(1).await.unwrap();
+    counting.acquire().await.unwrap();
+
+    let waiting = tokio::spawn({
+        let counting = second.counting_semaphore(name);
+        async move { counting.acquire().await }
+    });
+    wait_for_shard_subscriber(cluster, "redisson_sc", name).await;
+
+    counting.release(1).await.unwrap();
+    soon("the number", waiting).await.unwrap().unwrap();
+}
+
+async fn assert_latch_wakes_waiter(cluster: &RedisCluster, first: &Keeper, second: &Keeper, name: &str) {
+    let latch = first.latch(name);
+    latch.try_set_count(1).await.unwrap();
+
+    let waiting = tokio::spawn({
+        let latch = second.latch(name);
+        async move { latch.wait().await }
+    });
+    wait_for_shard_subscriber(cluster, "redisson_countdownlatch__channel__", name).await;
+
+    assert_eq!(latch.count_down().await.unwrap(), 0);
+    assert_eq!(soon("the latch", waiting).await.unwrap().unwrap(), LatchEnd::Open);
+}
+
 /// Waits until the channel of `name` has a subscriber on any shard.
-pub(crate) async fn listened(cluster: &RedisCluster, prefix: &str, name: &str) {
+pub(crate) async fn wait_for_shard_subscriber(cluster: &RedisCluster, prefix: &str, name: &str) {
     wait_until("a subscription in a shard", SOON, async || {
         let mut all = Vec::new();
         for index in 0..3 {
             let reported = cluster.channels_of(index).await;
             all.extend(reported);
         }
+
         let found = all
             .iter()
             .any(|channel| channel.starts_with(prefix) && channel.contains(name));
@@ -265,16 +285,18 @@ async fn renewals_of_a_thousand_slots_are_under_way_at_once() {
     const SLOTS: usize = 1_000;
     let cluster = tolerant_cluster(1).await;
     let keeper = keeper(&cluster).await;
+
     // The first renewal opens the renewal connection.
     let short = keeper.mutex("short").lease(Lease::renewed(Duration::from_secs(2)));
     let short = short.lock().await.unwrap();
     let mut last = short.remaining();
     wait_until("a renewal", SOON, async || {
         let before = std::mem::replace(&mut last, short.remaining());
-        (last > before).then_some(()).ok_or(())
+        last > before
     })
     .await;
     short.unlock().await.unwrap();
+
     let lease = Lease::renewed(Duration::from_secs(15));
     let names = names_in_slots_of_their_own(&cluster, SLOTS).await;
     let guards = join_all(names.iter().map(|name| {
@@ -282,6 +304,7 @@ async fn renewals_of_a_thousand_slots_are_under_way_at_once() {
         async move { mutex.lock().await.unwrap() }
     }))
     .await;
+
     cluster.master(0).freeze();
     let before = keeper.round_trips();
     wait_until("a request for every slot", SOON, async || {
@@ -289,6 +312,7 @@ async fn renewals_of_a_thousand_slots_are_under_way_at_once() {
         if sent >= SLOTS as u64 { Ok(()) } else { Err(sent) }
     })
     .await;
+
     cluster.master(0).thaw();
     wait_until("the renewal of every hold", SOON, async || {
         let others = guards.iter().filter(|guard| guard.state() != HoldState::Held).count();
@@ -318,23 +342,27 @@ async fn one_seed_node_is_enough_and_none_is_an_error() {
     let cluster = tolerant_cluster(3).await;
     let url = format!("redis+cluster://127.0.0.1:1,{}", cluster.master(2).address());
     let keeper = Keeper::connect(&url).await.unwrap();
+
     for index in 0..3 {
         let name = name_on(&cluster, index).await;
         let guard = keeper.mutex(&name).lock().await.unwrap();
         assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     }
+
     let error = Keeper::connect("redis+cluster://127.0.0.1:1,127.0.0.1:2")
         .await
         .unwrap_err();
     assert!(error.is_unreachable(), "{error:?}");
+
     for bad in [
         "redis+cluster://",
         "redis+cluster://a,,b",
         "redis+cluster://127.0.0.1:1/3",
     ] {
+        let connected = Keeper::connect(bad).await;
         assert!(
             matches!(
-                Keeper::connect(bad).await,
+                connected,
                 Err(Error::Invalid {
                     what: InvalidInput::Configuration,
                     ..
@@ -343,6 +371,7 @@ async fn one_seed_node_is_enough_and_none_is_an_error() {
             "{bad}"
         );
     }
+
     // A server without cluster mode is rejected.
     let alone = RedisServer::start();
     let url = format!("redis+cluster://{}", alone.address());
@@ -354,9 +383,11 @@ async fn a_closed_connection_to_a_shard_brings_the_renewal_forward() {
     let cluster = tolerant_cluster(3).await;
     let mutex = keeper(&cluster).await.mutex("a").lease(Lease::renewed(HOUR));
     let guard = mutex.lock().await.unwrap();
+
     let master = cluster.master(cluster.first_master_of(cluster.slot("a").await));
     master.query::<()>(&cmd("FLUSHALL")).await;
     master.query::<()>(cmd("CLIENT").arg(&["KILL", "TYPE", "normal"])).await;
+
     assert_eq!(
         soon("the loss", guard.lost()).await,
         lockkeeper::LossReason::GoneOnServer

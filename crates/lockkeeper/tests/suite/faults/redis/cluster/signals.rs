@@ -26,6 +26,7 @@ impl Wait {
         Self { guard, waiter }
     }
 
+    /// Unlocks, and waits until the waiter has had its turn.
     async fn end(self) {
         self.guard.unlock().await.unwrap();
         let guard = soon("the waiter", self.waiter).await.unwrap();
@@ -140,6 +141,7 @@ async fn a_slot_that_moves_takes_only_its_own_subscriptions_along() {
     .await;
     wait_for_channel(&cluster, 1, &moving_name).await;
     wait_for_channel(&cluster, 0, staying_name).await;
+
     moving.end().await;
     staying.end().await;
     for node in cluster.nodes() {

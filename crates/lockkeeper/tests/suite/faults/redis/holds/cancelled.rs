@@ -53,10 +53,12 @@ async fn dropped_after<F: Future>(times: u32, future: F) -> Option<F::Output> {
             }
         }
     });
+
     // untimed: the timeout only chooses the point at which the future is dropped, and any point is right.
     tokio::time::timeout(ms(30), polled).await.unwrap_or(None)
 }
 
+/// Makes `call` on `mutex`, and drops it after it was pending `times` times. `other` belongs to another process.
 async fn drop_a_call(call: Call, times: u32, mutex: &Mutex, other: &Mutex) {
     match call {
         Call::Lock => drop(dropped_after(times, mutex.lock()).await),
@@ -95,13 +97,14 @@ async fn drop_a_call(call: Call, times: u32, mutex: &Mutex, other: &Mutex) {
                 tokio::task::yield_now().await;
                 guard.unlock().await.unwrap();
             };
-            tokio::join!(async { drop(dropped_after(times, mutex.lock()).await) }, freeing);
+            let waiting = async { drop(dropped_after(times, mutex.lock()).await) };
+            tokio::join!(waiting, freeing);
         }
     }
 }
 
 /// Asserts an acquire within half of the default lease, which proves a release.
-async fn had_quickly(other: &Mutex, what: &dyn std::fmt::Debug) {
+async fn assert_acquired_soon(other: &Mutex, what: &dyn std::fmt::Debug) {
     let what = format!("{what:?}");
     let guard = soon(&what, other.lock()).await;
     guard.expect(&what).unlock().await.unwrap();
@@ -111,9 +114,9 @@ async fn drop_everywhere(mutex: &Mutex, other: &Mutex) {
     for call in CALLS {
         for times in 1..=8 {
             drop_a_call(call, times, mutex, other).await;
-            had_quickly(other, &(call, times)).await;
+            assert_acquired_soon(other, &(call, times)).await;
             // The same keeper can acquire again too.
-            had_quickly(mutex, &(call, times)).await;
+            assert_acquired_soon(mutex, &(call, times)).await;
         }
     }
 }
@@ -146,10 +149,12 @@ async fn a_call_dropped_at_any_point_leaves_nothing_embedded() {
 async fn a_dropped_grant_is_released_although_its_connection_is_stuck() {
     let redis = ProxiedRedis::new(Layout::Redisson);
     let other = redis.direct().await.mutex("stuck");
+
     for is_waiter in [false, true] {
         let keeper = redis.behind_proxy().await;
         // A fixed lease makes the waiter send a request even after a remote hand-off.
         let mutex = keeper.mutex("stuck").lease(Lease::fixed(Duration::from_secs(3600)));
+
         let hold_a_reply = || redis.proxy().on(acquires("stuck")).nth(1).hold_replies();
         let (stuck, caller) = if is_waiter {
             let guard = other.lock().await.unwrap();
@@ -161,12 +166,14 @@ async fn a_dropped_grant_is_released_although_its_connection_is_stuck() {
         } else {
             (hold_a_reply(), locking(&mutex))
         };
+
         stuck.fired().await;
         caller.abort();
         drop(caller.await);
-        had_quickly(&other, &is_waiter).await;
+        assert_acquired_soon(&other, &is_waiter).await;
+
         stuck.release();
-        had_quickly(&mutex, &is_waiter).await;
+        assert_acquired_soon(&mutex, &is_waiter).await;
         redis.wait_until_empty().await;
         assert_eq!(keeper.close().await.unconfirmed, Vec::<String>::new());
     }
@@ -180,6 +187,7 @@ async fn many_calls_dropped_at_random_leave_nothing(layout: Layout) {
     note!("seed {seed}");
     let redis = ProxiedRedis::new(layout);
     let keepers = [redis.behind_proxy().await, redis.direct().await];
+
     let mut tasks = tokio::task::JoinSet::new();
     for task in 0_u64..8 {
         let mut random = fastrand::Rng::with_seed(seed ^ task);
@@ -188,6 +196,7 @@ async fn many_calls_dropped_at_random_leave_nothing(layout: Layout) {
         let mutexes: Vec<Mutex> = (0..3)
             .map(|number| redis.mutex(keeper, &format!("storm:{number}")).lease(lease))
             .collect();
+
         tasks.spawn(async move {
             let mut granted = 0;
             for _ in 0..60 {
@@ -201,15 +210,17 @@ async fn many_calls_dropped_at_random_leave_nothing(layout: Layout) {
             granted
         });
     }
+
     let mut granted = 0;
     while let Some(task) = soon("the storm", tasks.join_next()).await {
         granted += task.unwrap();
     }
     assert!(granted > 20, "{granted} grants prove little");
+
     redis.wait_until_empty().await;
     for keeper in &keepers {
         for number in 0..3 {
-            had_quickly(&redis.mutex(keeper, &format!("storm:{number}")), &number).await;
+            assert_acquired_soon(&redis.mutex(keeper, &format!("storm:{number}")), &number).await;
         }
     }
     wait_until("an empty server", SOON, async || redis.lock_keys().await.is_empty()).await;
@@ -221,10 +232,12 @@ async fn a_call_dropped_outside_tokio_is_not_sent_later() {
     let redis = ProxiedRedis::new(Layout::Redisson);
     let handshake = redis.proxy().on(Matcher::command("HELLO")).hold_requests();
     let keeper = Keeper::connect_lazy(&format!("{}?connect-timeout=30s", redis.url())).unwrap();
-    // Enough names for a batch.
+
+    // Enough names for a batch. Each call is polled once and dropped.
     let mutexes: Vec<_> = (0..20).map(|n| redis.mutex(&keeper, &format!("dropped:{n}"))).collect();
     let cancelling = move || mutexes.iter().all(|mutex| mutex.lock().now_or_never().is_none());
     assert!(std::thread::spawn(cancelling).join().unwrap());
+
     handshake.release();
     let later = redis.mutex(&keeper, "later");
     let later = std::thread::spawn(move || drop(later.blocking_lock().unwrap()));
@@ -238,9 +251,11 @@ async fn a_call_dropped_outside_tokio_is_not_sent_later() {
 async fn waiting_for_a_loss_that_never_comes_keeps_no_keeper() {
     let server = RedisServer::start();
     let keeper = Keeper::connect(&server.url()).await.unwrap();
+
     let guard = keeper.mutex("watched").lock().await.unwrap();
     let watching = spawn(guard.lost());
     guard.unlock().await.unwrap();
+
     drop(keeper);
     wait_until("no connection of the keeper's", SOON, async || {
         let names: Vec<_> = server
@@ -249,10 +264,11 @@ async fn waiting_for_a_loss_that_never_comes_keeps_no_keeper() {
             .iter()
             .map(|client| client.name().to_owned())
             .collect();
-        let left = names.iter().filter(|name| name.contains("lockkeeper")).count();
-        if left == 0 { Ok(()) } else { Err(names) }
+        let is_connected = names.iter().any(|name| name.contains("lockkeeper"));
+        if is_connected { Err(names) } else { Ok(()) }
     })
     .await;
+
     assert!(!watching.is_finished());
     watching.abort();
 }
@@ -264,15 +280,20 @@ async fn a_keeper_ends_after_its_waiters_were_cancelled() {
     let other = Keeper::connect(&server.url()).await.unwrap();
     let held = other.mutex("seat").lock().await.unwrap();
     let before = server.client_list().await.len();
+
     // The waiters are cancelled before their first request, and during each of the next ones.
     for requests in 0..3 {
         let keeper = Keeper::connect(&server.url()).await.unwrap();
         let sent = keeper.round_trips();
         let waiting: Vec<_> = (0..5).map(|_| locking(&keeper.mutex("seat"))).collect();
         wait_until("the requests", SOON, async || keeper.round_trips() >= sent + requests).await;
+
         drop(keeper);
-        waiting.iter().for_each(tokio::task::JoinHandle::abort);
+        for waiter in &waiting {
+            waiter.abort();
+        }
     }
+
     wait_until("the other keeper's connections alone", SOON, async || {
         let clients = server.client_list().await.len();
         let channels = server.pubsub_channels().await;

@@ -25,15 +25,16 @@ async fn plant_dead_holder(server: &RedisServer) {
 }
 
 /// The first holder, as a new operator's tool sees it.
-async fn seen(url: &str, name: &str) -> Holder {
+async fn first_holder(url: &str, name: &str) -> Holder {
     let operator = Keeper::builder().record_process(false).connect(url).await.unwrap();
     let mut found = operator.inspect(name).await.unwrap();
     operator.look_up_holder_connections([&mut found]).await;
     found.holders.remove(0)
 }
 
-async fn is_described(url: &str, name: &str, ending: &str) {
-    wait_until(ending, SOON, async || match seen(url, name).await.to_string() {
+/// Waits until the description of the first holder ends with `ending`.
+async fn wait_for_description(url: &str, name: &str, ending: &str) {
+    wait_until(ending, SOON, async || match first_holder(url, name).await.to_string() {
         text if text.ends_with(ending) => Ok(()),
         text => Err(text),
     })
@@ -41,7 +42,7 @@ async fn is_described(url: &str, name: &str, ending: &str) {
 }
 
 /// Waits for the only process record, and returns its key.
-async fn record_key(server: &RedisServer) -> String {
+async fn wait_for_record(server: &RedisServer) -> String {
     let keys = async || {
         server
             .query::<Vec<String>>(cmd("KEYS").arg("lockkeeper_process:*"))
@@ -56,11 +57,13 @@ async fn every_kind_of_hold_names_its_process() {
     let server = RedisServer::start();
     let url = format!("{}?client-name=a%40b:c", server.url());
     let keeper = Keeper::connect(&url).await.unwrap();
-    let record = record_key(&server).await;
+    let record = wait_for_record(&server).await;
+
     let started = Instant::now();
     keeper.semaphore("permit").try_set_permits(1).await.unwrap();
     // The grant of this writer must not date the reader.
     drop(keeper.rwlock("read").write().await.unwrap());
+
     let day = Lease::fixed(Duration::from_secs(86_400));
     let _guards = (
         keeper.mutex("mutex").lease(day).lock().await.unwrap(),
@@ -72,20 +75,24 @@ async fn every_kind_of_hold_names_its_process() {
         keeper.rwlock("read").read().await.unwrap(),
         keeper.semaphore("permit").acquire().await.unwrap(),
     );
+
     for name in ["mutex", "plain", "fair", "fenced", "write", "leader", "read", "permit"] {
         let found = keeper.inspect(name).await.unwrap();
         let process = found.holders[0].process.clone().expect(name);
         assert_eq!(&*process.program, "a@b:c");
         assert_eq!(process.pid, std::process::id());
         assert_eq!(process.connected, None);
+
         let candidate = (name == "leader").then(|| format!("{}:{}", process.host, process.pid));
         assert_eq!(found.candidate, candidate);
+
         let age = found.holders[0].held_for;
         assert_eq!(age.is_none(), matches!(name, "read" | "permit"), "{name}");
         // untimed: a stall raises this bound as much as the age.
         assert!(age <= Some(started.elapsed()), "{name}: {age:?}");
-        is_described(&server.url(), name, ", connected").await;
+        wait_for_description(&server.url(), name, ", connected").await;
     }
+
     wait_until("the record outlives the lease", SOON, async || {
         server.query::<i64>(cmd("TTL").arg(&record)).await > 86_400
     })
@@ -99,15 +106,19 @@ async fn a_missing_permission_is_not_reported_as_a_missing_connection() {
         .user("unnamed", "on >pw ~* &* +@all -client +client|list")
         .start();
     let url = |user| server.url().replace("://", &format!("://{user}:pw@"));
+
     let keeper = Keeper::connect(&url("unnamed")).await.unwrap();
-    record_key(&server).await;
+    wait_for_record(&server).await;
     let _guard = keeper.mutex("alive").lock().await.unwrap();
-    assert_eq!(seen(&server.url(), "alive").await.process.unwrap().connected, None);
+    assert_eq!(
+        first_holder(&server.url(), "alive").await.process.unwrap().connected,
+        None
+    );
 
     plant_dead_holder(&server).await;
-    is_described(&server.url(), "dead", "orders on web-7 (pid 4211), not connected").await;
+    wait_for_description(&server.url(), "dead", "orders on web-7 (pid 4211), not connected").await;
     for user in ["blind", "unnamed"] {
-        assert_eq!(seen(&url(user), "dead").await.process.unwrap().connected, None);
+        assert_eq!(first_holder(&url(user), "dead").await.process.unwrap().connected, None);
     }
 }
 
@@ -115,6 +126,8 @@ async fn a_missing_permission_is_not_reported_as_a_missing_connection() {
 async fn foreign_holders_and_hostile_records_are_harmless() {
     let server = RedisServer::start();
     plant_dead_holder(&server).await;
+
+    // A Redisson client holds a lock whose name has an older token record.
     execute(&server, &format!("HSET java {}:42", &DEAD[..36]), "1").await;
     execute(
         &server,
@@ -122,14 +135,16 @@ async fn foreign_holders_and_hostile_records_are_harmless() {
         "1700000000000000 1 1700000000000000",
     )
     .await;
-    let java = seen(&server.url(), "java").await;
+    let java = first_holder(&server.url(), "java").await;
     assert_eq!(java.process, None);
     assert_eq!(java.held_for, None);
 
+    // The record contains control characters, and then it is far too long.
     execute(&server, RECORD, &format!("\u{1b}[2J\n\u{202e}{DEAD_NAME}")).await;
-    is_described(&server.url(), "dead", "_[2J__orders on web-7 (pid 4211)").await;
+    wait_for_description(&server.url(), "dead", "_[2J__orders on web-7 (pid 4211)").await;
+
     execute(&server, RECORD, &("x".repeat(100_000) + DEAD_NAME)).await;
-    assert_eq!(seen(&server.url(), "dead").await.process, None);
+    assert_eq!(first_holder(&server.url(), "dead").await.process, None);
 }
 
 #[test(stores)]
@@ -139,12 +154,13 @@ async fn absence_from_a_quorum_needs_a_reply_from_every_node() {
     let url = format!("quorum://{}", hosts.join(","));
     let _keeper = Keeper::connect(&url).await.unwrap();
     for server in &servers {
-        record_key(server).await;
+        wait_for_record(server).await;
         plant_dead_holder(server).await;
     }
-    is_described(&url, "dead", ", not connected").await;
+
+    wait_for_description(&url, "dead", ", not connected").await;
     servers[0].kill();
-    assert_eq!(seen(&url, "dead").await.process.unwrap().connected, None);
+    assert_eq!(first_holder(&url, "dead").await.process.unwrap().connected, None);
 }
 
 #[test(stores)]
@@ -158,6 +174,6 @@ async fn holders_are_named_on_every_shard_of_a_cluster() {
             keeper.inspect(name).await.unwrap().holders[0].process.is_some()
         })
         .await;
-        is_described(&cluster.url(), name, ", connected").await;
+        wait_for_description(&cluster.url(), name, ", connected").await;
     }
 }

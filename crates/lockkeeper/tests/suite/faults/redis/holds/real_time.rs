@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, Unlocked};
+use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, MutexGuard, Unlocked};
 use lockkeeper_testkit::Matcher;
 use redis::cmd;
 
@@ -24,7 +24,9 @@ async fn blocking_code_does_not_starve_renewal() {
         .lock()
         .await
         .unwrap();
+
     std::thread::sleep(lease * 2);
+
     assert!(!matches!(guard.state(), HoldState::Lost(_)));
     assert!(guard.remaining() > Duration::ZERO);
     assert_eq!(redis.holder("blocked").await.as_deref(), Some(guard.owner()));
@@ -39,12 +41,14 @@ async fn a_black_hole_within_the_lease_does_not_end_the_hold() {
     let keeper = redis.far_keeper(ms(100)).await;
     let lease = ms(1500);
     let guard = keeper.mutex("hole").lease(Lease::renewed(lease)).lock().await.unwrap();
+
     let hole = redis.proxy().on(Matcher::any()).black_hole();
     hole.fired().await;
     let before = guard.remaining();
     // Several times the response timeout.
     tokio::time::sleep(ms(350)).await;
     assert!(guard.remaining() < before, "nothing came through");
+
     hole.remove();
     tokio::time::sleep(lease).await;
     assert_eq!(redis.holder("hole").await.as_deref(), Some(guard.owner()));
@@ -63,6 +67,18 @@ fn wall_clock() -> u64 {
     u64::try_from(now.as_micros()).unwrap()
 }
 
+/// When the hold ends for a holder whose clock has this `pace`, in microseconds of the machine's time.
+fn deadline_on_wall_clock(guard: &MutexGuard, pace: u64) -> u64 {
+    // Each sample is an upper bound of the deadline.
+    let mut deadline = u64::MAX;
+    for _ in 0..50 {
+        let remaining = u64::try_from(guard.remaining().as_micros()).unwrap();
+        assert!(remaining > 0, "sampled too late");
+        deadline = deadline.min(wall_clock() + remaining * 1_000_000 / pace);
+    }
+    deadline
+}
+
 #[test(multi_thread, timed)]
 async fn a_slow_clock_stays_inside_the_servers_interval() {
     let redis = ProxiedRedis::new(Layout::Redisson);
@@ -74,6 +90,7 @@ async fn a_slow_clock_stays_inside_the_servers_interval() {
             .connect(&redis.server().url())
             .await
             .unwrap();
+
         for lease in [ms(100), ms(1000), ms(9000)] {
             let name = format!("drift:{pace}:{}", lease.as_millis());
             let mut mutex = redis.mutex(&keeper, &name).lease(Lease::fixed(lease));
@@ -81,15 +98,8 @@ async fn a_slow_clock_stays_inside_the_servers_interval() {
                 mutex = mutex.margin(margin);
             }
             let guard = mutex.lock().await.unwrap();
-            // Each sample is an upper bound of the holder's deadline.
-            let valid_until = (0..50)
-                .map(|_| {
-                    let remaining = u64::try_from(guard.remaining().as_micros()).unwrap();
-                    assert!(remaining > 0, "sampled too late");
-                    wall_clock() + remaining * 1_000_000 / pace
-                })
-                .min()
-                .unwrap();
+
+            let valid_until = deadline_on_wall_clock(&guard, pace);
             let expires = expires_at(&redis, &name).await;
             assert!(
                 valid_until <= expires,
@@ -105,6 +115,7 @@ async fn a_slow_clock_stays_inside_the_servers_interval() {
 async fn no_renewal_touches_a_key_between_its_holds(layout: Layout) {
     let redis = ProxiedRedis::recorded(layout);
     let keeper = Keeper::connect(&redis.proxy().url()).await.unwrap();
+
     let mut tasks = tokio::task::JoinSet::new();
     for task in 0_u64..8 {
         // Renewed every 30 ms. A grant counts only if it arrives within the lease, also on a busy machine.
@@ -112,6 +123,7 @@ async fn no_renewal_touches_a_key_between_its_holds(layout: Layout) {
             .mutex(&keeper, &format!("fast:{task}"))
             .lease(Lease::renewed(ms(90)))
             .margin(ms(2));
+
         tasks.spawn(async move {
             for round in 0..150 {
                 let guard = soon("the next cycle", mutex.lock()).await.unwrap();
@@ -126,21 +138,24 @@ async fn no_renewal_touches_a_key_between_its_holds(layout: Layout) {
             }
         });
     }
+
     while let Some(task) = tasks.join_next().await {
         task.unwrap();
     }
+
     redis.wait_until_empty().await;
     assert!(
         redis.proxy().log().iter().any(|request| is_renewal(request)),
         "some holds were renewed"
     );
-    key_ttls_follow_their_holds(&redis);
+    assert_ttls_follow_their_holds(&redis);
 }
 
 /// Asserts from the append-only file that no TTL changes between a release and the next grant.
-fn key_ttls_follow_their_holds(redis: &ProxiedRedis) {
+fn assert_ttls_follow_their_holds(redis: &ProxiedRedis) {
     let mut held: HashMap<String, bool> = HashMap::new();
     let mut grants = 0;
+
     for command in redis.server().append_only_commands().unwrap() {
         for key in command.iter().filter(|key| key.starts_with("fast:")).cloned() {
             match command[0].to_ascii_uppercase().as_str() {
@@ -158,5 +173,6 @@ fn key_ttls_follow_their_holds(redis: &ProxiedRedis) {
             }
         }
     }
+
     assert!(grants >= 1200, "{grants}");
 }

@@ -24,31 +24,37 @@ async fn lock_after_waiting(mutex: &Mutex) -> MutexGuard {
 #[test(multi_thread, wire)]
 async fn a_message_hands_the_lock_to_the_first_connected_waiter() {
     let redis = ProxiedRedis::new(Layout::Redisson);
-    let queued = async |count: usize| {
+    let wait_for_queue = async |count: usize| {
         let length = cmd("ZCARD").arg(format!("lockkeeper_queue:{{{NAME}}}")).take();
         wait_until("the queue", SOON, async || redis.ask::<usize>(&length).await == count).await;
     };
-    let doomed = Proxy::start(redis.server().address());
-    let dead = Keeper::connect(&doomed.url()).await.unwrap();
+
+    let doomed_proxy = Proxy::start(redis.server().address());
+    let dead = Keeper::connect(&doomed_proxy.url()).await.unwrap();
     let first = redis.direct().await;
     let last = redis.behind_proxy().await;
     let guard = lock_after_waiting(&first.mutex(NAME)).await;
-    let buried = locking(&dead.mutex(NAME));
-    queued(1).await;
-    drop(doomed);
+
+    // The first waiter enqueues, and then loses its connection.
+    let disconnected_waiter = locking(&dead.mutex(NAME));
+    wait_for_queue(1).await;
+    drop(doomed_proxy);
     redis.wait_for_no_subscriber().await;
     assert_eq!(first.inspect(NAME).await.unwrap().waiting, []);
-    let waiting = locking(&last.mutex(NAME));
-    queued(2).await;
 
+    let waiting = locking(&last.mutex(NAME));
+    wait_for_queue(2).await;
+
+    // The second waiter's own requests no longer reach the server.
     redis.proxy().on(acquires(NAME)).hold_requests();
     let token = guard.token();
     guard.unlock().await.unwrap();
     let (next, _) = soon("the hand-off", waiting).await.unwrap().unwrap();
     assert!(next.token() > token, "the token fell");
     assert_eq!(redis.holder(NAME).await.as_deref(), Some(next.owner()));
+
     next.unlock().await.unwrap();
-    buried.abort();
+    disconnected_waiter.abort();
     redis.wait_for_cleanup(NAME).await;
 }
 
@@ -56,6 +62,7 @@ async fn a_message_hands_the_lock_to_the_first_connected_waiter() {
 #[test(multi_thread, stores)]
 async fn an_endless_queue_starves_no_outside_waiter() {
     let redis = ProxiedRedis::new(Layout::Redisson);
+
     let mut turns = tokio::task::JoinSet::new();
     for _ in 0..3 {
         let mutex = redis.mutex(&redis.direct().await, NAME);
@@ -65,10 +72,12 @@ async fn an_endless_queue_starves_no_outside_waiter() {
             }
         });
     }
+
     let outsider = redis.direct().await.spin_mutex(NAME);
     for _ in 0..5 {
         soon("a turn", outsider.lock()).await.unwrap().unlock().await.unwrap();
     }
+
     turns.shutdown().await;
     redis.wait_for_cleanup(NAME).await;
 }
@@ -84,17 +93,20 @@ async fn a_subscriber_of_a_former_master_is_skipped_without_a_message() {
     let endpoint = Proxy::start(old.address());
     let first = Keeper::connect(&endpoint.url()).await.unwrap();
     let left_behind = Keeper::connect(&old.url()).await.unwrap();
+
     let queue = format!("lockkeeper_queue:{{{NAME}}}");
-    let queued = async |count: usize| {
+    let wait_for_queue = async |count: usize| {
         wait_until("the expected length of the replicated queue", SOON, async || {
             let length: usize = new.query(cmd("ZCARD").arg(&queue)).await;
             if length == count { Ok(()) } else { Err(length) }
         })
         .await;
     };
+
     let guard = lock_after_waiting(&first.mutex(NAME)).await;
     let mut on_old_master = locking(&left_behind.mutex(NAME));
-    queued(1).await;
+    wait_for_queue(1).await;
+
     // A second subscriber of the waiter's channel sees what the waiter sees.
     let mut channels = old.pubsub_channels().await.into_iter();
     let channel = channels.find(|channel| channel.contains("_queue:")).unwrap();
@@ -105,6 +117,7 @@ async fn a_subscriber_of_a_former_master_is_skipped_without_a_message() {
         .unwrap();
     witness.subscribe(&channel).await.unwrap();
 
+    // The servers swap roles, and the holder follows to the new master.
     let () = new.query(cmd("REPLICAOF").arg("NO").arg("ONE")).await;
     let address = new.address();
     let () = old
@@ -113,17 +126,21 @@ async fn a_subscriber_of_a_former_master_is_skipped_without_a_message() {
     group.replica_is_up(0).await;
     endpoint.set_upstream(address);
     endpoint.reset_all();
+
     let last = Keeper::connect(&new.url()).await.unwrap();
     let waiting = locking(&last.mutex(NAME));
-    queued(2).await;
+    wait_for_queue(2).await;
 
     guard.unlock().await.unwrap();
     let (guard, _) = soon("the one that the master reaches", waiting).await.unwrap().unwrap();
+
+    // Any grant for the waiter at the old master would arrive before this message.
     let () = new.query(cmd("PUBLISH").arg(&channel).arg("the end")).await;
     let first_message = soon("a message", witness.on_message().next()).await.unwrap();
     assert_eq!(first_message.get_payload(), Ok("the end".to_owned()), "two holders");
     let ended = (&mut on_old_master).now_or_never();
     assert!(!matches!(ended, Some(Ok(Ok(_)))), "two holders");
+
     guard.unlock().await.unwrap();
     on_old_master.abort();
 }

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use crate::fixture::{LONG_TIMEOUT, ProxiedRedis, SOON, soon, spawn};
 
 /// Asserts an acquire within half of the default lease, which proves a release.
-async fn is_free_soon(other: &Mutex, what: &str) {
+async fn assert_free_soon(other: &Mutex, what: &str) {
     let guard = soon(what, other.lock()).await;
     guard.expect(what).unlock().await.unwrap();
 }
@@ -82,9 +82,11 @@ fn the_end_of_a_runtime_frees_without_panic_or_hang() {
     let server = RedisServer::start();
     let other = Keeper::blocking_connect(&server.url()).unwrap();
     let other = other.mutex("runtime").max_wait(SOON);
+
     for (how, end) in ends_of_runtimes() {
         let ending = runtime();
         let guard_of_task = ending.block_on(hold_in_a_task(&server.url()));
+
         end(ending);
         let guard = other.blocking_lock().expect(how);
         assert_eq!(guard.unlock().unwrap(), Unlocked::Freed, "{how}");
@@ -111,9 +113,11 @@ fn the_end_of_a_runtime_frees_the_embedded_lock() {
         let ending = runtime();
         let keeper = ending.block_on(async { Keeper::embedded() });
         let guard = ending.block_on(keeper.mutex("runtime").lock()).unwrap();
+
         end(ending);
         // The guard outlives the runtime that its keeper was made in.
         drop(guard);
+
         let after = runtime();
         let again = after.block_on(keeper.mutex("runtime").try_lock());
         assert!(again.is_ok(), "{how}: {again:?}");
@@ -133,6 +137,7 @@ async fn a_guard_may_be_dropped_in_any_thread() {
     let redis_peer = redis.direct().await;
     let embedded = Keeper::embedded();
     let embedded_peer = embedded.embedded_peer().unwrap();
+
     for (keeper, peer) in [(redis_keeper, redis_peer), (embedded, embedded_peer)] {
         let mutex = redis.mutex(&keeper, "thread");
         let other = redis.mutex(&peer, "thread");
@@ -140,11 +145,11 @@ async fn a_guard_may_be_dropped_in_any_thread() {
 
         let guard = taken().await;
         std::thread::spawn(move || drop(guard)).join().unwrap();
-        is_free_soon(&other, "dropped in a plain thread").await;
+        assert_free_soon(&other, "dropped in a plain thread").await;
 
         let guard = taken().await;
         tokio::task::spawn_blocking(move || drop(guard)).await.unwrap();
-        is_free_soon(&other, "dropped in a blocking task").await;
+        assert_free_soon(&other, "dropped in a blocking task").await;
 
         let guard = taken().await;
         let panicked = std::thread::spawn(move || {
@@ -152,20 +157,20 @@ async fn a_guard_may_be_dropped_in_any_thread() {
             panic!("on purpose: a thread that holds a lock panics");
         });
         assert!(panicked.join().is_err());
-        is_free_soon(&other, "dropped by a panic").await;
+        assert_free_soon(&other, "dropped by a panic").await;
 
         let guard = taken().await;
         std::thread::spawn(move || OF_THIS_THREAD.set(Some(guard)))
             .join()
             .unwrap();
-        is_free_soon(&other, "dropped with its thread").await;
+        assert_free_soon(&other, "dropped with its thread").await;
 
         let guard = taken().await;
         *OF_THE_PROCESS.lock().unwrap() = Some(guard);
         std::thread::spawn(|| *OF_THE_PROCESS.lock().unwrap() = None)
             .join()
             .unwrap();
-        is_free_soon(&other, "dropped out of a static").await;
+        assert_free_soon(&other, "dropped out of a static").await;
 
         let guard = taken().await;
         let elsewhere = std::thread::spawn(move || {
@@ -174,14 +179,15 @@ async fn a_guard_may_be_dropped_in_any_thread() {
             other_runtime.shutdown_background();
         });
         elsewhere.join().unwrap();
-        is_free_soon(&other, "dropped in a runtime that ends").await;
+        assert_free_soon(&other, "dropped in a runtime that ends").await;
 
         // The guard may outlive its keeper.
         let guard = taken().await;
         drop((mutex, keeper));
         std::thread::spawn(move || drop(guard)).join().unwrap();
-        is_free_soon(&other, "dropped after its keeper").await;
+        assert_free_soon(&other, "dropped after its keeper").await;
     }
+
     redis.wait_until_empty().await;
 }
 
@@ -191,6 +197,7 @@ async fn blocking_calls_in_async_code_are_rejected() {
     let keeper = redis.direct().await;
     let mutex = keeper.mutex("blocking");
     let sent = keeper.round_trips();
+
     assert_invalid(mutex.blocking_lock(), "blocking inside async code");
     assert_invalid(mutex.blocking_try_lock(), "blocking inside async code");
     let inspected = keeper.block_on(keeper.inspect("blocking"));

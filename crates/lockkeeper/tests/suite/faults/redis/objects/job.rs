@@ -1,7 +1,7 @@
 //! Tests how Redis stores the mark of a job, including other data under its key, and replicas that must confirm it.
 
 use lockkeeper::{Error, Keeper, Layout, ObjectKind};
-use lockkeeper_testkit::{ReplicatedGroup, wait_until};
+use lockkeeper_testkit::{RedisServer, ReplicatedGroup, wait_until};
 use redis::cmd;
 
 use crate::fixture::sentinel::has;
@@ -22,6 +22,7 @@ async fn the_mark_is_a_time_that_lasts_three_periods() {
 async fn other_data_in_place_of_the_mark_is_reported_and_stays() {
     let redis = ProxiedRedis::new(Layout::Redisson);
     let () = redis.ask(cmd("SET").arg(MARK).arg("tomorrow")).await;
+
     let error = runs(&hourly(&redis.direct().await, "job")).await.unwrap_err();
     assert!(
         matches!(
@@ -37,6 +38,16 @@ async fn other_data_in_place_of_the_mark_is_reported_and_stays() {
     assert_eq!(redis.ask::<String>(cmd("GET").arg(MARK)).await, "tomorrow");
 }
 
+/// How many `WAIT` commands the server has run.
+async fn calls_of_wait(server: &RedisServer) -> u64 {
+    let stats: String = server.query(cmd("INFO").arg("commandstats")).await;
+    let calls = stats
+        .split("cmdstat_wait:calls=")
+        .nth(1)
+        .and_then(|rest| rest.split(',').next());
+    calls.map_or(0, |calls| calls.parse().unwrap())
+}
+
 /// A failover would otherwise lose the mark, and the job would run again.
 #[test(multi_thread, stores)]
 async fn a_success_counts_only_once_the_replicas_have_the_mark() {
@@ -44,20 +55,20 @@ async fn a_success_counts_only_once_the_replicas_have_the_mark() {
     let keeper = Keeper::connect(&format!("{}?replicas=2", group.nodes()[0].url())).await;
     let job = hourly(&keeper.unwrap(), "job");
     let () = group.nodes()[0].query(cmd("CONFIG").arg("RESETSTAT")).await;
+
+    // The work cuts a replica off, so the write of the mark is retried until the link is restored.
     let call = job.run(|_| succeeding(async { group.cut_link(1) }));
-    let retried = async {
-        let waits = async || {
-            let stats: String = group.nodes()[0].query(cmd("INFO").arg("commandstats")).await;
-            let calls = stats
-                .split("cmdstat_wait:calls=")
-                .nth(1)
-                .and_then(|rest| rest.split(',').next());
-            calls.map_or(0, |calls| calls.parse().unwrap())
-        };
+    let restore_after_a_retry = async {
         // The first of these has confirmed the grant.
-        wait_until("a second write of the mark", SOON, async || waits().await >= 3).await;
+        wait_until("a second write of the mark", SOON, async || {
+            calls_of_wait(&group.nodes()[0]).await >= 3
+        })
+        .await;
         group.restore_link(1).await;
     };
-    assert_eq!(tokio::join!(call, retried).0.unwrap(), Some(()));
-    assert!(has(&group, 1, MARK).await && has(&group, 2, MARK).await);
+    let (ran, ()) = tokio::join!(call, restore_after_a_retry);
+
+    assert_eq!(ran.unwrap(), Some(()));
+    assert!(has(&group, 1, MARK).await);
+    assert!(has(&group, 2, MARK).await);
 }

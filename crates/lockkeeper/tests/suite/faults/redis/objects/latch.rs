@@ -14,21 +14,25 @@ const CHANNEL: &str = "redisson_countdownlatch__channel__{java}";
 async fn a_peers_messages_show_how_its_latch_ended() {
     let redis = ProxiedRedis::new(Layout::Redisson);
     let keeper = redis.direct().await;
+
     for (ended, message) in [(LatchEnd::Open, "0"), (LatchEnd::Removed, "1")] {
         let _: () = redis.ask(cmd("SET").arg("java").arg(1)).await;
         let latch = keeper.latch("java");
         let waiting = spawn(async move { latch.wait().await });
         redis.wait_for_subscriber(CHANNEL).await;
+
         let before = keeper.round_trips();
         // Setting the count publishes `1` too, which must not end the wait.
-        let reported: u64 = redis.ask(cmd("PUBLISH").arg(CHANNEL).arg("1")).await;
-        assert_eq!(reported, 1);
+        let receivers: u64 = redis.ask(cmd("PUBLISH").arg(CHANNEL).arg("1")).await;
+        assert_eq!(receivers, 1);
         wait_until("another check", SOON, async || keeper.round_trips() > before).await;
+
         let mut ending = redis::pipe();
         ending.atomic().del("java").publish(CHANNEL, message);
         let mut connection = redis.server().connection().await;
         let _: () = ending.query_async(&mut connection).await.unwrap();
         assert_eq!(soon("the end", waiting).await.unwrap().unwrap(), ended);
+
         // The next round must not take this subscription for its own.
         redis.wait_for_no_subscriber().await;
     }
@@ -40,6 +44,7 @@ async fn a_latch_that_opened_while_disconnected_is_seen_after_reconnecting() {
     let redis = ProxiedRedis::new(Layout::Redisson);
     let keeper = redis.behind_proxy().await;
     let other = redis.direct().await;
+
     other.latch("dark").try_set_count(1).await.unwrap();
     let waits: Vec<_> = (0..5)
         .map(|_| {
@@ -48,9 +53,11 @@ async fn a_latch_that_opened_while_disconnected_is_seen_after_reconnecting() {
         })
         .collect();
     redis.wait_for_subscriber("dark").await;
+
     redis.proxy().refuse_connections();
     assert_eq!(redis.proxy().reset(&Matcher::subscribers()), 1);
     redis.wait_for_no_subscriber().await;
+
     other.latch("dark").count_down().await.unwrap();
     redis.proxy().accept_connections();
     for wait in waits {

@@ -13,7 +13,7 @@ fn redis() -> ProxiedRedis {
     ProxiedRedis::new(Layout::Redisson)
 }
 
-/// A keeper behind the proxy whose scripts and connections are ready.
+/// Loads the lock's scripts and opens the keeper's connections.
 async fn warm(keeper: Keeper) -> Keeper {
     let lock = keeper.rwlock("warm");
     let reader = lock.read().await.unwrap();
@@ -25,7 +25,7 @@ async fn warm(keeper: Keeper) -> Keeper {
 }
 
 /// Waits until `name` has no holders and all its remaining keys expire.
-async fn free(redis: &ProxiedRedis, name: &str) {
+async fn wait_until_free(redis: &ProxiedRedis, name: &str) {
     redis.wait_for_cleanup(name).await;
     let keys = redis.server().keys().await;
     assert!(!keys.iter().any(|key| key.contains("rwlock_timeout")), "{keys:?}");
@@ -42,6 +42,7 @@ async fn a_release_before_the_subscription_is_seen() {
     let redis = redis();
     let holder = redis.direct().await;
     let waiter = warm(redis.behind_proxy().await).await;
+
     for writes in [false, true] {
         let guard = holder.rwlock("early").write().await.unwrap();
         let held_back = redis.proxy().on(Matcher::command("SUBSCRIBE")).hold_requests();
@@ -53,12 +54,14 @@ async fn a_release_before_the_subscription_is_seen() {
                 lock.read().await.map(drop)
             }
         });
+
         held_back.fired().await;
         guard.unlock().await.unwrap();
         held_back.release();
         soon("the freed lock", waiting).await.unwrap().unwrap();
+
         held_back.remove();
-        free(&redis, "early").await;
+        wait_until_free(&redis, "early").await;
     }
 }
 
@@ -68,6 +71,7 @@ async fn a_lost_reply_of_a_conversion_costs_nothing() {
     let keeper = warm(redis.behind_proxy().await).await;
     let lock = keeper.rwlock("lost");
     let reader = lock.read().await.unwrap();
+
     let lost = redis
         .proxy()
         .on(conversions(is_upgrade))
@@ -77,6 +81,7 @@ async fn a_lost_reply_of_a_conversion_costs_nothing() {
     lost.fired().await;
     let token = writer.token();
     assert_eq!(keeper.inspect("lost").await.unwrap().token, Some(token), "granted once");
+
     let lost = redis
         .proxy()
         .on(conversions(is_downgrade))
@@ -84,9 +89,10 @@ async fn a_lost_reply_of_a_conversion_costs_nothing() {
         .swallow_reply_then_reset();
     let reader = soon("the downgrade", writer.downgrade()).await.unwrap();
     lost.fired().await;
+
     assert!(redis.direct().await.rwlock("lost").try_write().await.is_err());
     assert_eq!(reader.unlock().await.unwrap(), Unlocked::Freed);
-    free(&redis, "lost").await;
+    wait_until_free(&redis, "lost").await;
 }
 
 #[test(wire, multi_thread)]
@@ -97,6 +103,7 @@ async fn a_forced_unlock_spares_an_expiring_hash_of_the_application() {
         .query(cmd("HSET").arg("session").arg("user").arg("bob"))
         .await;
     let _: i64 = redis.server().query(cmd("EXPIRE").arg("session").arg(3600)).await;
+
     let rejected = redis.behind_proxy().await.force_unlock("session").await.unwrap_err();
     assert!(matches!(rejected, Error::WrongKind { .. }), "{rejected}");
     assert!(redis.server().keys().await.iter().any(|key| key == "session"));

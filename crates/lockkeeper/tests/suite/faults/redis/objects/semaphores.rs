@@ -5,10 +5,9 @@ use lockkeeper_testkit::Matcher;
 
 use crate::fixture::ProxiedRedis;
 
-/// Returns the available and the held permits. Their sum must equal the configured total.
-async fn counts(semaphore: &Semaphore) -> (i64, u32) {
-    let available = semaphore.available_permits().await.unwrap();
-    (available, semaphore.acquired_permits().await.unwrap())
+async fn assert_permits(semaphore: &Semaphore, available: i64, acquired: u32) {
+    assert_eq!(semaphore.available_permits().await.unwrap(), available);
+    assert_eq!(semaphore.acquired_permits().await.unwrap(), acquired);
 }
 
 /// Every script runs twice but takes effect once.
@@ -18,13 +17,15 @@ async fn a_repeated_request_has_one_effect() {
     let keeper = redis.behind_proxy().await;
     let other = redis.direct().await;
     let _twice = redis.proxy().on(Matcher::scripts()).repeat_request();
+
     let leased = keeper.semaphore("twice");
     leased.try_set_permits(3).await.unwrap();
     leased.add_permits(2).await.unwrap();
     let permit = leased.acquire_many(2).await.unwrap();
-    assert_eq!(counts(&other.semaphore("twice")).await, (3, 2));
+    assert_permits(&other.semaphore("twice"), 3, 2).await;
     permit.unlock().await.unwrap();
-    assert_eq!(counts(&other.semaphore("twice")).await, (5, 0));
+    assert_permits(&other.semaphore("twice"), 5, 0).await;
+
     let plain = keeper.counting_semaphore("twice too");
     plain.try_set_permits(5).await.unwrap();
     plain.acquire_many(3).await.unwrap();
@@ -33,6 +34,7 @@ async fn a_repeated_request_has_one_effect() {
         other.counting_semaphore("twice too").available_permits().await.unwrap(),
         3
     );
+
     let latch = keeper.latch("twice latch");
     latch.try_set_count(3).await.unwrap();
     assert_eq!(latch.count_down().await.unwrap(), 2);

@@ -7,8 +7,8 @@ use redis::cmd;
 use crate::fixture::{HOUR, LAYOUTS, ProxiedRedis, SOON, soon, spawn};
 
 /// Commands that each create a key which is not a mutex of this layout.
-fn makers(layout: Layout) -> Vec<Vec<&'static str>> {
-    let mut makers = vec![
+fn commands(layout: Layout) -> Vec<Vec<&'static str>> {
+    let mut commands = vec![
         vec!["RPUSH", "K", "a", "b"],
         vec!["SADD", "K", "a"],
         vec!["ZADD", "K", "1", "a"],
@@ -16,11 +16,11 @@ fn makers(layout: Layout) -> Vec<Vec<&'static str>> {
         vec!["HSET", "K", "mode", "read", "uuid:1", "1"],
         vec!["HSET", "K", "mode", "write", "uuid:1:write", "1"],
     ];
-    makers.push(match layout {
+    commands.push(match layout {
         Layout::Plain => vec!["HSET", "K", "uuid:1", "1"],
         _ => vec!["SET", "K", "uuid:1"],
     });
-    makers
+    commands
 }
 
 /// From redisson/redisson#4023.
@@ -28,19 +28,21 @@ fn makers(layout: Layout) -> Vec<Vec<&'static str>> {
 async fn a_key_of_another_kind_is_rejected_and_kept(layout: Layout) {
     let redis = ProxiedRedis::new(layout);
     let keeper = redis.cold().await;
-    let makers = makers(layout);
+    let commands = commands(layout);
     // With an expiry, a hash without a mode may count as a held lock, so these have none.
     let hashes = [
         vec!["HSET", "K", "colour", "red"],
         vec!["HSET", "K", "shirts", "5", "shoes", "7"],
     ];
-    let keys = makers.iter().flat_map(|maker| [(maker, true), (maker, false)]);
-    for (maker, expires) in keys.chain(hashes.iter().map(|maker| (maker, false))) {
-        let _: redis::Value = redis.ask(cmd(maker[0]).arg(&maker[1..])).await;
+    let keys = commands.iter().flat_map(|command| [(command, true), (command, false)]);
+
+    for (command, expires) in keys.chain(hashes.iter().map(|command| (command, false))) {
+        let _: redis::Value = redis.ask(cmd(command[0]).arg(&command[1..])).await;
         if expires {
             let _: () = redis.ask(cmd("PEXPIRE").arg("K").arg("3600000")).await;
         }
         let before: redis::Value = redis.ask(cmd("DUMP").arg("K")).await;
+
         let mutex = redis.mutex(&keeper, "K");
         for failed in [
             soon("a try", mutex.try_lock()).await.map(drop),
@@ -51,19 +53,21 @@ async fn a_key_of_another_kind_is_rejected_and_kept(layout: Layout) {
                 name, wanted, found, ..
             }) = failed
             else {
-                panic!("{maker:?}: {failed:?}")
+                panic!("{command:?}: {failed:?}")
             };
             assert_eq!(name.as_str(), "K");
             assert_eq!(wanted, ObjectKind::Mutex);
             assert_ne!(found, ObjectKind::Mutex);
         }
+
         let after: redis::Value = redis.ask(cmd("DUMP").arg("K")).await;
-        assert_eq!(before, after, "{maker:?}");
+        assert_eq!(before, after, "{command:?}");
         let ttl = redis.ttl("K").await;
-        assert!(if expires { ttl > 1_800_000 } else { ttl == -1 }, "{maker:?}: {ttl}");
+        assert!(if expires { ttl > 1_800_000 } else { ttl == -1 }, "{command:?}: {ttl}");
         assert_eq!(redis.server().keys().await, ["K"], "nothing beside it");
-        let _: () = redis.ask(cmd("DEL").arg("K")).await;
+
         // The handle works again once the key is gone.
+        let _: () = redis.ask(cmd("DEL").arg("K")).await;
         let guard = soon("the lock without the key", mutex.lock()).await.unwrap();
         assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
         let _: () = redis.ask(&cmd("FLUSHALL")).await;
@@ -76,6 +80,7 @@ async fn a_key_that_turns_into_another_kind_ends_the_wait(layout: Layout) {
     let redis = ProxiedRedis::new(layout);
     let keeper = redis.cold().await;
     let other = redis.cold().await;
+
     let guard = redis.mutex(&keeper, "K").lock().await.unwrap();
     let waiter = redis.mutex(&other, "K");
     let waiting = spawn(async move { waiter.lock().await });
@@ -83,26 +88,24 @@ async fn a_key_that_turns_into_another_kind_ends_the_wait(layout: Layout) {
         !redis.server().pubsub_channels().await.is_empty()
     })
     .await;
+
+    // A list replaces the lock, and a message wakes the waiter.
+    let channel = match layout {
+        Layout::Plain => "lockkeeper_channel:{K}",
+        _ => "redisson_lock__channel:{K}",
+    };
     let mut replaced = redis::pipe();
-    replaced.atomic().del("K").rpush("K", "a").publish(
-        match layout {
-            Layout::Plain => "lockkeeper_channel:{K}",
-            _ => "redisson_lock__channel:{K}",
-        },
-        "0",
-    );
+    replaced.atomic().del("K").rpush("K", "a").publish(channel, "0");
     let mut connection = redis.server().connection().await;
     let _: () = replaced.query_async(&mut connection).await.unwrap();
+
     let ended = soon("the end of the wait", waiting).await.unwrap();
     assert!(matches!(ended, Err(Error::WrongKind { .. })), "{ended:?}");
+
     let unlocked = guard.unlock().await;
     assert!(unlocked.is_err(), "{unlocked:?}");
-    assert_eq!(
-        redis
-            .ask::<Vec<String>>(cmd("LRANGE").arg("K").arg("0").arg("-1"))
-            .await,
-        ["a"]
-    );
+    let list: Vec<String> = redis.ask(cmd("LRANGE").arg("K").arg("0").arg("-1")).await;
+    assert_eq!(list, ["a"]);
 }
 
 /// From redisson/redisson#4023.
@@ -114,6 +117,7 @@ async fn the_other_layout_is_rejected_and_kept(layout: Layout) {
         Layout::Plain => Layout::Redisson,
         _ => Layout::Plain,
     };
+
     let guard = redis.mutex(&keeper, "shared").lock().await.unwrap();
     let twin = keeper.mutex("shared").layout(other_layout);
     for rejected in [
@@ -122,6 +126,7 @@ async fn the_other_layout_is_rejected_and_kept(layout: Layout) {
     ] {
         assert!(matches!(rejected, Err(Error::WrongKind { .. })), "{rejected:?}");
     }
+
     assert_eq!(redis.holder("shared").await.as_deref(), Some(guard.owner()));
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     let next = twin.lock().await.unwrap();

@@ -15,7 +15,7 @@ const SHORT: Duration = ms(1_500);
 const LONG: Duration = Duration::from_secs(60);
 
 /// Starts a participant process and waits until it has arrived at the barrier.
-async fn came(redis: &ProxiedRedis, barrier: &Barrier, parties: u32, lease: Duration) -> Worker {
+async fn start_participant(redis: &ProxiedRedis, barrier: &Barrier, parties: u32, lease: Duration) -> Worker {
     let before = barrier.waiting().await.unwrap();
     let mut worker = Worker::start(&redis.server().url(), Layout::Redisson);
     worker.send(&format!("meet night {parties} {}", lease.as_millis()));
@@ -31,9 +31,10 @@ async fn came(redis: &ProxiedRedis, barrier: &Barrier, parties: u32, lease: Dura
 async fn a_killed_participant_breaks_the_round_within_its_lease() {
     let redis = ProxiedRedis::new(Layout::Redisson);
     let barrier = redis.direct().await.barrier("night", 4).lease(Lease::renewed(LONG));
-    let mut first = came(&redis, &barrier, 4, LONG).await;
-    let mut dead = came(&redis, &barrier, 4, SHORT).await;
-    let mut third = came(&redis, &barrier, 4, LONG).await;
+    let mut first = start_participant(&redis, &barrier, 4, LONG).await;
+    let mut dead = start_participant(&redis, &barrier, 4, SHORT).await;
+    let mut third = start_participant(&redis, &barrier, 4, LONG).await;
+
     dead.0.kill().unwrap();
     assert_eq!(first.answer().await, "broken");
     assert_eq!(third.answer().await, "broken");
@@ -45,8 +46,10 @@ async fn a_killed_participant_breaks_the_round_within_its_lease() {
     first.send(&order);
     third.send(&order);
     let (one, other) = soon("the parties", async { tokio::join!(barrier.wait(), barrier.wait()) }).await;
+
     let round = one.unwrap().round;
     assert_eq!(other.unwrap().round, round);
+
     for worker in [&mut first, &mut third] {
         assert_eq!(worker.answer().await, format!("met {round}"));
     }
@@ -57,10 +60,12 @@ async fn a_killed_participant_breaks_the_round_within_its_lease() {
 async fn a_frozen_participant_finds_the_round_broken() {
     let redis = ProxiedRedis::new(Layout::Redisson);
     let barrier = redis.direct().await.barrier("night", 3).lease(Lease::renewed(LONG));
-    let mut frozen = came(&redis, &barrier, 3, SHORT).await;
-    let mut other = came(&redis, &barrier, 3, LONG).await;
+    let mut frozen = start_participant(&redis, &barrier, 3, SHORT).await;
+    let mut other = start_participant(&redis, &barrier, 3, LONG).await;
+
     frozen.0.freeze();
     assert_eq!(other.answer().await, "broken");
+
     frozen.0.thaw();
     assert_eq!(frozen.answer().await, "broken");
 }

@@ -18,10 +18,11 @@ async fn a_killed_leader_costs_its_lease() {
         worker.send(&format!("campaign jobs node-{number} {}", lease.as_millis()));
         workers.push(Some(worker));
     }
+
     let observer = redis.direct().await;
     let mut observation = observer.election("jobs").observe();
-    let mut last = None;
-    let mut killed = None;
+    let mut last_term = None;
+    let mut killed_at = None;
     for _ in 0..3 {
         let leader = soon("a leader", async {
             loop {
@@ -31,16 +32,19 @@ async fn a_killed_leader_costs_its_lease() {
             }
         })
         .await;
-        assert!(leader.term > last, "{leader:?} after {last:?}");
-        if let Some(killed) = killed {
-            let gap = Instant::now() - killed;
+
+        assert!(leader.term > last_term, "{leader:?} after {last_term:?}");
+        if let Some(killed_at) = killed_at {
+            let gap = Instant::now() - killed_at;
             assert_in_time!(gap < lease + Duration::from_secs(2), "{gap:?}");
         }
-        last = leader.term;
+        last_term = leader.term;
+
         let number: usize = leader.candidate.strip_prefix("node-").unwrap().parse().unwrap();
         let mut worker = workers[number].take().expect("the dead do not lead");
         assert_eq!(worker.answer().await, leader.term.unwrap().to_string());
-        killed = Some(Instant::now());
+
+        killed_at = Some(Instant::now());
         worker.0.kill().unwrap();
     }
 }
@@ -52,14 +56,17 @@ async fn a_frozen_leader_finds_itself_deposed() {
     let keeper = redis.direct().await;
     let mut worker = Worker::start(&redis.server().url(), Layout::Redisson);
     let term: u64 = worker.ask("campaign jobs old 800").await.parse().unwrap();
+
     worker.0.freeze();
     let election = keeper.election("jobs").candidate("new").max_wait(SOON);
     let next = election.lease(Lease::renewed(ms(5_000))).campaign().await.unwrap();
     assert!(next.token().get() > term);
+
     worker.0.thaw();
     let state = worker.ask("led").await;
     assert!(state.starts_with("Lost"), "{state}");
     assert_eq!(worker.ask("resign").await, "not ours");
+
     let leader = keeper.election("jobs").leader().await.unwrap().unwrap();
     assert_eq!(leader.candidate.as_str(), "new");
     assert_eq!(leader.term, Some(next.token()));

@@ -10,7 +10,7 @@ use crate::fixture::{HOUR, ProxiedRedis, SOON, ms, soon, spawn};
 
 const LEASE: Duration = ms(800);
 
-async fn locked(worker: &mut Worker, name: &str, lease: Duration) {
+async fn lock_in(worker: &mut Worker, name: &str, lease: Duration) {
     worker.ask(&format!("lock {name} {}", lease.as_millis())).await;
 }
 
@@ -20,15 +20,19 @@ async fn an_exit_with_a_guard_costs_the_lease() {
     // A guard in a variable, and one in a static: neither is ever dropped.
     for keep in [false, true] {
         let mut worker = Worker::start(&redis.server().url(), redis.layout);
-        locked(&mut worker, "exit", HOUR).await;
+        lock_in(&mut worker, "exit", HOUR).await;
         if keep {
             worker.ask("keep").await;
         }
+
         worker.send("exit");
         let status = worker.0.wait(SOON).await.unwrap();
         assert!(status.success(), "{status}");
+
         let ttl = redis.ttl("exit").await;
         assert!((1_800_000..=3_600_000).contains(&ttl), "nobody could free it: {ttl}");
+
+        // The test ends the lease.
         redis.ask::<()>(cmd("PEXPIRE").arg("exit").arg(0)).await;
         let next = redis.mutex(&redis.direct().await, "exit").try_lock().await;
         assert_eq!(next.unwrap().unlock().await.unwrap(), Unlocked::Freed);
@@ -43,12 +47,14 @@ async fn an_exit_after_releasing_costs_nothing() {
     for orders in [&["close", "exit"][..], &["leave"]] {
         for _ in 0..3 {
             let mut worker = Worker::start(&redis.server().url(), redis.layout);
-            locked(&mut worker, "flushed", HOUR).await;
+            lock_in(&mut worker, "flushed", HOUR).await;
+
             for order in orders {
                 worker.send(order);
             }
             let status = worker.0.wait(SOON).await.unwrap();
             assert!(status.success(), "{status}");
+
             let next = mutex.try_lock().await;
             let next = next.unwrap_or_else(|error| panic!("freed before the end by {orders:?}: {error}"));
             assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
@@ -62,12 +68,14 @@ async fn killed_holders_cost_at_most_a_lease(layout: Layout) {
     let mutex = redis
         .mutex(&redis.direct().await, "killed")
         .lease(Lease::renewed(Duration::from_secs(20)));
+
     let mut last = None;
     for _ in 0..3 {
         let mut worker = Worker::start(&redis.server().url(), layout);
-        locked(&mut worker, "killed", LEASE).await;
+        lock_in(&mut worker, "killed", LEASE).await;
         let waiter = mutex.clone();
         let waiting = spawn(async move { waiter.lock().await });
+
         worker.0.kill().unwrap();
         let killed = Instant::now();
         let next = soon("the lock of a killed process", waiting).await.unwrap().unwrap();
@@ -76,10 +84,12 @@ async fn killed_holders_cost_at_most_a_lease(layout: Layout) {
             "{:?}",
             killed.elapsed()
         );
+
         assert!(last < Some(next.token()));
         last = Some(next.token());
         assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
     }
+
     redis.wait_until_empty().await;
 }
 
@@ -89,6 +99,7 @@ async fn a_forked_child_holds_nothing() {
     let mut worker = Worker::start(&redis.server().url(), redis.layout);
     let held = worker.ask("lock forked 3600000").await;
     let owner = held.split(' ').nth(1).unwrap().to_owned();
+
     // The child reports the guard's state, re-entry, unlock, and whether a new lock gets a new owner id.
     let seen = worker.ask("fork other").await;
     assert_eq!(
@@ -100,5 +111,6 @@ async fn a_forked_child_holds_nothing() {
         Some(owner.as_str()),
         "the child frees nothing of its parent's"
     );
+
     worker.send("exit");
 }

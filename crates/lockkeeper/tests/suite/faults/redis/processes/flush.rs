@@ -37,6 +37,7 @@ async fn the_end_of_a_thread_waits_for_the_timeout_at_most() {
 #[test(timed = [true, false])]
 async fn the_last_keeper_waits_for_the_release_of_another_thread(is_in_runtime: bool) {
     let (_redis, keeper, guard) = stuck(ms(300)).await;
+
     let began = Instant::now();
     drop(guard);
     let main = thread::spawn(move || {
@@ -47,9 +48,11 @@ async fn the_last_keeper_waits_for_the_release_of_another_thread(is_in_runtime: 
         }
     });
     main.join().unwrap();
+
     assert!((ms(300)..SOON).contains(&began.elapsed()));
 }
 
+/// One node fails while the lock is held. It is either frozen, so that its connections stay open, or killed.
 #[test(timed = [true, false])]
 async fn the_end_of_a_thread_does_not_wait_for_a_failed_node_of_a_quorum(is_frozen: bool) {
     let redis = ProxiedRedis::quorum(3, Layout::Redisson);
@@ -83,6 +86,7 @@ async fn nothing_waits_without_a_release_or_after_closing() {
 #[test(timed = [true, false], multi_thread)]
 async fn a_thread_that_runs_tasks_does_not_wait(is_task: bool) {
     let (redis, keeper, guard) = stuck(LONG_TIMEOUT).await;
+
     let began = Instant::now();
     let dropping = async move { drop((guard, keeper)) };
     if is_task {
@@ -91,6 +95,7 @@ async fn a_thread_that_runs_tasks_does_not_wait(is_task: bool) {
         dropping.await;
     }
     assert_in_time!(began.elapsed() < SOON);
+
     redis.server().thaw();
     wait_for("the release", async || !redis.is_locked("a").await).await;
 }
@@ -100,8 +105,10 @@ async fn a_forked_child_does_not_wait_for_the_release_of_its_parent() {
     let redis = ProxiedRedis::new(Layout::Redisson);
     let mut worker = Worker(start("forking", &[redis.server().url()]));
     assert_eq!(worker.answer().await, "locked");
+
     redis.server().freeze();
     assert_eq!(worker.ask("fork").await, "dropped the keeper");
+
     // The test cannot wait for a process that it has not started, but the child's exit closes the output.
     let end = worker.0.next_line(SOON).await.unwrap_err();
     assert_eq!(end.kind(), ErrorKind::UnexpectedEof, "{end}");
@@ -115,6 +122,7 @@ async fn the_timeout_of_a_resignation_starts_after_the_margin() {
     let candidacy = keeper.election("a").margin(ms(1_000)).stand().unwrap();
     wait_for("the term", async || candidacy.is_leader()).await;
     let _view_of_running_work = candidacy.hold().unwrap();
+
     time_to_end(candidacy);
     assert_eq!(keeper.election("a").leader().await.unwrap(), None);
 }
@@ -127,6 +135,7 @@ async fn the_end_of_a_thread_waits_for_the_release_of_a_lost_hold() {
     let guard = keeper.mutex("a").max_hold(ms(500)).lock().await.unwrap();
     let _view_of_running_work = guard.view();
     guard.lost().await;
+
     time_to_end(guard);
     assert!(!redis.is_locked("a").await);
 }

@@ -19,16 +19,19 @@ async fn a_frozen_holder_finds_its_hold_lost_and_its_write_refused(layout: Layou
         .mutex(&redis.direct().await, "frozen")
         .lease(Lease::renewed(Duration::from_secs(30)));
     let mut worker = Worker::start(&redis.server().url(), layout);
+
     for round in 1..=3 {
         let held = worker.ask(&format!("lock frozen {}", lease.as_millis())).await;
         let token: u64 = held.split(' ').next().unwrap().parse().unwrap();
         assert_eq!(worker.ask(&format!("write {address} {round}")).await, "Ok(())");
+
         worker.0.freeze();
         // Send the commands while it is frozen, so that it checks its state first on resuming.
         worker.send("state");
         worker.send(&format!("write {address} -1"));
         worker.send("lost");
         worker.send("unlock");
+
         let next = soon("the next holder", mutex.lock()).await.unwrap();
         tokio::time::sleep(lease).await;
         assert!(next.token().get() > token);
@@ -36,6 +39,7 @@ async fn a_frozen_holder_finds_its_hold_lost_and_its_write_refused(layout: Layou
             .register()
             .write_guarded(next.token().get(), round)
             .expect("the present holder's write");
+
         worker.0.thaw();
         let state = worker.answer().await;
         let reason = &state["Lost(".len()..state.len() - 1];
@@ -44,10 +48,12 @@ async fn a_frozen_holder_finds_its_hold_lost_and_its_write_refused(layout: Layou
             reason == "DeadlinePassed" || reason.starts_with("RenewalFailed"),
             "{state}"
         );
+
         assert!(worker.answer().await.contains("Stale"), "a late write is refused");
         assert_eq!(worker.answer().await, reason);
         let unlocked = format!(r#"Err(Lost {{ name: "frozen", reason: {reason} }})"#);
         assert_eq!(worker.answer().await, unlocked);
+
         assert_eq!(next.state(), HoldState::Held, "its late unlock changes nothing");
         assert_eq!(redis.holder("frozen").await.as_deref(), Some(next.owner()));
         assert_eq!(register.register().read().value, round);

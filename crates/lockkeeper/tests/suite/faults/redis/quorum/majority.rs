@@ -12,18 +12,20 @@ use crate::fixture::{ProxiedRedis, SOON, ms, soon, spawn};
 async fn one_holder_on_all_nodes_and_nothing_left_afterwards(redis: ProxiedRedis) {
     let first = redis.behind_proxy().await;
     let second = redis.behind_proxy().await;
+
     let guard = redis.mutex(&first, "a").lock().await.unwrap();
     redis.wait_for_copies("a", redis.servers.len()).await;
     for node in 0..redis.servers.len() {
         let ttl = redis.ttl_on(node, "a").await;
         assert!((1..=30_000).contains(&ttl), "node {node}: {ttl}");
     }
-    assert!(matches!(
-        redis.mutex(&second, "a").try_lock().await,
-        Err(Error::Busy { time_left: Some(_), .. })
-    ));
+
+    let busy = redis.mutex(&second, "a").try_lock().await;
+    assert!(matches!(busy, Err(Error::Busy { time_left: Some(_), .. })));
+
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     redis.wait_for_copies("a", 0).await;
+
     let guard = redis.mutex(&second, "a").try_lock().await.unwrap();
     drop(guard);
     redis.wait_for_copies("a", 0).await;
@@ -35,6 +37,7 @@ async fn tokens_rise_whichever_majority_grants(redis: ProxiedRedis) {
     let nodes = redis.servers.len();
     let minority = nodes / 2;
     let mut last = 0;
+
     for round in 0..12 {
         // One node's token is far ahead. A different minority is away each round, so the majorities differ.
         if last > 0 && round % 4 == 0 {
@@ -44,14 +47,20 @@ async fn tokens_rise_whichever_majority_grants(redis: ProxiedRedis) {
         let away: Vec<_> = (0..minority)
             .map(|step| redis.proxies[(round + step) % nodes].on(acquires("a")).hold_requests())
             .collect();
+
         let guard = soon("a grant", redis.mutex(&keepers[round % 2], "a").lock())
             .await
             .unwrap();
         let token = guard.token().get();
         assert!(token > last, "round {round}: token {token} after {last}");
         last = token;
-        away.iter().for_each(lockkeeper_testkit::Rule::remove);
-        redis.proxies.iter().for_each(lockkeeper_testkit::Proxy::clear);
+
+        for rule in &away {
+            rule.remove();
+        }
+        for proxy in &redis.proxies {
+            proxy.clear();
+        }
         guard.unlock().await.unwrap();
         redis.wait_for_copies("a", 0).await;
     }
@@ -62,6 +71,7 @@ async fn a_waiter_is_woken_by_a_release() {
     let redis = ProxiedRedis::from(THREE);
     let first = redis.behind_proxy().await;
     let second = redis.behind_proxy().await;
+
     for _ in 0..5 {
         let guard = redis.mutex(&first, "a").lock().await.unwrap();
         let mutex = redis.mutex(&second, "a");
@@ -75,10 +85,12 @@ async fn a_waiter_is_woken_by_a_release() {
             listening > redis.servers.len() / 2
         })
         .await;
+
         guard.unlock().await.unwrap();
         let guard = soon("the waiter", waiting).await.unwrap().unwrap();
         guard.unlock().await.unwrap();
     }
+
     redis.wait_for_copies("a", 0).await;
 }
 
@@ -88,23 +100,27 @@ async fn a_failed_write_is_reported_by_each_node() {
     let keeper = redis.behind_proxy().await;
     let held = keeper.mutex("held").lock().await.unwrap();
     redis.wait_for_copies("held", 3).await;
+
     for server in &redis.servers[..2] {
         let _: () = server.query(cmd("CONFIG").arg("SET").arg("maxmemory").arg(1)).await;
     }
+
     let error = keeper.mutex("a").try_lock().await.unwrap_err();
     assert!(
         !error.is_unreachable() && !error.is_busy() && !error.is_retryable(),
         "{error:?}"
     );
+
     let Error::NoQuorum { nodes, .. } = &error else {
         panic!("{error:?}")
     };
-    let full = |said: &NodeOutcome| matches!(said, NodeOutcome::Refused(lockkeeper::Refusal::OutOfMemory, _));
+    let full = |outcome: &NodeOutcome| matches!(outcome, NodeOutcome::Refused(lockkeeper::Refusal::OutOfMemory, _));
     assert_eq!(nodes.iter().filter(|node| full(&node.outcome)).count(), 2, "{nodes:?}");
     for (node, proxy) in nodes.iter().zip(&redis.proxies) {
         assert_eq!(node.address, proxy.address().to_string());
         assert!(error.to_string().contains(&node.address));
     }
+
     redis.wait_for_copies("a", 0).await;
     // Existing holds can still be extended and released.
     held.extend(ms(40_000)).await.unwrap();

@@ -15,6 +15,7 @@ async fn a_dead_minority_costs_nothing() {
     let redis = ProxiedRedis::from(THREE);
     let keeper = redis.behind_proxy().await;
     redis.servers[0].kill();
+
     for turn in 0..20 {
         let guard = soon("a grant", redis.mutex(&keeper, "a").lock()).await.unwrap();
         if turn % 10 == 0 {
@@ -26,6 +27,7 @@ async fn a_dead_minority_costs_nothing() {
             "turn {turn}"
         );
     }
+
     redis.wait_for_copies("a", 0).await;
 }
 
@@ -36,8 +38,10 @@ async fn lost_answers_are_no_second_hold(redis: ProxiedRedis) {
     for proxy in &redis.proxies[..=redis.servers.len() / 2] {
         proxy.on(acquires("a")).swallow_reply_then_reset();
     }
+
     let guard = soon("a grant", redis.mutex(&keepers[0], "a").lock()).await.unwrap();
     redis.wait_for_copies("a", redis.servers.len()).await;
+
     let found = keepers[1].inspect("a").await.unwrap();
     for node in &found.nodes {
         let holders = node.holders.as_ref().unwrap();
@@ -45,13 +49,10 @@ async fn lost_answers_are_no_second_hold(redis: ProxiedRedis) {
         assert_eq!(holders[0].holds, 1, "{}", node.address);
         assert_eq!(holders[0].owner, guard.owner());
     }
+
     guard.unlock().await.unwrap();
-    soon("the next", redis.mutex(&keepers[1], "a").lock())
-        .await
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
+    let next = soon("the next", redis.mutex(&keepers[1], "a").lock()).await.unwrap();
+    next.unlock().await.unwrap();
     redis.wait_for_copies("a", 0).await;
 }
 
@@ -63,6 +64,7 @@ async fn a_request_still_unsent_at_the_decision_is_revoked_too() {
     let second = redis.behind_proxy().await;
     let guard = redis.mutex(&first, "a").lease(LONG).lock().await.unwrap();
     redis.wait_for_copies("a", redis.servers.len()).await;
+
     // Stall new connections to this node.
     let away = redis.proxies[0].on(Matcher::any()).hold_requests();
     redis.proxies[0].reset_all();
@@ -73,11 +75,13 @@ async fn a_request_still_unsent_at_the_decision_is_revoked_too() {
             .unwrap();
         other.unlock().await.unwrap();
     }
+
     let busy = soon("a busy reply", redis.mutex(&second, "a").lease(LONG).try_lock()).await;
     assert!(busy.unwrap_err().is_busy());
     guard.unlock().await.unwrap();
     away.fired().await;
     away.release();
+
     // Once this later request has arrived on the same connection, the earlier ones have too.
     let marker = redis.mutex(&second, "marker").lease(LONG).lock().await.unwrap();
     redis.wait_for_copies("marker", redis.servers.len()).await;
@@ -93,8 +97,11 @@ async fn closing_does_not_wait_for_a_node_that_was_never_reached() {
     let keeper = Keeper::connect(&redis.url()).await.unwrap();
     let guard = redis.mutex(&keeper, "a").lock().await.unwrap();
     guard.unlock().await.unwrap();
+
     let report = keeper.close().await;
-    assert!(report.unconfirmed.is_empty() && !report.timed_out, "{report:?}");
+    assert!(report.unconfirmed.is_empty(), "{report:?}");
+    assert!(!report.timed_out, "{report:?}");
+
     redis.servers[2].thaw();
     redis.wait_for_copies("a", 0).await;
 }

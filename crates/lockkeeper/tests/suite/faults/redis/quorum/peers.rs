@@ -36,6 +36,7 @@ impl Redlock {
             set.query_async::<Option<String>>(&mut node).await.unwrap().is_some()
         }))
         .await;
+
         let count = granted.iter().filter(|granted| **granted).count();
         if count > self.nodes.len() / 2 {
             return true;
@@ -69,15 +70,18 @@ async fn each_keeps_the_other_out(nodes: usize) {
     let redis = ProxiedRedis::quorum(nodes, Layout::Plain);
     let keeper = redis.behind_proxy().await;
     let peer = Redlock::new(&redis).await;
+
     let guard = redis.mutex(&keeper, "a").lock().await.unwrap();
     redis.wait_for_copies("a", nodes).await;
     assert!(!peer.try_lock("a").await);
     guard.unlock().await.unwrap();
     redis.wait_for_copies("a", 0).await;
+
     assert!(peer.try_lock("a").await);
     let busy = redis.mutex(&keeper, "a").try_lock().await;
     assert!(matches!(busy, Err(Error::Busy { time_left: Some(_), .. })), "{busy:?}");
     assert_eq!(keeper.inspect("a").await.unwrap().holders[0].owner, peer.value);
+
     assert_eq!(peer.unlock("a").await, nodes);
     let guard = soon("a lock that nobody signals", redis.mutex(&keeper, "a").lock())
         .await
@@ -85,37 +89,43 @@ async fn each_keeps_the_other_out(nodes: usize) {
     guard.unlock().await.unwrap();
 }
 
+/// Loses an increment if two tasks run it at once.
+async fn increment_slowly(counter: &AtomicU64) {
+    let seen = counter.load(Ordering::SeqCst);
+    tokio::task::yield_now().await;
+    counter.store(seen + 1, Ordering::SeqCst);
+}
+
 #[test(stores, multi_thread)]
 async fn both_take_turns_and_never_meet() {
     const TURNS: u64 = 10;
     let redis = ProxiedRedis::quorum(3, Layout::Plain);
     let counter = Arc::new(AtomicU64::new(0));
+
     let mut tasks = Vec::new();
     for _ in 0..2 {
         let peer = Redlock::new(&redis).await;
-        let seen_by_peer = Arc::clone(&counter);
+        let counter_of_peer = Arc::clone(&counter);
         tasks.push(spawn(async move {
             for _ in 0..TURNS {
                 peer.lock("a").await;
-                let seen = seen_by_peer.load(Ordering::SeqCst);
-                tokio::task::yield_now().await;
-                seen_by_peer.store(seen + 1, Ordering::SeqCst);
+                increment_slowly(&counter_of_peer).await;
                 assert!(peer.unlock("a").await >= 2);
             }
         }));
+
         let keeper = redis.behind_proxy().await;
         let mutex = redis.mutex(&keeper, "a").max_wait(ms(60_000));
         let counter = Arc::clone(&counter);
         tasks.push(spawn(async move {
             for _ in 0..TURNS {
                 let guard = mutex.lock().await.unwrap();
-                let seen = counter.load(Ordering::SeqCst);
-                tokio::task::yield_now().await;
-                counter.store(seen + 1, Ordering::SeqCst);
+                increment_slowly(&counter).await;
                 guard.unlock().await.unwrap();
             }
         }));
     }
+
     for task in tasks {
         task.await.unwrap();
     }

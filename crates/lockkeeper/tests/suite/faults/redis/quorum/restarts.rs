@@ -13,10 +13,13 @@ async fn a_node_that_restarted_empty_is_not_counted_within_the_lease() {
     let second = Keeper::connect(&redis.forgetful_url()).await.unwrap();
     let guard = first.mutex("a").lease(Lease::fixed(HOUR)).lock().await.unwrap();
     redis.wait_for_copies("a", 3).await;
+
+    // Node 2 loses the lock without a restart, and node 1 with one.
     redis.remove(2, "a").await;
     redis.servers[1].restart_empty();
     // Only the node that has forgotten the lock could complete a majority.
     redis.servers[0].kill();
+
     let mutex = second.mutex("a").lease(Lease::fixed(HOUR));
     let counts_in = wait_until("a node that abstains", SOON, async || match mutex.try_lock().await {
         Err(Error::NoQuorum { nodes, .. }) => match nodes[1].outcome {
@@ -46,6 +49,7 @@ async fn a_renewed_hold_outlives_a_rolling_restart() {
     let first = Keeper::connect(&redis.forgetful_url()).await.unwrap();
     let second = Keeper::connect(&redis.forgetful_url()).await.unwrap();
     let lease = Lease::renewed(ms(1_500));
+
     let guard = soon("nodes that count", async {
         loop {
             if let Ok(guard) = redis.mutex(&first, "a").lease(lease).try_lock().await {
@@ -56,6 +60,7 @@ async fn a_renewed_hold_outlives_a_rolling_restart() {
     })
     .await;
     redis.wait_for_copies("a", 3).await;
+
     let mutex = redis.mutex(&second, "a").lease(lease);
     let rival = spawn(async move {
         loop {
@@ -65,6 +70,7 @@ async fn a_renewed_hold_outlives_a_rolling_restart() {
             tokio::time::sleep(ms(2)).await;
         }
     });
+
     for node in 0..3 {
         redis.servers[node].restart_empty();
         wait_until("the record on the node that restarted", SOON, async || {
@@ -75,9 +81,11 @@ async fn a_renewed_hold_outlives_a_rolling_restart() {
             })
         })
         .await;
+
         assert!(!matches!(guard.state(), HoldState::Lost(_)), "node {node}");
         assert!(!rival.is_finished(), "two holders at once");
     }
+
     // The connection to the last node may still be the broken one.
     let unlocked = guard.unlock().await;
     assert!(
@@ -98,17 +106,19 @@ async fn a_node_that_does_not_report_its_uptime_does_not_count() {
     let servers: Vec<_> = (0..3).map(|_| server()).collect();
     let hosts: Vec<_> = servers.iter().map(|server| server.address().to_string()).collect();
     let url = format!("quorum://app:hunter2@{}?quarantine=1ms", hosts.join(","));
+
     let keeper = Keeper::connect(&url).await.unwrap();
     let error = keeper.mutex("a").try_lock().await.unwrap_err();
     let Error::NoQuorum { nodes, .. } = &error else {
         panic!("{error:?}")
     };
-    let refused = |said: &NodeOutcome| matches!(said, NodeOutcome::Refused(Refusal::Permission, _));
+    let refused = |outcome: &NodeOutcome| matches!(outcome, NodeOutcome::Refused(Refusal::Permission, _));
     assert!(
         nodes.iter().filter(|node| refused(&node.outcome)).count() >= 2,
         "{nodes:?}"
     );
     assert!(!format!("{error} {error:?}").contains("hunter2"));
+
     let keeper = Keeper::connect(&format!("{url}&durable=true")).await.unwrap();
     keeper.mutex("a").try_lock().await.unwrap().unlock().await.unwrap();
 }

@@ -7,11 +7,18 @@ use redis::cmd;
 use super::{THREE, up_for_a_day};
 use crate::fixture::{ProxiedRedis, SOON, assert_unreachable, soon};
 
+fn assert_unsupported<T: std::fmt::Debug>(outcome: Result<T, Error>) {
+    let error = outcome.unwrap_err();
+    assert!(matches!(error, Error::Unsupported { .. }), "{error:?}");
+    assert!(error.to_string().contains("or one server"), "{error}");
+}
+
 #[test(stores, multi_thread)]
 async fn unsupported_objects_are_rejected_before_anything_is_sent() {
     let redis = ProxiedRedis::from(THREE);
     let keeper = redis.behind_proxy().await;
     let sent = keeper.round_trips();
+
     for mutex in [keeper.fair_mutex("a"), keeper.redisson_fenced_mutex("a")] {
         let error = mutex.lock().await.unwrap_err();
         assert!(matches!(error, Error::Unsupported { .. }), "{error:?}");
@@ -20,36 +27,30 @@ async fn unsupported_objects_are_rejected_before_anything_is_sent() {
     }
     let error = keeper.fair_mutex("a").lock().await.unwrap_err().to_string();
     assert!(error.contains("would have to be the same"), "{error}");
+
     let latch = keeper.latch("a");
     assert!(matches!(latch.try_set_count(3).await, Err(Error::Unsupported { .. })));
     assert!(matches!(latch.count().await, Err(Error::Unsupported { .. })));
-    fn rejected<T: std::fmt::Debug>(outcome: Result<T, Error>) {
-        let error = outcome.unwrap_err();
-        assert!(matches!(error, Error::Unsupported { .. }), "{error:?}");
-        assert!(error.to_string().contains("or one server"), "{error}");
-    }
-    rejected(keeper.semaphore("a").try_acquire().await);
-    rejected(keeper.counting_semaphore("a").try_acquire().await);
-    rejected(keeper.rwlock("a").try_read().await);
-    rejected(keeper.rwlock("a").try_write().await);
-    rejected(keeper.election("a").try_campaign().await);
-    rejected(keeper.latch("a").count().await);
-    rejected(keeper.barrier("a", 2).waiting().await);
-    rejected(keeper.barrier("a", 2).wait().await);
+
+    assert_unsupported(keeper.semaphore("a").try_acquire().await);
+    assert_unsupported(keeper.counting_semaphore("a").try_acquire().await);
+    assert_unsupported(keeper.rwlock("a").try_read().await);
+    assert_unsupported(keeper.rwlock("a").try_write().await);
+    assert_unsupported(keeper.election("a").try_campaign().await);
+    assert_unsupported(keeper.latch("a").count().await);
+    assert_unsupported(keeper.barrier("a", 2).waiting().await);
+    assert_unsupported(keeper.barrier("a", 2).wait().await);
+
     assert_eq!(keeper.round_trips(), sent);
-    assert!(
-        redis.servers[0]
-            .keys()
-            .await
-            .iter()
-            .all(|key| !key.contains('a') || key.contains("warm"))
-    );
+    let keys = redis.servers[0].keys().await;
+    assert!(keys.iter().all(|key| !key.contains('a') || key.contains("warm")));
 }
 
 #[test(stores, multi_thread)]
 async fn nodes_that_make_no_majority_are_rejected() {
     let redis = ProxiedRedis::quorum(3, lockkeeper::Layout::Redisson);
     let node = |index: usize| redis.proxies[index].url();
+
     for (nodes, fault) in [
         (vec![], "odd number"),
         (vec![node(0)], "odd number"),
@@ -59,6 +60,7 @@ async fn nodes_that_make_no_majority_are_rejected() {
         let rejected = Keeper::connect(&format!("quorum:{}", nodes.join(" "))).await;
         lockkeeper_testkit::assert_invalid(rejected, fault);
     }
+
     let durable = [0, 1, 2].map(|index| node(index) + "?durable=true");
     let keeper = Keeper::connect(&format!("quorum:{}", durable.join(" "))).await.unwrap();
     keeper.mutex("a").lock().await.unwrap().unlock().await.unwrap();
@@ -73,12 +75,15 @@ async fn a_server_by_two_addresses_has_one_vote() {
         redis.servers[1].url(),
         redis.proxies[1].url() + "?quarantine=1ms",
     ];
+
     redis.proxies[1].refuse_connections();
     let keeper = Keeper::connect(&format!("quorum:{}", nodes.join(" "))).await.unwrap();
     let mutex = keeper.mutex("a");
     mutex.lock().await.unwrap().unlock().await.unwrap();
+
     redis.proxies[1].accept_connections();
     redis.servers[0].kill();
+
     wait_until("the second address to be met", SOON, async || {
         let error = mutex.try_lock().await.unwrap_err();
         let Error::NoQuorum { nodes, .. } = &error else {
@@ -103,6 +108,7 @@ async fn credentials_and_the_database_apply_to_all_nodes() {
         .collect();
     let hosts: Vec<_> = servers.iter().map(|server| server.address().to_string()).collect();
     let url = |password: &str| format!("quorum://:{password}@{}/3?durable=true", hosts.join(","));
+
     let keeper = Keeper::connect(&url("canary-hunter2")).await.unwrap();
     let _guard = keeper.mutex("a").lock().await.unwrap();
     wait_until("records in database 3", SOON, async || {
@@ -115,13 +121,15 @@ async fn credentials_and_the_database_apply_to_all_nodes() {
         count == 3
     })
     .await;
+
     let error = Keeper::connect(&url("canary-wrong")).await.unwrap_err();
     let shown = format!("{error} {error:?}");
     assert!(!shown.contains("canary"), "{shown}");
+
     let Error::NoQuorum { nodes, .. } = error else {
         panic!("{error:?}")
     };
-    let denied = |said: &NodeOutcome| matches!(said, NodeOutcome::Refused(lockkeeper::Refusal::Permission, _));
+    let denied = |outcome: &NodeOutcome| matches!(outcome, NodeOutcome::Refused(lockkeeper::Refusal::Permission, _));
     assert!(
         nodes.iter().filter(|node| denied(&node.outcome)).count() >= 2,
         "{nodes:?}"
@@ -132,9 +140,11 @@ async fn credentials_and_the_database_apply_to_all_nodes() {
 async fn connecting_needs_a_majority_and_no_more() {
     let redis = ProxiedRedis::quorum(3, lockkeeper::Layout::Redisson);
     redis.servers[1].kill();
+
     let keeper = Keeper::connect(&redis.url()).await.unwrap();
     let guard = soon("a majority", keeper.mutex("a").lock()).await.unwrap();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
+
     redis.servers[2].kill();
     assert_unreachable(&soon("an answer", Keeper::connect(&redis.url())).await.unwrap_err());
 }

@@ -12,6 +12,7 @@ async fn an_open_server_elsewhere_works_and_is_a_finding() {
     let url = format!("redis://127.1:{}", server.address().port());
     let keeper = Keeper::connect(&url).await.unwrap();
     drop(keeper.mutex("job").lock().await.unwrap());
+
     let report = Keeper::builder()
         .diagnose(&url, None)
         .await
@@ -35,10 +36,12 @@ async fn missing_credentials_are_rejected_on_request() {
         let error = Keeper::connect(&url).await.unwrap_err();
         assert_invalid(Err::<(), _>(&error), "require-auth is set");
         assert_eq!(Keeper::connect_lazy(&url).unwrap_err().to_string(), error.to_string());
+
         // The message has the cause, so a source would be printed twice.
         assert!(error.to_string().contains("require-auth"), "{error}");
         assert!(std::error::Error::source(&error).is_none());
     }
+
     let empty = Keeper::builder().credentials(|_| async { Ok(Credentials::password("")) });
     let error = empty
         .connect("redis://127.0.0.1:1?require-auth=true")

@@ -5,6 +5,7 @@ use std::time::Duration;
 use lockkeeper::{Error, Keeper};
 use lockkeeper_testkit::{RedisCluster, RedisFeature, wait_until};
 use redis::cmd;
+use tokio::task::JoinHandle;
 
 use crate::fixture::spawn;
 
@@ -28,6 +29,7 @@ async fn set_user(cluster: &RedisCluster, missing: Option<&str>) {
         let sign = if missing == Some(needed) { '-' } else { '+' };
         command.arg(format!("{sign}{needed}"));
     }
+
     for node in cluster.nodes() {
         let _: () = node.query(&command).await;
         let _: () = node.query(cmd("ACL").arg("LOG").arg("RESET")).await;
@@ -45,36 +47,45 @@ async fn refused(cluster: &RedisCluster) -> Vec<String> {
     refused
 }
 
+/// Waits until the waiter for "job" has subscribed or finished, or until any command was refused.
+async fn wait_for_listener<T>(cluster: &RedisCluster, waiter: &JoinHandle<T>) {
+    let channel = "redisson_lock__channel:{job}";
+    wait_until("a listener", SOON, async || {
+        let mut is_reached = waiter.is_finished();
+        for node in cluster.nodes() {
+            let (_, subscribers): (String, u64) = node.query(cmd("PUBSUB").arg("SHARDNUMSUB").arg(channel)).await;
+            is_reached |= subscribers > 0;
+        }
+        is_reached |= !refused(cluster).await.is_empty();
+        is_reached
+    })
+    .await;
+}
+
 /// Waits for one lock, then acquires another during a slot migration.
-async fn everything(cluster: &RedisCluster) -> Result<(), Error> {
+async fn use_every_permission(cluster: &RedisCluster) -> Result<(), Error> {
     let url = cluster.url().replace("://", "://app:hunter2@");
     let holder = Keeper::connect(&url).await?;
     let waiting = Keeper::connect(&url).await?;
     let wait = Duration::from_secs(3);
+
     let guard = holder.mutex("job").max_wait(wait).lock().await?;
     let next = spawn(async move { waiting.mutex("job").max_wait(wait).lock().await });
-    // Wait until the waiter has subscribed or finished.
-    let channel = "redisson_lock__channel:{job}";
-    let listens = wait_until("a listener", SOON, async || {
-        let mut received = next.is_finished();
-        for node in cluster.nodes() {
-            let counts: (String, u64) = node.query(cmd("PUBSUB").arg("SHARDNUMSUB").arg(channel)).await;
-            received |= counts.1 > 0;
-        }
-        received |= !refused(cluster).await.is_empty();
-        if received { Ok(()) } else { Err(()) }
-    });
-    listens.await;
+    wait_for_listener(cluster, &next).await;
+
     guard.unlock().await?;
     next.await.expect("no panic")?.unlock().await?;
 
     let slot = cluster.slot("moving").await;
-    let from = cluster.first_master_of(slot);
-    let (from, to) = (cluster.master(from), cluster.master(1 - from));
+    let shard = cluster.first_master_of(slot);
+    let from = cluster.master(shard);
+    let to = cluster.master(1 - shard);
     cluster.begin_move(slot, from, to).await;
+
     // Both nodes may refuse the script until the migration ends, because some of its keys do not exist.
     let moved = holder.mutex("moving").max_wait(Duration::from_millis(300)).lock().await;
     drop(moved);
+
     for node in [from, to] {
         let _: () = node.query(cmd("CLUSTER").arg("SETSLOT").arg(slot).arg("STABLE")).await;
     }
@@ -85,13 +96,15 @@ async fn everything(cluster: &RedisCluster) -> Result<(), Error> {
 async fn each_permission_for_a_cluster_is_needed() {
     RedisFeature::SubcommandRules.require();
     let cluster = RedisCluster::start(2, false).await;
+
     set_user(&cluster, None).await;
-    everything(&cluster).await.unwrap();
+    use_every_permission(&cluster).await.unwrap();
     assert_eq!(refused(&cluster).await, Vec::<String>::new());
+
     for missing in NEEDED {
         set_user(&cluster, Some(missing)).await;
         // Without some of these permissions the calls succeed, only more slowly.
-        let outcome = everything(&cluster).await;
+        let outcome = use_every_permission(&cluster).await;
         wait_until("a refusal", SOON, async || {
             let refused = refused(&cluster).await;
             if refused.iter().any(|command| command == missing) {

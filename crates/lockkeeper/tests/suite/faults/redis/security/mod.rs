@@ -22,7 +22,7 @@ fn uses_port(client: &ConnectedClient, port: &str) -> bool {
 }
 
 /// Asserts that the keeper is connected to each node, and only over TLS.
-async fn are_encrypted(nodes: impl Iterator<Item = &RedisServer>) {
+async fn assert_encrypted(nodes: impl Iterator<Item = &RedisServer>) {
     for node in nodes {
         let port = format!(":{}", node.tls_address().port());
         let clients = node.client_list().await;

@@ -18,7 +18,9 @@ async fn a_short_password_leaves_no_trace_in_a_refusal() {
         let result = async { Keeper::connect(&url).await?.mutex("a").try_lock().await }.await;
         result.unwrap_err().to_string()
     };
+
     assert_eq!(refusal("s").await, refusal("long-and-random").await);
+
     let wrong = refusal("long-and-wrong").await;
     assert!(wrong.contains("the login failed: WRONGPASS"), "{wrong}");
     assert!(wrong.contains("check the user and the password"), "{wrong}");
@@ -37,6 +39,7 @@ async fn a_login_works_without_the_default_user_or_names_the_remedy() {
             .await
             .map(drop)
     };
+
     if let Err(error) = connect("off -@all").await {
         assert!(error.to_string().contains("+hello to the user default"), "{error}");
         connect("off -@all +hello").await.unwrap();
@@ -58,6 +61,7 @@ async fn a_reply_that_quotes_the_login_is_not_shown() {
         "redis://app:can%27ary@{}?{LONG_CONNECT}",
         listener.local_addr().unwrap()
     );
+
     let quote = async {
         let (mut stream, _) = listener.accept().await.unwrap();
         stream.read_u8().await.unwrap();
@@ -66,6 +70,7 @@ async fn a_reply_that_quotes_the_login_is_not_shown() {
         stream.write_all(reply.as_bytes()).await.unwrap();
         drop(copy(&mut stream, &mut sink()).await);
     };
+
     let (result, ()) = tokio::join!(Keeper::connect(&url), quote);
     let error = result.unwrap_err();
     assert!(!format!("{error} {error:?}").contains("ary"), "{error}");

@@ -26,17 +26,19 @@ async fn load_scripts(url: &str) -> Vec<lockkeeper::redis::ScriptLoad> {
     Keeper::builder().load_scripts(url).await.unwrap().into_vec()
 }
 
-async fn evals(server: &RedisServer) -> u64 {
+/// How often clients have tried to send the text of a script.
+async fn scripts_sent(server: &RedisServer) -> u64 {
     let stats = server.command_stats().await;
-    let rejected = |name: &str| stats.get(name).map_or(0, |one| one.calls + one.rejected);
-    rejected("eval") + rejected("script|load")
+    let attempts = |name: &str| stats.get(name).map_or(0, |command| command.calls + command.rejected);
+    attempts("eval") + attempts("script|load")
 }
 
 #[test(wire)]
 async fn with_loaded_scripts_everything_works_without_sending_one() {
     let server = server();
     load_scripts(&server.url()).await[0].result.as_ref().unwrap();
-    let loaded = evals(&server).await;
+    let loaded = scripts_sent(&server).await;
+
     let clock = SteeredClock::running();
     let keeper = Keeper::builder()
         .clock(clock.clone())
@@ -44,6 +46,7 @@ async fn with_loaded_scripts_everything_works_without_sending_one() {
         .await
         .unwrap();
     let other = Keeper::connect(&url(&server)).await.unwrap();
+
     let lease = Lease::renewed(HOUR);
     let mutexes = [
         keeper.mutex("a"),
@@ -52,6 +55,7 @@ async fn with_loaded_scripts_everything_works_without_sending_one() {
         keeper.fair_mutex("d"),
         keeper.spin_mutex("e"),
     ];
+
     let guards = join_all(
         mutexes
             .iter()
@@ -60,6 +64,7 @@ async fn with_loaded_scripts_everything_works_without_sending_one() {
     .await;
     let shortest = || guards.iter().map(MutexGuard::remaining).min().unwrap();
     clock.wait_for_renewal(shortest).await;
+
     for (mutex, guard) in mutexes.iter().zip(guards) {
         assert!(mutex.try_lock().await.unwrap_err().is_busy());
         guard.unlock().await.unwrap();
@@ -67,6 +72,7 @@ async fn with_loaded_scripts_everything_works_without_sending_one() {
         assert!(keeper.force_unlock(stuck.name()).await.unwrap());
         assert!(stuck.unlock().await.unwrap_err().is_lost());
     }
+
     let guard = keeper.mutex("a").lock().await.unwrap();
     let waiting = spawn(async move { other.mutex("a").max_wait(LONG_TIMEOUT).lock().await });
     lockkeeper_testkit::wait_until("a subscriber", LONG_TIMEOUT, async || {
@@ -76,14 +82,16 @@ async fn with_loaded_scripts_everything_works_without_sending_one() {
     .await;
     guard.unlock().await.unwrap();
     drop(waiting.await.unwrap().unwrap());
+
     let latch = keeper.latch("latch");
     assert!(latch.try_set_count(1).await.unwrap());
     latch.count_down().await.unwrap();
     keeper.inspect("a").await.unwrap();
     drop(keeper.rwlock("rw").write().await.unwrap());
     drop(keeper.rwlock("rw").read().await.unwrap());
+
     keeper.close().await;
-    assert_eq!(evals(&server).await, loaded, "nothing but hashes was sent");
+    assert_eq!(scripts_sent(&server).await, loaded, "nothing but hashes was sent");
 }
 
 #[test(wire)]
@@ -91,6 +99,7 @@ async fn a_missing_script_error_names_the_remedy() {
     let server = server();
     let keeper = Keeper::connect(&url(&server)).await.unwrap();
     let error = keeper.mutex("a").max_wait(LONG_TIMEOUT).lock().await.unwrap_err();
+
     let text = format!("{error} {error:?}");
     let Error::Refused { refusal, effect, .. } = error else {
         panic!("{text}");
@@ -102,6 +111,7 @@ async fn a_missing_script_error_names_the_remedy() {
         "{text}"
     );
     assert!(!text.contains("hunter2"), "{text}");
+
     if RedisFeature::SubcommandRules.exists() {
         let stats = server.command_stats().await;
         assert_eq!(
@@ -133,6 +143,7 @@ async fn scripts_are_loaded_into_replicas_too() {
     let group = ReplicatedGroup::builder().start().await;
     let cluster = RedisCluster::start(2, true).await;
     let any = format!("redis+cluster://{}", cluster.replica(1).address());
+
     for (url, servers) in [
         (group.url(), group.nodes().iter().collect::<Vec<_>>()),
         (any, cluster.nodes().collect()),
@@ -140,12 +151,17 @@ async fn scripts_are_loaded_into_replicas_too() {
         let loaded = load_scripts(&url).await;
         assert_eq!(loaded.len(), servers.len(), "{loaded:?}");
         assert!(loaded.iter().all(|load| load.result.is_ok()), "{loaded:?}");
+
         for server in servers {
-            let hashes: Vec<String> = lockkeeper::redis::scripts().into_iter().map(|one| one.hash).collect();
-            let there: Vec<bool> = server.query(redis::cmd("SCRIPT").arg("EXISTS").arg(&hashes)).await;
-            assert!(there.into_iter().all(|there| there), "{}", server.address());
+            let hashes: Vec<String> = lockkeeper::redis::scripts()
+                .into_iter()
+                .map(|script| script.hash)
+                .collect();
+            let exist: Vec<bool> = server.query(redis::cmd("SCRIPT").arg("EXISTS").arg(&hashes)).await;
+            assert!(exist.into_iter().all(|exists| exists), "{}", server.address());
         }
     }
+
     // An unreachable replica is reported, and the other servers still get the scripts.
     cluster.replica(0).freeze();
     let loaded = load_scripts(&format!("{}?connect-timeout=1s", cluster.url())).await;

@@ -23,6 +23,7 @@ fn each_feature_compiles_only_its_own_provider() {
             .arg(format!("--features=etcd,zookeeper,{feature}"))
             .output()
             .unwrap();
+
         let tree = String::from_utf8(output.stdout).unwrap();
         let has = |name: &&str| tree.lines().any(|line| line.starts_with(&format!("{name} v")));
         assert!(has(&"rustls"), "{}", String::from_utf8_lossy(&output.stderr));
@@ -46,11 +47,13 @@ async fn installing_a_provider() {
     for url in &urls {
         assert!(Keeper::connect(url).await.unwrap_err().is_unreachable());
     }
+
     let useless = CryptoProvider {
         cipher_suites: Vec::new(),
         ..ring::default_provider()
     };
     useless.install_default().expect("the process has no provider yet");
+
     for url in &urls {
         let error = Keeper::connect(url).await.unwrap_err();
         assert_invalid(Err::<(), _>(&error), "provider");

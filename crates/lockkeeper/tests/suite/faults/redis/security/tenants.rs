@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use lockkeeper::{Error, Keeper};
 use lockkeeper_testkit::{RedisFeature, RedisServer, wait_until};
+use redis::aio::MultiplexedConnection;
 use redis::{Value, cmd};
 
 use crate::faults::redis::doctor::LONG_CONNECT;
@@ -21,28 +22,47 @@ async fn confine(server: &RedisServer, user: &str, prefix: &str) -> Result<Strin
         .remove(0)
         .acl_rule
         .unwrap();
-    let words = Vec::from_iter(rule.split(' '));
+
+    let words: Vec<_> = rule.split(' ').collect();
     let () = server
         .query(cmd("ACL").arg(("SETUSER", user, "on", ">secret", words)))
         .await;
     Ok(rule)
 }
 
-/// Either a prefix is rejected, or its user reaches nothing of the other tenant.
-#[test(wire = ["tenant1: tenant12:", "tenant2 tenant23:"], stores = ["a: a:b:", "c: {c:d}:", "e: {e}:", "{f}: f:", "lockkeeper_queue: a:", "redisson_sc: a:", "t?: t1:"])]
+async fn connect_without_timeouts(url: &str) -> MultiplexedConnection {
+    let client = redis::Client::open(url).unwrap();
+    let config = redis::AsyncConnectionConfig::new()
+        .set_connection_timeout(None)
+        .set_response_timeout(None);
+    client
+        .get_multiplexed_async_connection_with_config(&config)
+        .await
+        .unwrap()
+}
+
+/// Either a prefix is rejected, or its user reaches nothing of the other tenant. Each row has the two prefixes.
+#[test(
+    wire = ["tenant1: tenant12:", "tenant2 tenant23:"],
+    stores = ["a: a:b:", "c: {c:d}:", "e: {e}:", "{f}: f:", "lockkeeper_queue: a:", "redisson_sc: a:", "t?: t1:"]
+)]
 async fn a_tenant_reaches_no_key_or_channel_of_another(prefixes: &'static str) {
     let (own, other) = prefixes.split_once(' ').unwrap();
     let server = RedisServer::start();
-    let (own_rule, other_rule) = match tokio::try_join!(confine(&server, "own", own), confine(&server, "other", other))
-    {
-        Err(Error::Invalid { .. }) if !["tenant1: tenant12:", "e: {e}:", "{f}: f:"].contains(&prefixes) => return,
+    let rules = tokio::try_join!(confine(&server, "own", own), confine(&server, "other", other));
+    let may_be_rejected = !["tenant1: tenant12:", "e: {e}:", "{f}: f:"].contains(&prefixes);
+    let (own_rule, other_rule) = match rules {
+        Err(Error::Invalid { .. }) if may_be_rejected => return,
         rules => rules.unwrap(),
     };
+
+    // The other tenant holds and waits, which creates its keys and channels.
     let url = format!(
         "redis://other:secret@{}?prefix={other}&{LONG_CONNECT}",
         server.address()
     );
     let (holder, waiter) = tokio::try_join!(Keeper::connect(&url), Keeper::connect(&url)).unwrap();
+
     let mut guards = Vec::new();
     for name in ["job", "{job}:1"] {
         guards.push(holder.redisson_fenced_mutex(name).try_lock().await.unwrap());
@@ -52,6 +72,7 @@ async fn a_tenant_reaches_no_key_or_channel_of_another(prefixes: &'static str) {
     let permits = holder.semaphore("permits");
     permits.try_set_permits(1).await.unwrap();
     let _permit = permits.acquire().await.unwrap();
+
     let channels = wait_until("both waiters listen", Duration::from_secs(60), async || {
         let channels = server.pubsub_channels().await;
         if channels.len() >= 2 {
@@ -61,27 +82,25 @@ async fn a_tenant_reaches_no_key_or_channel_of_another(prefixes: &'static str) {
         }
     })
     .await;
+
     let mut keys: Vec<String> = server.query(cmd("KEYS").arg("*")).await;
     keys.retain(|key| !SHARED.iter().any(|start| key.starts_with(start)));
     assert!(keys.len() >= 8, "{keys:?}");
 
-    let intruder = redis::Client::open(format!("redis://own:secret@{}", server.address())).unwrap();
-    let config = redis::AsyncConnectionConfig::new()
-        .set_connection_timeout(None)
-        .set_response_timeout(None);
-    let mut intruder = intruder
-        .get_multiplexed_async_connection_with_config(&config)
-        .await
-        .unwrap();
+    let mut intruder = connect_without_timeouts(&format!("redis://own:secret@{}", server.address())).await;
+
     let deletions = keys.iter().map(|key| cmd("DEL").arg(key).take());
     let protected = channels.iter().filter(|_| RedisFeature::ChannelRules.exists());
-    for command in deletions.chain(protected.map(|channel| cmd("PUBLISH").arg(channel).arg(0).take())) {
+    let messages = protected.map(|channel| cmd("PUBLISH").arg(channel).arg(0).take());
+    for command in deletions.chain(messages) {
         let reply = command.query_async::<Value>(&mut intruder).await;
         assert!(reply.is_err_and(|error| error.code() == Some("NOPERM")), "{command:?}");
     }
-    // That includes the keys that exist only for a moment.
-    let shared = own_rule
+
+    // The rules have no other pattern in common, which also covers the keys that exist only for a moment.
+    let shared: Vec<_> = own_rule
         .split(' ')
-        .filter(|word| word.starts_with(['~', '&']) && other_rule.contains(word));
-    assert_eq!(Vec::from_iter(shared), SHARED.map(|start| format!("~{start}*")));
+        .filter(|word| word.starts_with(['~', '&']) && other_rule.contains(word))
+        .collect();
+    assert_eq!(shared, SHARED.map(|start| format!("~{start}*")));
 }

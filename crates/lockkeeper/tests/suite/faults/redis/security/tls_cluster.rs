@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Keeper, Lease, Unlocked};
 
-use super::are_encrypted;
+use super::assert_encrypted;
 use crate::faults::redis::cluster::{exists, name_on};
 use crate::fixture::clock::SteeredClock;
 use crate::fixture::{HOUR, spawn};
@@ -51,6 +51,7 @@ async fn locks_of_every_shard_are_held_waited_for_and_renewed_over_tls() {
     let clock = SteeredClock::running();
     let first = Keeper::builder().clock(clock.clone()).connect(&url).await.unwrap();
     let second = Keeper::connect(&url).await.unwrap();
+
     let mut held = Vec::new();
     for index in 0..3 {
         let name = name_on(&cluster, index).await;
@@ -60,6 +61,7 @@ async fn locks_of_every_shard_are_held_waited_for_and_renewed_over_tls() {
             let mutex = second.mutex(&name).max_wait(LONG_TIMEOUT);
             async move { mutex.lock().await }
         });
+
         let channel = format!("redisson_lock__channel:{{{name}}}");
         wait_until("a subscription in the shard", LONG_TIMEOUT, async || {
             let reported = cluster.channels_of(index).await;
@@ -72,9 +74,11 @@ async fn locks_of_every_shard_are_held_waited_for_and_renewed_over_tls() {
         .await;
         held.push((guard, waiting));
     }
+
     let shortest = || held.iter().map(|(guard, _)| guard.remaining()).min().unwrap();
     clock.wait_for_renewal(shortest).await;
-    are_encrypted(cluster.nodes()).await;
+    assert_encrypted(cluster.nodes()).await;
+
     for (guard, waiting) in held {
         guard.unlock().await.unwrap();
         waiting.await.unwrap().unwrap().unlock().await.unwrap();
@@ -90,9 +94,11 @@ async fn slots_that_move_and_masters_that_change_are_followed_over_tls() {
     let slot = cluster.slot(&name).await;
     let from = cluster.master(0);
     let to = cluster.master(1);
+
     let guard = keeper.mutex(&name).lock().await.unwrap();
     cluster.begin_move(slot, from, to).await;
     cluster.end_move(slot, from, to).await;
+
     guard.extend(LONG_TIMEOUT).await.unwrap();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 
@@ -104,7 +110,7 @@ async fn slots_that_move_and_masters_that_change_are_followed_over_tls() {
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert_eq!(guard.state(), HoldState::Held);
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
-    are_encrypted([cluster.master(1), cluster.replica(2)].into_iter()).await;
+    assert_encrypted([cluster.master(1), cluster.replica(2)].into_iter()).await;
 }
 
 #[test(stores, multi_thread)]
@@ -115,6 +121,7 @@ async fn nodes_are_verified_by_announced_or_configured_names() {
         node.config("cluster-announce-hostname", "localhost")
             .config("cluster-preferred-endpoint-type", "hostname")
     };
+
     // The certificate is not valid for 127.0.0.1, so the client must use the names from the slot map.
     let (cluster, tls) = start("localhost", false, announced).await;
     use_every_shard(
@@ -122,6 +129,7 @@ async fn nodes_are_verified_by_announced_or_configured_names() {
         &Keeper::connect(&url_of(&cluster, &tls, "localhost")).await.unwrap(),
     )
     .await;
+
     let (cluster, tls) = start("redis.internal", false, |node| node).await;
     let keeper = Keeper::connect(&(url_of(&cluster, &tls, "127.0.0.1") + "&tls-server-name=redis.internal"))
         .await
@@ -130,9 +138,8 @@ async fn nodes_are_verified_by_announced_or_configured_names() {
 
     let url = url_of(&cluster, &tls, "127.0.0.1");
     let error = Keeper::connect(&url).await.unwrap_err();
-    let fault = "wrong name";
     assert!(
-        matches!(&error, Error::Tls { fault: found, .. } if found.to_string() == fault),
+        matches!(&error, Error::Tls { fault, .. } if fault.to_string() == "wrong name"),
         "{error:?}"
     );
 }
@@ -143,6 +150,7 @@ async fn an_untrusted_cluster_connection_fails_without_plain_text_fallback() {
     let (cluster, tls) = start("127.0.0.1", false, |node| node).await;
     let url = cluster.tls_url("127.0.0.1");
     let ca = tls.authority.file().display();
+
     for (url, fault) in [
         (url.clone(), "unknown issuer"),
         (format!("{url}?tls-ca={ca}"), "client certificate"),
@@ -153,9 +161,11 @@ async fn an_untrusted_cluster_connection_fails_without_plain_text_fallback() {
             "{url}: {error:?}"
         );
     }
+
     let plain_ports = format!("{}?{}", cluster.url().replacen("redis", "rediss", 1), tls.parameters());
     let error = Keeper::connect(&plain_ports).await.unwrap_err();
     assert!(error.to_string().contains("for plain text"), "{error}");
+
     let error = Keeper::connect(&url.replacen("rediss", "redis", 1)).await.unwrap_err();
     assert!(
         error.is_unreachable() && error.to_string().contains("rediss://"),
@@ -170,5 +180,5 @@ async fn an_untrusted_cluster_connection_fails_without_plain_text_fallback() {
     );
     let keeper = Keeper::connect(&url).await.unwrap();
     use_every_shard(&cluster, &keeper).await;
-    are_encrypted(cluster.nodes()).await;
+    assert_encrypted(cluster.nodes()).await;
 }

@@ -6,24 +6,22 @@ use std::time::Duration;
 use lockkeeper::{Error, HoldState, Keeper, Lease, NodeOutcome, Unlocked};
 use redis::cmd;
 
-use super::are_encrypted;
+use super::assert_encrypted;
 use crate::fixture::clock::SteeredClock;
 use crate::fixture::{HOUR, spawn};
 
 const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn url(masters: &[RedisServer], parameters: &str) -> String {
-    let hosts: Vec<String> = masters.iter().map(|one| one.tls_address().to_string()).collect();
+    let hosts: Vec<String> = masters.iter().map(|master| master.tls_address().to_string()).collect();
     format!("rediss+quorum://{}?durable=true&{parameters}", hosts.join(","))
 }
 
 /// Three TLS masters that require client certificates.
 fn masters() -> ([RedisServer; 3], Certificates) {
     let tls = Certificates::new(&["127.0.0.1"]);
-    (
-        [(); 3].map(|()| RedisServer::builder().tls(&tls.server, &tls.authority).start()),
-        tls,
-    )
+    let masters = [(); 3].map(|()| RedisServer::builder().tls(&tls.server, &tls.authority).start());
+    (masters, tls)
 }
 
 #[test(stores, multi_thread)]
@@ -34,9 +32,11 @@ async fn a_quorum_acquires_subscribes_and_renews_over_tls() {
     let clock = SteeredClock::running();
     let first = Keeper::builder().clock(clock.clone()).connect(&url).await.unwrap();
     let second = Keeper::connect(&url).await.unwrap();
+
     let lease = Lease::renewed(HOUR);
     let guard = first.mutex("name").lease(lease).lock().await.unwrap();
     assert!(matches!(second.mutex("name").try_lock().await, Err(Error::Busy { .. })));
+
     let waiting = spawn({
         let mutex = second.mutex("name").max_wait(LONG_TIMEOUT);
         async move { mutex.lock().await }
@@ -48,9 +48,11 @@ async fn a_quorum_acquires_subscribes_and_renews_over_tls() {
         })
         .await;
     }
+
     clock.wait_for_renewal(|| guard.remaining()).await;
     assert_eq!(guard.state(), HoldState::Held);
-    are_encrypted(masters.iter()).await;
+    assert_encrypted(masters.iter()).await;
+
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     waiting.await.unwrap().unwrap().unlock().await.unwrap();
 }
@@ -61,6 +63,7 @@ async fn untrusted_masters_are_reported_one_by_one() {
     let (masters, tls) = masters();
     let stranger = Authority::new();
     let parameters = format!("{}&{}", stranger.parameter(), tls.client.parameters());
+
     let error = Keeper::connect(&url(&masters, &parameters)).await.unwrap_err();
     let Error::NoQuorum { nodes, .. } = &error else {
         panic!("{error:?}")

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use lockkeeper::{HoldState, Keeper, Lease, Unlocked};
 
-use super::are_encrypted;
+use super::assert_encrypted;
 use crate::fixture::LONG_TIMEOUT;
 
 #[test(long, multi_thread)]
@@ -16,6 +16,7 @@ async fn the_master_is_found_and_followed_over_tls() {
         .tls(&tls.server, &tls.authority)
         .start()
         .await;
+
     let parameters = tls.parameters();
     let keeper = Keeper::connect(&format!("{}?{parameters}", group.tls_url()))
         .await
@@ -26,7 +27,8 @@ async fn the_master_is_found_and_followed_over_tls() {
         .lock()
         .await
         .unwrap();
-    are_encrypted(group.nodes()[..1].iter()).await;
+
+    assert_encrypted(group.nodes()[..1].iter()).await;
     for sentinel in group.sentinels() {
         let port = format!(":{}", sentinel.tls_address().port());
         // Ignore this query's connection. The keeper's subscription and the other sentinels remain.
@@ -48,6 +50,7 @@ async fn the_master_is_found_and_followed_over_tls() {
         })
         .await;
     }
+
     group.nodes()[0].kill();
     let promoted = group.master_other_than(0).await;
     wait_until("the hold on the new master", LONG_TIMEOUT, async || {
@@ -57,6 +60,7 @@ async fn the_master_is_found_and_followed_over_tls() {
         }
     })
     .await;
-    are_encrypted(group.nodes()[promoted..=promoted].iter()).await;
+
+    assert_encrypted(group.nodes()[promoted..=promoted].iter()).await;
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }

@@ -27,9 +27,11 @@ async fn a_clock_that_is_put_forward_costs_the_hold_and_reports_it() {
     let server = RedisServer::builder().own_clock().start();
     let second = Keeper::connect(&server.url()).await.unwrap();
     let (guard, clock) = hold(&server.url()).await;
+
     server.set_clock(2 * HOUR_MS);
     let next = soon("the next holder", second.mutex("a").lock()).await.unwrap();
     assert!(next.token() > guard.token());
+
     clock.put_forward(HOUR / 3);
     assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
     next.unlock().await.unwrap();
@@ -42,12 +44,14 @@ async fn a_clock_that_is_put_back_lengthens_nothing_that_is_held() {
     let server = RedisServer::builder().own_clock().start();
     let second = Keeper::connect(&server.url()).await.unwrap();
     let (guard, clock) = hold(&server.url()).await;
+
     server.set_clock(-2 * HOUR_MS);
     clock.wait_for_renewal(|| guard.remaining()).await;
-    let left: i64 = server.query(cmd("PTTL").arg("a")).await;
-    assert!((1..=HOUR_MS + 100).contains(&left), "{left}");
+    let ttl: i64 = server.query(cmd("PTTL").arg("a")).await;
+    assert!((1..=HOUR_MS + 100).contains(&ttl), "{ttl}");
     assert_eq!(guard.state(), HoldState::Held);
     assert!(matches!(second.mutex("a").try_lock().await, Err(Error::Busy { .. })));
+
     let token = guard.token();
     guard.unlock().await.unwrap();
     assert!(second.mutex("a").lock().await.unwrap().token() > token);
@@ -55,7 +59,7 @@ async fn a_clock_that_is_put_back_lengthens_nothing_that_is_held() {
 
 /// Waits until the replica has had traffic from its master since its clock changed. Otherwise sentinels would consider
 /// it disconnected.
-async fn follows_its_clock(group: &ReplicatedGroup) {
+async fn wait_for_traffic_on_new_clock(group: &ReplicatedGroup) {
     let [master, replica] = group.nodes() else {
         panic!("one replica")
     };
@@ -63,6 +67,7 @@ async fn follows_its_clock(group: &ReplicatedGroup) {
         let micros = server.info_field("server", "server_time_usec").await;
         micros.parse::<i64>().unwrap() / 1_000_000
     };
+
     wait_until("a replica with another clock", SOON, async || {
         let apart = seconds(replica).await - seconds(master).await;
         master.query::<()>(cmd("SET").arg("marker").arg(apart)).await;
@@ -84,12 +89,15 @@ async fn a_new_master_with_another_clock_is_no_silent_loss() {
         let group = ReplicatedGroup::builder().replicas(1).own_clocks().start().await;
         let holder = keeper(&group).await;
         let other = keeper(&group).await;
+
         group.nodes()[1].set_clock(ahead);
         let guard = holder.mutex("a").lock().await.unwrap();
-        follows_its_clock(&group).await;
+        wait_for_traffic_on_new_clock(&group).await;
+
         group.nodes()[0].kill();
         group.master_other_than(0).await;
         let token = guard.token();
+
         if ahead > 0 {
             assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
         } else {
@@ -101,6 +109,7 @@ async fn a_new_master_with_another_clock_is_no_silent_loss() {
             assert!(matches!(other.mutex("a").try_lock().await, Err(Error::Busy { .. })));
             guard.unlock().await.unwrap();
         }
+
         let next = soon("the next holder", other.mutex("a").lock()).await.unwrap();
         assert!(next.token() > token, "{ahead}");
     }
@@ -115,9 +124,11 @@ async fn a_master_that_is_back_at_once_without_its_data_is_reported_as_a_loss() 
     for replica in [1, 2] {
         wait_until_replicated(&group, replica, "a").await;
     }
+
     group.nodes()[0].restart_empty();
     clock.put_forward(HOUR / 3);
     assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
+
     let next = soon("the next holder", other.mutex("a").lock()).await.unwrap();
     assert!(next.token() > guard.token());
     assert_eq!(group.named_master().await, Some(0), "nobody took over");

@@ -7,6 +7,7 @@ use redis::cmd;
 use crate::fixture::sentinel::{SOON, has, keeper_with, soon};
 use crate::fixture::{ms, spawn};
 
+/// A master and two replicas, whose links the test can cut.
 async fn cuttable() -> ReplicatedGroup {
     ReplicatedGroup::builder().sentinels(0).proxied_links().start().await
 }
@@ -18,6 +19,7 @@ async fn confirmed_by(group: &ReplicatedGroup, replicas: u32) -> Keeper {
         .unwrap()
 }
 
+/// `expected` is how many replicas have confirmed, and how many were wanted.
 fn is_unconfirmed(error: &Error, expected: (u32, u32)) -> bool {
     matches!(error, Error::Unconfirmed { confirmed, wanted, .. } if (*confirmed, *wanted) == expected)
 }
@@ -52,29 +54,36 @@ async fn the_first_call_reports_missing_replicas_too() {
 async fn too_few_confirmations_undo_the_grant() {
     let group = cuttable().await;
     let strict = confirmed_by(&group, 2).await;
-    let also = confirmed_by(&group, 2).await;
+    let also_strict = confirmed_by(&group, 2).await;
     let lax = confirmed_by(&group, 1).await;
     let before = strict.mutex("before").lock().await.unwrap();
+
     group.cut_link(1);
     let error = soon("a refusal", strict.mutex("name").try_lock()).await.unwrap_err();
     assert!(is_unconfirmed(&error, (1, 2)), "{error:?}");
     assert!(error.is_retryable() && !error.is_busy());
     wait_until("the undoing", SOON, async || !has(&group, 0, "name").await).await;
+
     // A waiting call fails at once too. Its wait is for the lock, not for replicas.
     let error = soon("a refusal", strict.mutex("name").max_wait(SOON).lock())
         .await
         .unwrap_err();
     assert!(is_unconfirmed(&error, (1, 2)), "{error:?}");
     wait_until("the undoing", SOON, async || !has(&group, 0, "name").await).await;
+
     // A keeper that needs one replica succeeds. Later callers get "busy", which needs no confirmation.
     let guard = soon("the lock", lax.mutex("name").lock()).await.unwrap();
-    let error = soon("a refusal", also.mutex("name").try_lock()).await.unwrap_err();
+    let error = soon("a refusal", also_strict.mutex("name").try_lock())
+        .await
+        .unwrap_err();
     assert!(matches!(error, Error::Busy { .. }), "{error:?}");
     guard.unlock().await.unwrap();
+
     // A release needs no confirmation.
     before.unlock().await.unwrap();
+
     group.restore_link(1).await;
-    for keeper in [&strict, &also] {
+    for keeper in [&strict, &also_strict] {
         let guard = soon("the lock", keeper.mutex("name").lock()).await.unwrap();
         guard.unlock().await.unwrap();
     }
@@ -86,11 +95,14 @@ async fn disconnected_replicas_count_as_missing() {
     let group = cuttable().await;
     let all = confirmed_by(&group, 2).await;
     let one = confirmed_by(&group, 1).await;
+
     group.nodes()[1].kill();
     let error = soon("a refusal", all.mutex("a").try_lock()).await.unwrap_err();
     assert!(is_unconfirmed(&error, (1, 2)), "{error:?}");
+
     let guard = soon("the lock", one.mutex("b").lock()).await.unwrap();
     guard.unlock().await.unwrap();
+
     group.nodes()[2].kill();
     for (keeper, wanted) in [(&all, 2), (&one, 1)] {
         let error = soon("a refusal", keeper.mutex("c").try_lock()).await.unwrap_err();
@@ -104,9 +116,12 @@ async fn disconnected_replicas_count_as_missing() {
 async fn a_replica_that_did_not_confirm_may_be_promoted() {
     let group = cuttable().await;
     let keeper = confirmed_by(&group, 1).await;
+
     group.cut_link(1);
     let guard = soon("the lock", keeper.mutex("name").lock()).await.unwrap();
-    assert!(has(&group, 2, "name").await && !has(&group, 1, "name").await);
+    assert!(has(&group, 2, "name").await);
+    assert!(!has(&group, 1, "name").await);
+
     group.nodes()[0].kill();
     group.nodes()[1]
         .query::<()>(cmd("REPLICAOF").arg("NO").arg("ONE"))
@@ -115,6 +130,7 @@ async fn a_replica_that_did_not_confirm_may_be_promoted() {
     let second = soon("the lock", other.mutex("name").lock()).await.unwrap();
     assert_eq!(guard.state(), HoldState::Held, "two holders");
     assert!(second.token() > guard.token(), "whom a resource can tell apart");
+
     // The replica that confirmed does have the lock.
     group.nodes()[2]
         .query::<()>(cmd("REPLICAOF").arg("NO").arg("ONE"))
@@ -131,6 +147,7 @@ async fn a_renewal_without_confirmation_does_not_count() {
     let keeper = confirmed_by(&group, 2).await;
     let lease = Lease::renewed(ms(6000));
     let guard = keeper.mutex("name").lease(lease).lock().await.unwrap();
+
     group.cut_link(2);
     soon("doubt", async {
         while guard.state() == HoldState::Held {
@@ -139,25 +156,26 @@ async fn a_renewal_without_confirmation_does_not_count() {
     })
     .await;
     assert_eq!(guard.state(), HoldState::Doubtful);
+
     group.restore_link(2).await;
     wait_until("a confirmed hold", SOON, async || match guard.state() {
         HoldState::Held => Ok(()),
         other => Err(other),
     })
     .await;
-    let error = async {
-        group.cut_link(2);
-        guard.extend(ms(6000)).await.unwrap_err()
-    };
-    assert!(is_unconfirmed(&soon("a refusal", error).await, (1, 2)));
-    assert!(matches!(
-        soon("the loss", guard.lost()).await,
-        LossReason::RenewalFailed(_)
-    ));
+
+    // This time the replica stays away.
+    group.cut_link(2);
+    let error = soon("a refusal", guard.extend(ms(6000))).await.unwrap_err();
+    assert!(is_unconfirmed(&error, (1, 2)));
+
+    let reason = soon("the loss", guard.lost()).await;
+    assert!(matches!(reason, LossReason::RenewalFailed(_)));
     assert!(
         has(&group, 0, "name").await,
         "on the master it was renewed all the same"
     );
+
     drop(guard);
     wait_until("the release", SOON, async || !has(&group, 0, "name").await).await;
 }
@@ -170,6 +188,7 @@ async fn waiting_for_replicas_blocks_no_other_traffic() {
         .await
         .unwrap();
     let held = keeper.mutex("held").lock().await.unwrap();
+
     group.cut_link(1);
     let first = keeper.mutex("first");
     let second = keeper.mutex("second");
@@ -179,6 +198,7 @@ async fn waiting_for_replicas_blocks_no_other_traffic() {
         clients.iter().filter(|client| client.command() == "wait").count() == 2
     })
     .await;
+
     // These must finish first. On a shared connection they would queue behind the two `WAIT`s.
     let others = async {
         held.unlock().await.unwrap();
@@ -189,6 +209,7 @@ async fn waiting_for_replicas_blocks_no_other_traffic() {
         () = others => {}
         ended = &mut waiting => panic!("behind the waiting: {ended:?}"),
     }
+
     let (first, second) = soon("two refusals", waiting).await.unwrap();
     assert!(is_unconfirmed(&first.unwrap_err(), (1, 2)));
     assert!(is_unconfirmed(&second.unwrap_err(), (1, 2)));
@@ -202,6 +223,7 @@ async fn a_grant_that_was_not_copied_is_lost_or_was_never_given() {
     let careless = keeper_with(&group, "").await;
     let careful = keeper_with(&group, "replicas=2").await;
     let kept = careful.mutex("kept").lock().await.unwrap();
+
     group.cut_link(1);
     group.cut_link(2);
     let guard = careless.mutex("careless").lock().await.unwrap();
@@ -209,13 +231,16 @@ async fn a_grant_that_was_not_copied_is_lost_or_was_never_given() {
         .await
         .unwrap_err();
     assert!(is_unconfirmed(&error, (0, 2)), "{error:?}");
+
     group.nodes()[0].kill();
     assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
     let promoted = group.master_other_than(0).await;
     assert!(has(&group, promoted, "kept").await);
+
     let taken = soon("the lock", careless.mutex("careless").lock()).await.unwrap();
     assert!(taken.token() > guard.token());
     taken.unlock().await.unwrap();
+
     // One replica was promoted, so only one of the two confirmations is possible.
     soon("a refusal", async {
         loop {
@@ -228,6 +253,7 @@ async fn a_grant_that_was_not_copied_is_lost_or_was_never_given() {
         }
     })
     .await;
+
     // The old master returns as the second replica.
     group.nodes()[0].restart_empty();
     let free = soon("the lock", async {
@@ -253,8 +279,10 @@ async fn inspection_reads_from_the_master() {
         .start()
         .await;
     let keeper = Keeper::connect(&group.url()).await.unwrap();
+
     group.cut_link(1);
     let guard = keeper.mutex("name").lock().await.unwrap();
+
     assert_eq!(keeper.inspect("name").await.unwrap().holders.len(), 1);
     assert!(!has(&group, 1, "name").await);
     assert_eq!(

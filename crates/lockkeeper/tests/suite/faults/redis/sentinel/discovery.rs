@@ -18,7 +18,12 @@ async fn the_master_is_found_by_url_and_by_builder() {
         .down_after(SOON)
         .start()
         .await;
-    let hosts: Vec<String> = group.sentinels().iter().map(|one| one.address().to_string()).collect();
+
+    let hosts: Vec<String> = group
+        .sentinels()
+        .iter()
+        .map(|sentinel| sentinel.address().to_string())
+        .collect();
     let url = format!(
         "redis+sentinel://:inside@{}/{MASTER_NAME}/2?sentinel-login=:outside",
         hosts.join(",")
@@ -26,16 +31,19 @@ async fn the_master_is_found_by_url_and_by_builder() {
     let by_url = Keeper::connect(&url).await.unwrap();
     let builder = Keeper::builder().password("inside");
     let by_builder = builder.connect(&url.replace(":inside@", "")).await.unwrap();
+
     let guard = by_url.mutex("found").lock().await.unwrap();
     assert!(matches!(
         by_builder.mutex("found").try_lock().await,
         Err(Error::Busy { .. })
     ));
+
     let mut connection = group.nodes()[0].connection_for_db(2).await;
     let found: bool = cmd("EXISTS").arg("found").query_async(&mut connection).await.unwrap();
     assert!(found, "in database 2 of the master");
     guard.unlock().await.unwrap();
 
+    // The sentinels' login is missing or wrong, or the master's password is wrong.
     for wrong in [
         format!("redis+sentinel://:inside@{}/{MASTER_NAME}", hosts.join(",")),
         format!(
@@ -59,6 +67,7 @@ async fn the_master_is_found_by_url_and_by_builder() {
 #[test(stores, multi_thread)]
 async fn sentinels_that_cannot_lead_to_a_master_are_reported_as_unreachable() {
     let group = ReplicatedGroup::builder().replicas(0).down_after(SOON).start().await;
+
     let unknown = group.url().replace(MASTER_NAME, "nobody");
     let error = soon("an answer", Keeper::connect(&unknown)).await.unwrap_err();
     assert!(error.is_unreachable(), "{error:?}");
@@ -67,12 +76,14 @@ async fn sentinels_that_cannot_lead_to_a_master_are_reported_as_unreachable() {
         reported.contains("nobody") && reported.contains("know no master of this name"),
         "{reported}"
     );
+
     // The address of a sentinel in the place of a server's.
     let error = Keeper::connect(&group.sentinels()[0].url()).await.unwrap_err();
     assert!(
         !error.is_retryable() && error.to_string().contains("redis+sentinel://"),
         "{error}"
     );
+
     let port = lockkeeper_testkit::free_address().port();
     let nowhere = format!("redis+sentinel://127.0.0.1:{port}/{MASTER_NAME}");
     let error = soon("an answer", Keeper::connect(&nowhere)).await.unwrap_err();
@@ -84,6 +95,7 @@ async fn an_unreachable_master_is_named_in_the_error() {
     let group = ReplicatedGroup::builder().replicas(0).down_after(SOON).start().await;
     let master = &group.nodes()[0];
     let announced = format!("{} (the address that the sentinels", master.address());
+
     for fault in [RedisServer::freeze, RedisServer::kill] {
         fault(master);
         let error = Keeper::connect(&group.url()).await.unwrap_err();
@@ -105,6 +117,7 @@ async fn a_minority_leads_nobody_to_a_master() {
         .lock()
         .await
         .unwrap();
+
     group.sentinels()[1].freeze();
     group.sentinels()[2].kill();
     let error = soon("an answer", Keeper::connect(&group.url())).await.unwrap_err();
@@ -112,10 +125,12 @@ async fn a_minority_leads_nobody_to_a_master() {
         error.is_unreachable() && error.to_string().contains("majority"),
         "{error:?}"
     );
+
     // The existing connection needs no sentinel.
     let other = before.mutex("other").lock().await.unwrap();
     other.unlock().await.unwrap();
     assert_ne!(guard.remaining(), ms(0));
+
     group.sentinels()[1].thaw();
     let found = wait_until("a majority", SOON, async || {
         Keeper::connect(&group.url()).await.map_err(|error| error.to_string())
@@ -131,25 +146,28 @@ async fn a_failover_that_only_one_sentinel_knows_is_ignored() {
     let group = ReplicatedGroup::builder().replicas(1).start().await;
     let holder = keeper(&group).await;
     let guard = holder.mutex("kept").lock().await.unwrap();
+
     group.sentinels()[1].freeze();
     group.sentinels()[2].freeze();
     // A forced failover needs no agreement from other sentinels.
     let mut forced = cmd("SENTINEL");
     forced.arg("FAILOVER").arg(MASTER_NAME);
     let () = group.sentinels()[0].query(&forced).await;
+
     // That sentinel demotes the old master, which closes our connections. Now no master has a majority.
     wait_until("two opinions", SOON, async || {
-        let named = group.sentinels()[0]
+        let (_, port) = group.sentinels()[0]
             .query::<(String, u16)>(cmd("SENTINEL").arg("GET-MASTER-ADDR-BY-NAME").arg(MASTER_NAME))
             .await;
-        named.1 == group.nodes()[1].address().port()
+        port == group.nodes()[1].address().port()
     })
     .await;
     wait_until("the end of the old master", SOON, async || {
         group.masters_by_role().await == [1]
     })
     .await;
-    let taken = group.nodes()[1].calls("evalsha").await;
+
+    let scripts_before = group.nodes()[1].calls("evalsha").await;
     let error = soon("an answer", holder.mutex("free").max_wait(ms(2500)).lock())
         .await
         .unwrap_err();
@@ -159,15 +177,16 @@ async fn a_failover_that_only_one_sentinel_knows_is_ignored() {
     );
     assert_eq!(
         group.nodes()[1].calls("evalsha").await,
-        taken,
+        scripts_before,
         "nothing was asked of it"
     );
+
     // The same keeper recovers once a majority agrees.
     group.sentinels()[1].thaw();
     group.sentinels()[2].thaw();
     let free = soon("the lock", holder.mutex("free").lock()).await.unwrap();
     free.unlock().await.unwrap();
-    assert!(group.nodes()[1].calls("evalsha").await > taken);
+    assert!(group.nodes()[1].calls("evalsha").await > scripts_before);
     wait_until("the hold, confirmed", SOON, async || match guard.state() {
         HoldState::Held => Ok(()),
         other => Err(other),

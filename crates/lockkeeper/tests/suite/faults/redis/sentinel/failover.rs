@@ -30,12 +30,14 @@ async fn after_a_kill_holds_are_confirmed_or_reported_lost() {
         .lock()
         .await
         .unwrap();
+
     for name in ["renewed", "fixed", "gone", "gone-fixed"] {
         for replica in [1, 2] {
             wait_until_replicated(&group, replica, name).await;
         }
     }
     let deadline = fixed.remaining();
+
     // Delete these keys on the replicas, as if replication had missed them.
     for replica in [1, 2] {
         let node = &group.nodes()[replica];
@@ -44,10 +46,12 @@ async fn after_a_kill_holds_are_confirmed_or_reported_lost() {
         node.query::<()>(cmd("DEL").arg("gone").arg("gone-fixed")).await;
     }
     group.nodes()[0].kill();
+
     // The leases are far longer than this wait, so the loss is not due to expiry.
     for guard in [&gone, &gone_fixed] {
         assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
     }
+
     for guard in [&renewed, &fixed] {
         wait_until("a confirmed hold", SOON, async || match guard.state() {
             HoldState::Held => Ok(()),
@@ -59,6 +63,7 @@ async fn after_a_kill_holds_are_confirmed_or_reported_lost() {
         fixed.remaining() <= deadline,
         "confirming a fixed lease does not lengthen it"
     );
+
     let promoted = group.master_other_than(0).await;
     let other = keeper(&group).await;
     for name in ["renewed", "fixed"] {
@@ -66,9 +71,11 @@ async fn after_a_kill_holds_are_confirmed_or_reported_lost() {
     }
     let taken = soon("the lost lock", other.mutex("gone").lock()).await.unwrap();
     assert!(taken.token() > gone.token(), "tokens rise over a failover");
+
     renewed.unlock().await.unwrap();
     fixed.unlock().await.unwrap();
-    assert!(!has(&group, promoted, "renewed").await && !has(&group, promoted, "fixed").await);
+    assert!(!has(&group, promoted, "renewed").await);
+    assert!(!has(&group, promoted, "fixed").await);
     assert_lost!(gone.unlock().await, LossReason::GoneOnServer);
     taken.unlock().await.unwrap();
 }
@@ -88,24 +95,28 @@ async fn waiters_retry_on_the_new_master() {
     for replica in [1, 2] {
         wait_until_replicated(&group, replica, "hot").await;
     }
+
     let hot = waiting.mutex("hot");
     let waiter = tokio::spawn(async move { hot.lock().await });
     wait_until("a waiter", SOON, async || {
         !group.nodes()[0].pubsub_channels().await.is_empty()
     })
     .await;
+
     let promoted = group.fail_over().await;
     wait_until("a waiter on the new master", SOON, async || {
         let channels: Option<Vec<String>> = group.ask(promoted, cmd("PUBSUB").arg("CHANNELS")).await;
         channels.is_some_and(|channels| channels.iter().any(|channel| channel.contains("hot")))
     })
     .await;
+
     // Each keeper learns of the failover by itself, and the old master still accepts a release.
     wait_until("the holder on the new master", SOON, async || {
         let probe = holder.mutex("probe").try_lock().await;
         probe.is_ok() && has(&group, promoted, "probe").await
     })
     .await;
+
     assert!(!waiter.is_finished(), "it is still held");
     guard.unlock().await.unwrap();
     let taken = soon("the freed lock", waiter).await.unwrap().unwrap();
@@ -119,11 +130,13 @@ async fn an_old_master_that_comes_back_grants_nothing() {
     let group = ReplicatedGroup::builder().start().await;
     let first = keeper(&group).await;
     let second = keeper(&group).await;
+
     let guard = first.mutex("mine").lock().await.unwrap();
     for replica in [1, 2] {
         wait_until_replicated(&group, replica, "mine").await;
     }
-    let before = granted(&group, 0).await;
+    let before = grants_written(&group, 0).await;
+
     group.nodes()[0].freeze();
     // This request stays in the frozen master's buffer until it resumes.
     let free = second.mutex("free");
@@ -131,17 +144,20 @@ async fn an_old_master_that_comes_back_grants_nothing() {
     let promoted = group.master_other_than(0).await;
     let taken = soon("the lock", under_way).await.unwrap().unwrap();
     assert!(has(&group, promoted, "free").await, "granted by the new master");
+
     group.nodes()[0].thaw();
     let returned = Instant::now();
     let mut checks = 0;
     let third = keeper(&group).await;
     // Read before the role, because a replica also counts the grants that it copies.
-    let mut written = granted(&group, 0).await;
+    let mut written = grants_written(&group, 0).await;
+
     // Sentinels demote the old master only after about ten seconds.
     while group.masters_by_role().await.contains(&0) && returned.elapsed() < SOON {
         checks += 1;
         // Buffered requests ran after their use-by time, or their replies were ignored.
         assert!(written <= before + 2, "{written} after {before}");
+
         for keeper in [&first, &second, &third] {
             assert!(matches!(keeper.mutex("mine").try_lock().await, Err(Error::Busy { .. })));
             let name = format!("new:{checks}");
@@ -149,22 +165,26 @@ async fn an_old_master_that_comes_back_grants_nothing() {
             assert!(has(&group, promoted, &name).await);
             new.unlock().await.unwrap();
         }
-        written = granted(&group, 0).await;
+
+        written = grants_written(&group, 0).await;
     }
+
     assert!(checks > 0, "it never took itself for a master");
     assert_in_time!(returned.elapsed() < SOON, "it stays a master for ever");
+
     assert_eq!(guard.state(), HoldState::Held);
     guard.unlock().await.unwrap();
     taken.unlock().await.unwrap();
 }
 
 /// How many grants a node has written.
-async fn granted(group: &ReplicatedGroup, node: usize) -> u64 {
+async fn grants_written(group: &ReplicatedGroup, node: usize) -> u64 {
     let reported = wait_until("counters", SOON, async || {
         let reported: Option<String> = group.ask(node, cmd("INFO").arg("commandstats")).await;
         reported.ok_or("no answer")
     })
     .await;
+
     let calls = reported
         .split("cmdstat_hset:calls=")
         .nth(1)
@@ -180,6 +200,7 @@ async fn a_demotion_by_hand_is_noticed_on_open_connections() {
     let holder = keeper(&group).await;
     let guard = holder.mutex("kept").lock().await.unwrap();
     wait_until_replicated(&group, 1, "kept").await;
+
     let source = group.nodes()[1].address();
     make_replica(&group, 0, source).await;
     let error = holder.mutex("free").try_lock().await.unwrap_err();
@@ -191,18 +212,15 @@ async fn a_demotion_by_hand_is_noticed_on_open_connections() {
         }
     );
     assert!(is_refusal, "{error:?}");
+
     let free = holder.mutex("free");
     let free_lock_call = tokio::spawn(async move { free.max_wait(SOON).lock().await });
     group.nodes()[0]
         .query::<()>(cmd("REPLICAOF").arg("NO").arg("ONE"))
         .await;
-    soon("the lock", free_lock_call)
-        .await
-        .unwrap()
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
+    let free_guard = soon("the lock", free_lock_call).await.unwrap().unwrap();
+    free_guard.unlock().await.unwrap();
+
     wait_until("a confirmed hold", SOON, async || guard.state() == HoldState::Held).await;
     guard.unlock().await.unwrap();
 }
@@ -215,11 +233,13 @@ async fn an_address_that_moves_to_the_new_master_is_followed() {
     let keeper = Keeper::connect(&proxy.url()).await.unwrap();
     let guard = keeper.mutex("kept").lock().await.unwrap();
     wait_until_replicated(&group, 1, "kept").await;
+
     group.nodes()[1]
         .query::<()>(cmd("REPLICAOF").arg("NO").arg("ONE"))
         .await;
     proxy.set_upstream(group.nodes()[1].address());
     make_replica(&group, 0, group.nodes()[1].address()).await;
+
     let free = soon("the lock", keeper.mutex("free").lock()).await.unwrap();
     assert!(has(&group, 1, "free").await);
     free.unlock().await.unwrap();
@@ -235,10 +255,12 @@ async fn a_waiter_resubscribes_at_the_new_master_behind_the_same_address() {
     let proxy = Proxy::start(group.nodes()[0].address());
     let holder = Keeper::connect(&proxy.url()).await.unwrap();
     let waiter = Keeper::connect(&proxy.url()).await.unwrap();
+
     let guard = holder.mutex("kept").lock().await.unwrap();
     let mutex = waiter.mutex("kept");
     let waiting = tokio::spawn(async move { mutex.lock().await });
     wait_until_replicated(&group, 1, "lockkeeper_queue:{kept}").await;
+
     let new = &group.nodes()[1];
     new.query::<()>(cmd("REPLICAOF").arg("NO").arg("ONE")).await;
     proxy.set_upstream(new.address());
@@ -248,6 +270,7 @@ async fn a_waiter_resubscribes_at_the_new_master_behind_the_same_address() {
         if channels.len() == 2 { Ok(()) } else { Err(channels) }
     })
     .await;
+
     guard.unlock().await.unwrap();
     let guard = soon("the lock", waiting).await.unwrap().unwrap();
     guard.unlock().await.unwrap();
@@ -270,9 +293,11 @@ async fn a_master_without_its_replicas_stops_granting() {
         .config("min-replicas-max-lag", "1")
         .start()
         .await;
+
     // A keeper that would not notice a failover.
     let keeper = Keeper::connect(&group.nodes()[0].url()).await.unwrap();
     keeper.mutex("before").lock().await.unwrap().unlock().await.unwrap();
+
     group.cut_link(1);
     group.cut_link(2);
     let cut = Instant::now();
@@ -288,6 +313,7 @@ async fn a_master_without_its_replicas_stops_granting() {
         }
     })
     .await;
+
     // The server measures the lag in whole seconds, once a second.
     assert_in_time!(cut.elapsed() < ms(5_000), "{:?}", cut.elapsed());
     let error = keeper.mutex("late").try_lock().await.unwrap_err();

@@ -22,10 +22,11 @@ async fn set_user(server: &RedisServer, rules: &str) {
     server.query::<()>(&command).await;
 }
 
-async fn try_it(group: &ReplicatedGroup) -> Result<(), Error> {
+async fn use_mutex(group: &ReplicatedGroup) -> Result<(), Error> {
     let url = group.url().replace("://", "://app:inside@");
     let url = format!("{url}?replicas=1&sentinel-login=app:inside");
     let keeper = Keeper::connect(&url).await?;
+
     let mutex = keeper.mutex("name").lease(Lease::fixed(ms(500))).max_wait(SOON);
     let guard = mutex.lock().await?;
     guard.extend(ms(500)).await?;
@@ -41,13 +42,15 @@ async fn each_permission_for_a_replicated_group_is_needed() {
     let sentinel = &group.sentinels()[0];
     let of_master = ["+role", "+wait"];
     let of_sentinel = "+sentinel|get-master-addr-by-name +subscribe +ping &+switch-master";
+
     set_user(sentinel, of_sentinel).await;
     set_user(master, &format!("{MUTEX} {}", of_master.join(" "))).await;
-    soon("a lock", try_it(&group)).await.unwrap();
+    soon("a lock", use_mutex(&group)).await.unwrap();
+
     for missing in of_master {
-        let rest: Vec<_> = of_master.into_iter().filter(|one| *one != missing).collect();
+        let rest: Vec<_> = of_master.into_iter().filter(|rule| *rule != missing).collect();
         set_user(master, &format!("{MUTEX} {}", rest.join(" "))).await;
-        let error = soon("a refusal", try_it(&group)).await.unwrap_err();
+        let error = soon("a refusal", use_mutex(&group)).await.unwrap_err();
         let is_reported = matches!(
             error,
             Error::Refused {
@@ -57,8 +60,10 @@ async fn each_permission_for_a_replicated_group_is_needed() {
         );
         assert!(is_reported, "{missing}: {error:?}");
     }
+
+    // The sentinel may not name the master.
     set_user(master, &format!("{MUTEX} {}", of_master.join(" "))).await;
     set_user(sentinel, "+subscribe +ping &+switch-master").await;
-    let error = soon("a refusal", try_it(&group)).await.unwrap_err();
+    let error = soon("a refusal", use_mutex(&group)).await.unwrap_err();
     assert!(matches!(error, Error::Refused { .. }), "{error:?}");
 }

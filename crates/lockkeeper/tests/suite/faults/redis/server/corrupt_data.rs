@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::time::Duration;
 
-use lockkeeper::{Error, InvalidInput, Keeper, Unlocked};
+use lockkeeper::{Error, InvalidInput, Keeper, Refusal, Unlocked};
 use lockkeeper_testkit::RedisServer;
 use redis::{Cmd, cmd};
 
-use crate::fixture::{hourly, runs, soon};
+use crate::fixture::{hourly, ms, runs, soon};
 
 const NAME: &str = "n";
 
@@ -38,6 +38,7 @@ fn shapes(key: &str, value: &[u8]) -> Vec<Cmd> {
         put("ZADD").arg(score).arg(value).to_owned(),
         put("ZADD").arg(score).arg("0123456789abcdef").to_owned(),
     ];
+
     if key == NAME {
         let of_mode = |mode: &[u8]| put("HSET").arg("mode").arg(mode).to_owned();
         shapes.extend([
@@ -51,6 +52,7 @@ fn shapes(key: &str, value: &[u8]) -> Vec<Cmd> {
                 .arg(value)
                 .to_owned(),
         ]);
+
         for field in ["parties", "round", "since", "broken_rounds", "acting", "broken"] {
             let mut barrier = of_mode(b"barrier");
             for (field, value) in [("parties", "2"), ("round", "5"), ("since", "5"), ("broken_rounds", "")] {
@@ -82,12 +84,33 @@ fn keys() -> Vec<String> {
     .to_vec()
 }
 
+/// The errors with which a call may fail on corrupt data.
+fn is_expected(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::WrongKind { .. }
+            | Error::Busy { .. }
+            | Error::TimedOut { .. }
+            | Error::BarrierBroken { .. }
+            | Error::Invalid {
+                what: InvalidInput::Parties,
+                ..
+            }
+            | Error::Refused {
+                refusal: Refusal::TokenExhausted,
+                ..
+            }
+    )
+}
+
+/// Makes every call with every value, in every shape, under every key.
 #[test(long, multi_thread)]
 async fn corrupt_data_is_reported_and_blocks_no_caller() {
     let server = RedisServer::start();
     let mut connection = server.connection().await;
     let keeper = Keeper::connect(&server.url()).await.unwrap();
-    let mut reported = BTreeMap::<String, Vec<String>>::new();
+
+    let mut unexpected = BTreeMap::<String, Vec<String>>::new();
     for key in keys() {
         for value in values() {
             for shape in shapes(&key, &value) {
@@ -97,41 +120,27 @@ async fn corrupt_data_is_reported_and_blocks_no_caller() {
                 );
                 let mut prepare = redis::pipe();
                 prepare.cmd("FLUSHDB").add_command(shape);
+
                 for (object, call) in calls() {
                     prepare.exec_async(&mut connection).await.unwrap();
-                    match soon(&format!("{object} at {what}"), call(keeper.clone())).await {
-                        Ok(())
-                        | Err(
-                            Error::WrongKind { .. }
-                            | Error::Busy { .. }
-                            | Error::TimedOut { .. }
-                            | Error::BarrierBroken { .. }
-                            | Error::Invalid {
-                                what: InvalidInput::Parties,
-                                ..
-                            },
-                        ) => {}
-                        Err(Error::Refused {
-                            refusal: lockkeeper::Refusal::TokenExhausted,
-                            ..
-                        }) => {}
-                        Err(other) => reported
-                            .entry(format!("{object}: {other:?}"))
-                            .or_default()
-                            .push(what.clone()),
+                    let outcome = soon(&format!("{object} at {what}"), call(keeper.clone())).await;
+                    if let Some(error) = outcome.err().filter(|error| !is_expected(error)) {
+                        let shapes = unexpected.entry(format!("{object}: {error:?}")).or_default();
+                        shapes.push(what.clone());
                     }
                 }
             }
         }
     }
-    for (error, at) in &reported {
+
+    for (error, at) in &unexpected {
         note!(
             "{error}\n    {} times, as {}",
             at.len(),
             at[0].chars().take(250).collect::<String>()
         );
     }
-    assert!(reported.is_empty());
+    assert!(unexpected.is_empty());
 }
 
 type Call = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
@@ -148,7 +157,7 @@ fn calls() -> Vec<(&'static str, Make)> {
         "inspect": |keeper| keeper.inspect(NAME).await.map(drop);
         "mutex": |keeper| freed(keeper.mutex(NAME).try_lock().await?.unlock().await);
         "fair": |keeper| freed(keeper.fair_mutex(NAME).try_lock().await?.unlock().await);
-        "fair wait": |keeper| freed(keeper.fair_mutex(NAME).max_wait(Duration::from_millis(30)).lock().await?.unlock().await);
+        "fair wait": |keeper| freed(keeper.fair_mutex(NAME).max_wait(ms(30)).lock().await?.unlock().await);
         "fenced": |keeper| freed(keeper.redisson_fenced_mutex(NAME).try_lock().await?.unlock().await);
         "multi": |keeper| freed(keeper.multi_lock([NAME, "m"]).try_lock().await?.unlock().await);
         "read": |keeper| freed(keeper.rwlock(NAME).try_read().await?.unlock().await);

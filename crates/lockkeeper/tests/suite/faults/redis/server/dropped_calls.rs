@@ -12,15 +12,9 @@ use crate::fixture::{ALL_ROUNDS, ProxiedRedis, SOON, soon};
 /// Polls `future` at most `polls` times, and drops it if it is still pending.
 async fn polled<F: Future + Unpin>(mut future: F, polls: u32) -> Option<F::Output> {
     for _ in 0..polls {
-        let seen = std::future::poll_fn(|cx| {
-            Poll::Ready(match Pin::new(&mut future).poll(cx) {
-                Poll::Ready(output) => Some(output),
-                Poll::Pending => None,
-            })
-        })
-        .await;
-        if seen.is_some() {
-            return seen;
+        let poll = std::future::poll_fn(|cx| Poll::Ready(Pin::new(&mut future).poll(cx))).await;
+        if let Poll::Ready(output) = poll {
+            return Some(output);
         }
         tokio::task::yield_now().await;
     }
@@ -36,6 +30,7 @@ async fn dropped_calls_never_mix_replies_up() {
     note!("seed {seed}");
     let redis = ProxiedRedis::new(Layout::Redisson);
     let keeper = redis.behind_proxy().await;
+
     let mut tasks = tokio::task::JoinSet::new();
     for task in 0..TASKS {
         let keeper = keeper.clone();
@@ -47,6 +42,7 @@ async fn dropped_calls_never_mix_replies_up() {
                 let mutex = keeper.mutex(&name);
                 drop(polled(Box::pin(mutex.try_lock()), random.u32(..6)).await);
                 drop(polled(Box::pin(keeper.inspect(&name)), random.u32(..6)).await);
+
                 // A dropped attempt may hold it for as long as its clean-up takes.
                 let guard = mutex.lock().await.unwrap();
                 let seen = keeper.inspect(&name).await.unwrap();
@@ -54,6 +50,7 @@ async fn dropped_calls_never_mix_replies_up() {
                 // If a block of tokens was reserved, the record holds the block's last token.
                 assert!(seen.token >= Some(guard.token()), "{name}: an old answer");
                 compared += 1;
+
                 if random.u32(..2) == 0 {
                     drop(polled(Box::pin(guard.unlock()), random.u32(..4)).await);
                 } else {
@@ -63,11 +60,13 @@ async fn dropped_calls_never_mix_replies_up() {
             compared
         });
     }
+
     let mut compared = 0;
     while let Some(done) = timeout(ALL_ROUNDS, tasks.join_next()).await.expect("all rounds") {
         compared += done.unwrap();
     }
     assert_eq!(compared, TASKS * u64::from(ROUNDS));
+
     let report = soon("all clean-up", keeper.close()).await;
     assert!(report.unconfirmed.is_empty(), "{report:?}");
     wait_until("all locks free", SOON, async || {

@@ -15,6 +15,7 @@ use crate::fixture::{HOUR, LAYOUTS, ProxiedRedis, SOON, ms, soon, spawn};
 async fn accepted_leases_reach_the_server_whole(layout: Layout) {
     let redis = ProxiedRedis::new(layout);
     let keeper = redis.behind_proxy().await;
+
     for (longer, expected) in [
         (Duration::from_micros(1), 3_600_001),
         (ms(250), 3_600_250),
@@ -26,12 +27,15 @@ async fn accepted_leases_reach_the_server_whole(layout: Layout) {
         let mutex = redis.mutex(&keeper, &name).lease(Lease::fixed(HOUR + longer));
         let guard = mutex.lock().await.unwrap();
         assert!(guard.remaining() < HOUR + longer);
+
         let log = redis.proxy().log();
         let acquire = log.iter().find(|request| is_acquire(request)).unwrap();
         let (_, numbers) = owners_and_numbers(acquire);
         assert_eq!(numbers[0], expected.to_string());
-        let left = redis.ttl(&name).await;
-        assert!((expected - 60_000..=expected).contains(&left), "{left} of {expected}");
+
+        let ttl = redis.ttl(&name).await;
+        assert!((expected - 60_000..=expected).contains(&ttl), "{ttl} of {expected}");
+
         guard.unlock().await.unwrap();
         redis.wait_until_empty().await;
     }
@@ -45,6 +49,7 @@ async fn numbers_travel_as_decimal_text(layout: Layout) {
     for micros in [1_234_567, 123_456_789] {
         guard.extend(Duration::from_micros(micros)).await.unwrap();
     }
+
     let is_decimal = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let mut checked = 0;
     for request in redis.proxy().log() {
@@ -63,12 +68,24 @@ async fn numbers_travel_as_decimal_text(layout: Layout) {
     assert!(checked >= 15, "{checked}");
 }
 
+/// The highest token. Above it, Lua's numbers no longer tell all integers apart.
 const LAST: u64 = (1 << 53) - 1;
+
+fn is_exhausted<T>(result: &Result<T, Error>) -> bool {
+    matches!(
+        result,
+        Err(Error::Refused {
+            refusal: Refusal::TokenExhausted,
+            ..
+        })
+    )
+}
 
 #[test(multi_thread, wire = LAYOUTS)]
 async fn the_last_tokens_are_exact_and_then_exhausted(layout: Layout) {
     let redis = ProxiedRedis::new(layout);
     let keeper = redis.cold().await;
+
     // The entry of a block, and Redisson's counter, which is a floor.
     let peer = "redisson_lock_token:{peer}";
     for (name, key, start) in [
@@ -77,23 +94,16 @@ async fn the_last_tokens_are_exact_and_then_exhausted(layout: Layout) {
     ] {
         let _: () = redis.ask(&start).await;
         let mutex = redis.mutex(&keeper, name);
+
         for expected in LAST - 2..=LAST {
             let guard = mutex.lock().await.unwrap();
             assert_eq!(guard.token().get(), expected, "each number is exact");
             assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
         }
+
         let before: Vec<u8> = redis.ask(cmd("DUMP").arg(key)).await;
         for failed in [mutex.try_lock().await, mutex.clone().max_wait(SOON).lock().await] {
-            assert!(
-                matches!(
-                    failed,
-                    Err(Error::Refused {
-                        refusal: Refusal::TokenExhausted,
-                        ..
-                    })
-                ),
-                "{failed:?}"
-            );
+            assert!(is_exhausted(&failed), "{failed:?}");
         }
         assert!(!redis.is_locked(name).await, "nothing is taken");
         assert_eq!(
@@ -111,6 +121,7 @@ async fn a_record_that_holds_no_token_is_reported_and_left_alone(layout: Layout)
     let mutex = redis.mutex(&keeper, "odd");
     let peer = "redisson_lock_token:{odd}";
     let written = async || redis.ask::<Vec<String>>(cmd("KEYS").arg("*{*")).await;
+
     for (key, text) in [
         (CLOCK_KEY, "5"),
         (peer, "0x10"),
@@ -123,20 +134,12 @@ async fn a_record_that_holds_no_token_is_reported_and_left_alone(layout: Layout)
     ] {
         let _: () = redis.ask(cmd("SET").arg(key).arg(text)).await;
         let failed = mutex.try_lock().await;
-        assert!(
-            matches!(
-                failed,
-                Err(Error::Refused {
-                    refusal: Refusal::TokenExhausted,
-                    ..
-                })
-            ),
-            "{text:?}: {failed:?}"
-        );
+        assert!(is_exhausted(&failed), "{text:?}: {failed:?}");
         assert_eq!(written().await, [key], "nothing is written for {text:?}");
         assert_eq!(redis.ask::<String>(cmd("GET").arg(key)).await, text);
         let _: () = redis.ask(cmd("DEL").arg(key)).await;
     }
+
     // A record of another type is no token either.
     for key in [CLOCK_KEY, peer] {
         let _: () = redis.ask(cmd("RPUSH").arg(key).arg("1")).await;
@@ -144,17 +147,38 @@ async fn a_record_that_holds_no_token_is_reported_and_left_alone(layout: Layout)
         assert_eq!(written().await, [key]);
         let _: () = redis.ask(cmd("DEL").arg(key)).await;
     }
+
     drop(mutex.try_lock().await.unwrap());
+}
+
+fn is_invalid_name<T>(result: &Result<T, Error>) -> bool {
+    matches!(
+        result,
+        Err(Error::Invalid {
+            what: InvalidInput::Name,
+            ..
+        })
+    )
+}
+
+/// The cluster slots of `keys`, as `node` computes them.
+async fn slots_of(keys: &[String], node: &RedisServer) -> BTreeSet<u16> {
+    let mut slots = BTreeSet::new();
+    for key in keys {
+        slots.insert(node.query(cmd("CLUSTER").arg("KEYSLOT").arg(key)).await);
+    }
+    slots
 }
 
 #[test(multi_thread, wire = LAYOUTS)]
 async fn strange_names_work_or_are_rejected(layout: Layout) {
     let redis = ProxiedRedis::new(layout);
-    let slots = RedisServer::builder().cluster_node().start();
+    let cluster_node = RedisServer::builder().cluster_node().start();
     let keeper = redis.cold().await;
     let other = redis.cold().await;
     let long = "n".repeat(512);
     let wide = "é".repeat(256);
+
     let names = [
         " ",
         "a b c",
@@ -172,6 +196,7 @@ async fn strange_names_work_or_are_rejected(layout: Layout) {
         long.as_str(),
         wide.as_str(),
     ];
+
     for name in names {
         let first = redis.mutex(&keeper, name);
         let second = redis.mutex(&other, name);
@@ -181,6 +206,7 @@ async fn strange_names_work_or_are_rejected(layout: Layout) {
         assert_eq!(redis.holder(name).await.as_deref(), Some(guard.owner()), "{name:?}");
         assert!(matches!(second.try_lock().await, Err(Error::Busy { .. })));
         assert!(other.inspect(name).await.unwrap().is_held());
+
         let waiting = spawn(async move { second.lock().await });
         // The lock and its channel. Also the queue and the process channel, or in the plain layout the grant record,
         // the record of a waiter and the ticket queue.
@@ -191,40 +217,25 @@ async fn strange_names_work_or_are_rejected(layout: Layout) {
             if keys.len() == expected { Ok(keys) } else { Err(keys) }
         })
         .await;
-        let mut found = BTreeSet::new();
-        for key in &keys {
-            let slot: u16 = slots.query(cmd("CLUSTER").arg("KEYSLOT").arg(key)).await;
-            found.insert(slot);
-        }
-        assert_eq!(found.len(), 1, "{name:?} is spread: {keys:?}");
+
+        let slots = slots_of(&keys, &cluster_node).await;
+        assert_eq!(slots.len(), 1, "{name:?} is spread: {keys:?}");
+
         assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
         let next = soon("the strange lock's waiter", waiting).await.unwrap().unwrap();
         assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
         redis.wait_until_empty().await;
         let _: () = redis.ask(&cmd("FLUSHALL")).await;
     }
+
     let sent = keeper.round_trips();
     let too_long = "n".repeat(513);
     for name in ["", "a{b", "}x", "a}b{c}", "{}", "{}x", too_long.as_str()] {
         let rejected = redis.mutex(&keeper, name).lock().await;
-        assert!(
-            matches!(
-                rejected,
-                Err(Error::Invalid {
-                    what: InvalidInput::Name,
-                    ..
-                })
-            ),
-            "{name:?}: {rejected:?}"
-        );
-        assert!(matches!(
-            keeper.inspect(name).await,
-            Err(Error::Invalid {
-                what: InvalidInput::Name,
-                ..
-            })
-        ));
+        assert!(is_invalid_name(&rejected), "{name:?}: {rejected:?}");
+        assert!(is_invalid_name(&keeper.inspect(name).await));
     }
+
     assert_invalid(
         keeper.mutex(&too_long).try_lock().await,
         "name: it has 513 bytes, and at most 512",

@@ -5,7 +5,7 @@
 use std::time::{Duration, Instant};
 
 use lockkeeper::Layout::{Plain, Redisson};
-use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, LossReason, Polling, Unlocked};
+use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, LossReason, Mutex, Polling, Unlocked};
 use lockkeeper_testkit::{Matcher, RedisFeature, Rule, wait_until};
 use redis::cmd;
 use tokio::time::sleep;
@@ -61,7 +61,9 @@ impl Fault {
 #[test(
     multi_thread,
     timed = [(Redisson, Fault::Killed), (Redisson, Fault::Frozen)],
-    long = [(Redisson, Fault::BlackHole), (Redisson, Fault::Refusing), (Redisson, Fault::Paused), (Plain, Fault::Paused)]
+    long = [
+        (Redisson, Fault::BlackHole), (Redisson, Fault::Refusing), (Redisson, Fault::Paused), (Plain, Fault::Paused)
+    ]
 )]
 async fn waits_end_on_time((layout, fault): (Layout, Fault)) {
     let wait_timeout = Duration::from_millis(900);
@@ -69,20 +71,25 @@ async fn waits_end_on_time((layout, fault): (Layout, Fault)) {
     let redis = ProxiedRedis::new(layout);
     let keeper = redis.behind_proxy_within(timeout).await;
     let holder = redis.direct().await;
+
     let held = redis
         .mutex(&holder, "held")
         .lease(Lease::fixed(Duration::from_secs(60)));
     let guard = held.lock().await.unwrap();
+
+    // One call already waits when the fault begins.
     let mutex = |name: &str| redis.mutex(&keeper, name).max_wait(wait_timeout);
     let started = Instant::now();
     let waiting = locking(&mutex("held"));
     redis.wait_for_subscriber("held").await;
     let rule = fault.begin(&redis).await;
+
     let polling = Polling::every(Duration::from_millis(40));
     let free = mutex("free");
     let tried = mutex("tried");
     let zero = mutex("zero").max_wait(Duration::ZERO);
     let polled = mutex("polled").polling(polling);
+
     let (free, tried, zero, polled) = tokio::join!(
         assert_fails_on_time(wait_timeout, free.lock()),
         assert_fails_on_time(timeout, tried.try_lock()),
@@ -92,19 +99,23 @@ async fn waits_end_on_time((layout, fault): (Layout, Fault)) {
     for error in [&free, &tried, &zero, &polled] {
         assert_unreachable(error);
     }
+
     let waited = soon("the wait that was under way", waiting).await.unwrap().map(|_| ());
     let late = Duration::from_millis(1500);
+    assert!(waited.is_err(), "{waited:?}");
     assert!(
-        waited.is_err() && started.elapsed() < wait_timeout + late,
+        started.elapsed() < wait_timeout + late,
         "{waited:?} after {:?}",
         started.elapsed()
     );
+
     fault.end(&redis, rule).await;
     let mutex = redis.mutex(&keeper, "afterwards").max_wait(SOON);
     let again = soon("a call after the fault", mutex.lock())
         .await
         .expect("the same keeper works on");
     again.unlock().await.unwrap();
+
     drop(guard);
     // The proxy keeps black-holed connections open on the server's side, including a subscription.
     redis.proxy().reset_all();
@@ -120,6 +131,7 @@ fn a_blocking_wait_ends_on_time_on_a_frozen_server() {
     let keeper = Keeper::blocking_connect(&server.url()).unwrap();
     // A reply to this release during the wait would show that the server was reachable.
     keeper.mutex("warm").blocking_lock().unwrap().unlock().unwrap();
+
     server.freeze();
     let wait_timeout = Duration::from_millis(700);
     let started = Instant::now();
@@ -131,18 +143,15 @@ fn a_blocking_wait_ends_on_time_on_a_frozen_server() {
         .unwrap_err();
     let took = started.elapsed();
     server.thaw();
+
     assert_unreachable(&error);
     assert!(
         took >= wait_timeout && took < wait_timeout + Duration::from_millis(500),
         "{took:?}"
     );
-    drop(
-        keeper
-            .mutex("frozen")
-            .max_wait(SOON)
-            .blocking_lock()
-            .expect("the same keeper works on"),
-    );
+
+    let again = keeper.mutex("frozen").max_wait(SOON).blocking_lock();
+    drop(again.expect("the same keeper works on"));
 }
 
 /// All connections are half-open. The keeper replaces them by itself.
@@ -153,18 +162,21 @@ async fn a_black_hole_without_a_reset_is_found_out() {
     let keeper = redis.behind_proxy_within(timeout).await;
     let lease = Lease::renewed(Duration::from_secs(3));
     let guard = redis.mutex(&keeper, "kept").lease(lease).lock().await.unwrap();
+
     // Black-hole only the open connections. New ones work.
     let connections = redis.proxy().connections();
     let hole = redis
         .proxy()
         .on(Matcher::any().when(move |request| request.connection <= connections))
         .black_hole();
+
     let call = redis.mutex(&keeper, "found-out").max_wait(Duration::from_secs(4));
     let found = soon("the lock on a new connection", call.lock())
         .await
         .expect("within its wait");
     hole.fired().await;
     assert!(redis.proxy().connections() > connections);
+
     // The renewal connection is replaced in time too.
     wait_until("a renewal on a new connection", SOON, async || {
         let log = redis.proxy().log();
@@ -176,8 +188,19 @@ async fn a_black_hole_without_a_reset_is_found_out() {
         guard.state() == HoldState::Held && guard.remaining() > Duration::from_secs(2)
     })
     .await;
+
     found.unlock().await.unwrap();
     guard.unlock().await.unwrap();
+}
+
+async fn take_turns(mutex: Mutex) -> Result<(), Error> {
+    for _ in 0..200 {
+        let guard = mutex.lock().await?;
+        sleep(Duration::from_millis(5)).await;
+        // The restart may have erased the lock.
+        drop(guard.unlock().await);
+    }
+    Ok(())
 }
 
 /// Many clients back off while the server is down, and all of them reconnect.
@@ -189,25 +212,16 @@ async fn a_restart_is_no_storm_of_connections() {
     for _ in 0..KEEPERS {
         keepers.push(redis.behind_proxy().await);
     }
-    let waiting: Vec<_> = keepers
-        .iter()
-        .enumerate()
-        .map(|(number, keeper)| {
-            let mutex = redis
-                .mutex(keeper, &format!("storm{}", number % 4))
-                .max_wait(Duration::from_secs(20));
-            spawn(async move {
-                for _ in 0..200 {
-                    let guard = mutex.lock().await?;
-                    sleep(Duration::from_millis(5)).await;
-                    // The restart may have erased the lock.
-                    drop(guard.unlock().await);
-                }
-                Ok::<_, Error>(())
-            })
-        })
-        .collect();
+
+    let mut callers = Vec::new();
+    for (number, keeper) in keepers.iter().enumerate() {
+        let mutex = redis
+            .mutex(keeper, &format!("storm{}", number % 4))
+            .max_wait(Duration::from_secs(20));
+        callers.push(spawn(take_turns(mutex)));
+    }
     redis.wait_for_subscriber("storm").await;
+
     let before = redis.proxy().connections();
     let away = Instant::now();
     redis.server().kill();
@@ -215,6 +229,7 @@ async fn a_restart_is_no_storm_of_connections() {
     let attempts = redis.proxy().connections() - before;
     let away = away.elapsed();
     redis.server().restart_empty();
+
     // The backoff doubles from 10 ms to 1 s, and jitter may halve it. That allows about 11 attempts in two seconds for
     // each of three connections.
     let most = KEEPERS * 3 * (12 + away.as_secs().saturating_sub(2) * 2);
@@ -222,20 +237,18 @@ async fn a_restart_is_no_storm_of_connections() {
         attempts > KEEPERS && attempts <= most,
         "{attempts} attempts in {away:?}, {most} expected at most"
     );
-    for wait in waiting {
-        wait.abort();
-        if let Ok(outcome) = wait.await {
+
+    for caller in callers {
+        caller.abort();
+        if let Ok(outcome) = caller.await {
             outcome.unwrap();
         }
     }
+
     for keeper in &keepers {
         let mutex = redis.mutex(keeper, "together").max_wait(SOON);
-        soon("every keeper back", mutex.lock())
-            .await
-            .unwrap()
-            .unlock()
-            .await
-            .unwrap();
+        let guard = soon("every keeper back", mutex.lock()).await.unwrap();
+        guard.unlock().await.unwrap();
     }
 }
 
@@ -245,12 +258,14 @@ async fn a_server_that_pauses_for_a_lease_costs_the_hold_and_reports_it((layout,
     let redis = ProxiedRedis::new(layout);
     let keeper = redis.behind_proxy().await;
     let other = redis.direct().await;
+
     let guard = redis
         .mutex(&keeper, "paused")
         .lease(Lease::renewed(ms(1_000)))
         .lock()
         .await
         .unwrap();
+
     let rule = fault.begin(&redis).await;
     let started = Instant::now();
     wait_until("doubt", SOON, async || guard.state() != HoldState::Held).await;
@@ -258,13 +273,16 @@ async fn a_server_that_pauses_for_a_lease_costs_the_hold_and_reports_it((layout,
     let reason = soon("the loss", guard.lost()).await;
     assert!(matches!(reason, LossReason::RenewalFailed(_)), "{reason:?}");
     assert_in_time!(started.elapsed() < ms(1_400), "{:?}", started.elapsed());
+
     let waiting = locking(&redis.mutex(&other, "paused"));
     sleep(ms(200)).await;
     assert!(!waiting.is_finished());
+
     fault.end(&redis, rule).await;
     let (next, _) = soon("the lock after the pause", waiting).await.unwrap().unwrap();
     assert!(next.token() > guard.token());
     assert_lost!(guard.unlock().await, reason);
+
     soon("all clean-up", keeper.close()).await;
     assert_eq!(next.state(), HoldState::Held);
     assert_eq!(
@@ -280,6 +298,7 @@ async fn an_outage_is_reported_with_the_address_and_the_name() {
     let redis = ProxiedRedis::new(Redisson);
     let keeper = redis.behind_proxy().await;
     let wait = ms(600);
+
     redis.server().freeze();
     let errors = <[Error; 10]>::from(tokio::join!(
         async { keeper.mutex("a").max_wait(wait).lock().await.unwrap_err() },
@@ -293,6 +312,7 @@ async fn an_outage_is_reported_with_the_address_and_the_name() {
         async { keeper.latch("j").max_wait(wait).wait().await.unwrap_err() },
         async { (Keeper::connect(&format!("{}?connect-timeout=100ms", redis.url())).await).unwrap_err() },
     ));
+
     for error in &errors {
         assert!(
             error.to_string().contains(&redis.proxy().address().to_string()),

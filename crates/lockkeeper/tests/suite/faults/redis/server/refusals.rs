@@ -19,7 +19,7 @@ use crate::fixture::{HOUR, LAYOUTS, ProxiedRedis, SOON, assert_fails_on_time, ms
 const CANARY: &str = "canary-5f2b";
 
 /// Asserts that `call` is refused without effect, and returns the refusal. A call that keeps retrying fails the test.
-async fn refused<T: Debug>(call: impl Future<Output = Result<T, Error>>) -> Refusal {
+async fn expect_refusal<T: Debug>(call: impl Future<Output = Result<T, Error>>) -> Refusal {
     let error = soon("a refusal", call).await.unwrap_err();
     assert_eq!(error.effect(), Effect::None, "{error:?}");
     refusal_of(&error)
@@ -66,20 +66,24 @@ async fn out_of_memory_refuses_acquires_and_nothing_else(layout: Layout) {
         .await;
     let lease = Lease::renewed(HOUR);
     let guard = redis.mutex(&keeper, "full").lease(lease).lock().await.unwrap();
+
     load_scripts(&redis).await;
     configure(&redis, "maxmemory", "1").await;
     redis.proxy().clear_log();
+
     let other = redis.mutex(&keeper, "other").max_wait(HOUR);
-    assert_eq!(refused(other.try_lock()).await, Refusal::OutOfMemory);
-    assert_eq!(refused(other.lock()).await, Refusal::OutOfMemory);
+    assert_eq!(expect_refusal(other.try_lock()).await, Refusal::OutOfMemory);
+    assert_eq!(expect_refusal(other.lock()).await, Refusal::OutOfMemory);
     assert!(!redis.is_locked("other").await);
     assert_no_retry(&redis);
+
     clock.wait_for_renewal(|| guard.remaining()).await;
     assert_eq!(guard.state(), HoldState::Held);
     guard.extend(HOUR * 2).await.unwrap();
     assert!(redis.ttl("full").await > 7_000_000);
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     assert!(!redis.is_locked("full").await);
+
     configure(&redis, "maxmemory", "0").await;
     drop(other.try_lock().await.unwrap());
 }
@@ -136,6 +140,7 @@ impl Condition {
                 let mut culprit = redis.server().connection().await;
                 let endless = "while true do end";
                 spawn(async move { cmd("EVAL").arg(endless).arg(0).exec_async(&mut culprit).await });
+
                 wait_until("a busy server", SOON, async || {
                     let reported = cmd("PING").exec_async(&mut admin).await;
                     reported.is_err_and(|error| error.code() == Some("BUSY"))
@@ -177,14 +182,17 @@ impl Condition {
 async fn a_transient_refusal_is_waited_for((layout, condition): (Layout, Condition)) {
     let redis = ProxiedRedis::new(layout);
     let keeper = redis.behind_proxy().await;
+
     let mutex = |name| redis.mutex(&keeper, name);
     let lock = async |name| mutex(name).lease(Lease::fixed(HOUR)).lock().await.unwrap();
     let held = lock("held").await;
     let unlocked = lock("unlocked").await;
     load_scripts(&redis).await;
+
     let admin = condition.begin(&redis).await;
     redis.proxy().clear_log();
     let connections = redis.proxy().connections();
+
     let waiting = locking(&mutex("awaited").max_wait(HOUR));
     let extending = spawn(async move { held.extend(HOUR * 2).await.map(|()| held) });
     let unlocking = spawn(unlocked.unlock());
@@ -193,18 +201,25 @@ async fn a_transient_refusal_is_waited_for((layout, condition): (Layout, Conditi
         if condition.refusal() == Refusal::ReadOnly {
             return redis.proxy().connections() >= connections + 9;
         }
-        let [awaited, held, unlocked] = ["awaited", "held", "unlocked"].map(|name| traffic(redis.proxy(), name));
-        awaited.acquires.min(held.renewals).min(unlocked.releases) >= 2
+        let acquires = traffic(redis.proxy(), "awaited").acquires;
+        let renewals = traffic(redis.proxy(), "held").renewals;
+        let releases = traffic(redis.proxy(), "unlocked").releases;
+        acquires >= 2 && renewals >= 2 && releases >= 2
     })
     .await;
-    assert!(!waiting.is_finished() && !extending.is_finished() && !unlocking.is_finished());
+
+    assert!(!waiting.is_finished());
+    assert!(!extending.is_finished());
+    assert!(!unlocking.is_finished());
     let log = redis.proxy().log();
     assert!(log.iter().all(|request| request.command != "SCRIPT"), "{log:?}");
+
     condition.end(admin).await;
     assert_eq!(soon("the release", unlocking).await.unwrap().unwrap(), Unlocked::Freed);
     let held = soon("the extension", extending).await.unwrap().unwrap();
     assert!(held.remaining() > HOUR);
     assert_eq!(held.unlock().await.unwrap(), Unlocked::Freed);
+
     let (guard, _) = soon("the lock", waiting).await.unwrap().unwrap();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     for name in ["awaited", "held", "unlocked"] {
@@ -217,6 +232,7 @@ async fn a_wait_that_ends_first_reports_the_refusal((layout, condition): (Layout
     let redis = ProxiedRedis::new(layout);
     let wait_timeout = ms(400);
     let keeper = redis.behind_proxy().await;
+
     let admin = condition.begin(&redis).await;
     let error = assert_fails_on_time(
         wait_timeout,
@@ -224,12 +240,14 @@ async fn a_wait_that_ends_first_reports_the_refusal((layout, condition): (Layout
     )
     .await;
     assert_eq!(refusal_of(&error), condition.refusal());
+
     let most = if condition.refusal() == Refusal::Durability {
         11
     } else {
         20
     };
     assert!(traffic(redis.proxy(), "short").acquires <= most, "no storm");
+
     condition.end(admin).await;
     redis.wait_for_cleanup("short").await;
 }
@@ -239,10 +257,12 @@ async fn a_wait_that_ends_first_reports_the_refusal((layout, condition): (Layout
 async fn a_loading_server_is_waited_for() {
     let redis = ProxiedRedis::new(Layout::Redisson);
     let keeper = redis.behind_proxy().await;
+
     let fill = "for i = 1, 3000 do redis.call('SET', 'fill:' .. i, string.rep('x', 1000)) end";
     let () = redis.ask(cmd("EVAL").arg(fill).arg(0)).await;
     configure(&redis, "loading-process-events-interval-bytes", "2048").await;
     configure(&redis, "key-load-delay", "400").await;
+
     let mut connection = redis.server().connection().await;
     let mut probe = redis.server().connection().await;
     let reload = spawn(async move { cmd("DEBUG").arg("RELOAD").exec_async(&mut connection).await });
@@ -251,6 +271,7 @@ async fn a_loading_server_is_waited_for() {
         reported.is_err_and(|error| error.code() == Some("LOADING"))
     })
     .await;
+
     let error = redis
         .mutex(&keeper, "short")
         .max_wait(Duration::from_millis(400))
@@ -258,6 +279,7 @@ async fn a_loading_server_is_waited_for() {
         .await
         .unwrap_err();
     assert!(!error.is_busy(), "{error:?}");
+
     let guard = soon(
         "the lock afterwards",
         redis.mutex(&keeper, "loaded").max_wait(SOON).lock(),
@@ -280,10 +302,12 @@ async fn a_missing_permission_is_reported_at_once(layout: Layout) {
         .start();
     let redis = ProxiedRedis::on(server, layout);
     load_scripts(&redis).await;
+
     for user in ["mute", "weak", "blind"] {
         let url = format!("redis://{user}:{CANARY}@{}/", redis.proxy().address());
         let keeper = Keeper::connect(&url).await.unwrap();
         let mutex = redis.mutex(&keeper, "denied").max_wait(SOON);
+
         redis.proxy().clear_log();
         for call in [mutex.try_lock().await, mutex.lock().await] {
             assert_eq!(refusal_of(&call.unwrap_err()), Refusal::Permission, "{user}");
@@ -301,6 +325,7 @@ async fn a_user_who_may_not_set_an_expiry_leaves_no_lock() {
         .start();
     let url = format!("redis://u:secret@{}", server.address());
     let keeper = Keeper::connect(&url).await.unwrap();
+
     for error in [
         keeper.mutex("a").try_lock().await.unwrap_err(),
         keeper.mutex("a").lock().await.unwrap_err(),
@@ -317,23 +342,27 @@ async fn a_user_who_may_not_set_an_expiry_leaves_no_lock() {
 async fn wrong_credentials_are_reported_at_once_and_not_shown() {
     let server = RedisServer::builder().password("the-right-one").start();
     let address = server.address();
+
     for url in [
         format!("redis://{address}/"),
         format!("redis://:{CANARY}@{address}/"),
         format!("redis://nobody:{CANARY}@{address}/"),
     ] {
-        assert_eq!(refused(Keeper::connect(&url)).await, Refusal::Permission);
+        assert_eq!(expect_refusal(Keeper::connect(&url)).await, Refusal::Permission);
     }
+
     let missing = Keeper::connect(&format!("redis://{address}/")).await.unwrap_err();
     assert!(
         missing.to_string().contains(&format!("{address} requires a password")),
         "{missing}"
     );
+
     let builder = Keeper::builder().password(CANARY);
     assert_eq!(
-        refused(builder.connect(&format!("redis://{address}/"))).await,
+        expect_refusal(builder.connect(&format!("redis://{address}/"))).await,
         Refusal::Permission
     );
+
     let keeper = Keeper::builder()
         .password("the-right-one")
         .connect(&format!("redis://{address}/"))
@@ -353,14 +382,22 @@ async fn a_user_that_was_disabled_is_reported_at_once() {
         .await
         .unwrap();
     drop(redis.mutex(&keeper, "before").lock().await.unwrap());
+
     let () = redis.ask(cmd("ACL").arg("SETUSER").arg("gone").arg("off")).await;
     redis.proxy().reset_all();
     let mutex = redis.mutex(&keeper, "after").max_wait(HOUR);
     // The reset may have hit an in-flight request, so the effect may be unknown.
     let error = soon("a refusal", mutex.lock()).await.unwrap_err();
     assert_eq!(refusal_of(&error), Refusal::Permission);
+
     let () = redis.ask(cmd("ACL").arg("SETUSER").arg("gone").arg("on")).await;
     drop(soon("the lock afterwards", mutex.lock()).await.unwrap());
+}
+
+async fn set_max_clients(admin: &mut MultiplexedConnection, most: usize) {
+    let mut command = cmd("CONFIG");
+    command.arg("SET").arg("maxclients").arg(most);
+    command.exec_async(admin).await.unwrap();
 }
 
 /// `maxclients` is reached. This may be transient, so calls retry within their wait.
@@ -370,18 +407,16 @@ async fn a_full_server_is_reported_and_waited_for() {
     let keeper = redis.behind_proxy().await;
     let mut admin = redis.server().connection().await;
     let connected: usize = redis.server().client_list().await.len();
-    let limit = async |connection: &mut MultiplexedConnection, most: usize| {
-        let mut command = cmd("CONFIG");
-        command.arg("SET").arg("maxclients").arg(most);
-        command.exec_async(connection).await.unwrap();
-    };
+
+    // The limit becomes the number of clients that are connected.
     wait_until("the inspecting connection gone", SOON, async || {
         let list: String = cmd("CLIENT").arg("LIST").query_async(&mut admin).await.unwrap();
         list.lines().count() < connected
     })
     .await;
     let list: String = cmd("CLIENT").arg("LIST").query_async(&mut admin).await.unwrap();
-    limit(&mut admin, list.lines().count()).await;
+    set_max_clients(&mut admin, list.lines().count()).await;
+
     let error = Keeper::connect(&redis.server().url()).await.unwrap_err();
     assert!(!error.is_busy(), "{error:?}");
     // The server closes the connection right after its error reply, which may get lost.
@@ -393,9 +428,11 @@ async fn a_full_server_is_reported_and_waited_for() {
         } | Error::Unreachable { .. }
     );
     assert!(reported, "{error:?}");
+
     drop(redis.mutex(&keeper, "inside").lock().await.expect("who is in stays in"));
+
     // The limit comes first, because the release of that guard reconnects at once.
-    limit(&mut admin, 1).await;
+    set_max_clients(&mut admin, 1).await;
     redis.proxy().reset_all();
     let waiting = locking(&redis.mutex(&keeper, "outside").max_wait(SOON));
     let before = redis.proxy().connections();
@@ -404,7 +441,8 @@ async fn a_full_server_is_reported_and_waited_for() {
     })
     .await;
     assert!(!waiting.is_finished());
-    limit(&mut admin, 1000).await;
+
+    set_max_clients(&mut admin, 1000).await;
     let (guard, _) = soon("the lock afterwards", waiting).await.unwrap().unwrap();
     guard.unlock().await.unwrap();
 }

@@ -47,7 +47,8 @@ fn assert_refused<T: Debug>(result: Result<T, Error>) {
         ),
         "{error:?}"
     );
-    assert!(error.is_retryable() && error.effect() == Effect::None);
+    assert!(error.is_retryable());
+    assert_eq!(error.effect(), Effect::None);
     assert!(error.to_string().contains("redis+sentinel://"), "{error}");
 }
 

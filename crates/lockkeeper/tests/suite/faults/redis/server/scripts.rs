@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockkeeper::{HoldState, Keeper, Layout, Lease, Unlocked};
-use lockkeeper_testkit::{Matcher, Proxy};
+use lockkeeper_testkit::{Matcher, Proxy, Rule};
+use redis::aio::MultiplexedConnection;
 use redis::cmd;
 
 use crate::fixture::clock::SteeredClock;
@@ -21,6 +22,7 @@ async fn calls_carry_hashes_and_few_bytes(layout: Layout) {
     let redis = ProxiedRedis::new(layout);
     let keeper = redis.behind_proxy().await;
     let mutex = redis.mutex(&keeper, "bytes");
+
     redis.proxy().clear_log();
     let requests = redis.proxy().requests();
     for _ in 0..100 {
@@ -28,10 +30,12 @@ async fn calls_carry_hashes_and_few_bytes(layout: Layout) {
     }
     let per_pair = if layout == Layout::Plain { 2 } else { 4 };
     assert_eq!(redis.proxy().requests() - requests, 100 * per_pair);
+
     let guard = mutex.lock().await.unwrap();
     guard.extend(Duration::from_secs(40)).await.unwrap();
     guard.unlock().await.unwrap();
     assert_eq!(redis.proxy().requests() - requests, 101 * per_pair + 1);
+
     for request in redis.proxy().log() {
         assert!(
             ["EVALSHA", "HDEL", "PUBLISH", "EXISTS"].contains(&&*request.command),
@@ -54,17 +58,24 @@ async fn a_flush_while_held_is_not_noticed() {
     let lease = Lease::renewed(HOUR);
     let guard = redis.mutex(&keeper, "flushed").lease(lease).lock().await.unwrap();
     let flush = async || redis.ask::<()>(cmd("SCRIPT").arg("FLUSH")).await;
+
     flush().await;
     clock.wait_for_renewal(|| guard.remaining()).await;
     assert_eq!(guard.state(), HoldState::Held);
     assert!(redis.ttl("flushed").await > 0);
+
     flush().await;
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
+
     flush().await;
     let guard = soon("the lock", redis.mutex(&other, "flushed").try_lock())
         .await
         .unwrap();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
+}
+
+async fn flush_scripts(connection: &mut MultiplexedConnection) {
+    cmd("SCRIPT").arg("FLUSH").exec_async(connection).await.unwrap();
 }
 
 /// In each round, one of four callers flushes the scripts while the others use them.
@@ -73,22 +84,27 @@ async fn flushes_all_the_time_are_not_noticed() {
     let redis = ProxiedRedis::new(Layout::Redisson);
     let keepers = [redis.direct().await, redis.direct().await];
     let connection = redis.server().connection().await;
-    join_all((0..4).map(async |task| {
+
+    let take_turns = async |task: usize| {
         let mutex = keepers[task % 2].mutex(format!("flushes{}", task / 2)).max_wait(SOON);
         for round in 0..60 {
             let guard = mutex.lock().await.unwrap();
             if round % 4 == task {
-                cmd("SCRIPT")
-                    .arg("FLUSH")
-                    .exec_async(&mut connection.clone())
-                    .await
-                    .unwrap();
+                flush_scripts(&mut connection.clone()).await;
             }
             guard.extend(Duration::from_secs(40)).await.unwrap();
             guard.unlock().await.unwrap();
         }
-    }))
-    .await;
+    };
+    join_all((0..4).map(take_turns)).await;
+}
+
+/// Holds the reply to the next load of a script, so that a flush can run before the client's next request.
+fn hold_next_load(proxy: &Proxy) -> Rule {
+    let loads = proxy.log().into_iter().filter(|request| request.command == "SCRIPT");
+    let last = loads.map(|request| request.number).max().unwrap_or_default();
+    let later = Matcher::command("SCRIPT").when(move |request| request.number > last);
+    proxy.on(later).nth(1).hold_replies()
 }
 
 /// Whenever the script was loaded, it is flushed before the call that needs it.
@@ -97,21 +113,12 @@ async fn a_flush_right_before_the_call_every_time_is_not_noticed() {
     let redis = ProxiedRedis::new(Layout::Redisson);
     let keeper = redis.behind_proxy().await;
     let mut connection = redis.server().connection().await;
-    let mut flushes = 0;
-    cmd("SCRIPT").arg("FLUSH").exec_async(&mut connection).await.unwrap();
-    // Hold the reply to the load, so that the flush runs before the client's next request.
-    let hold_next_load = || {
-        let loads = redis
-            .proxy()
-            .log()
-            .into_iter()
-            .filter(|request| request.command == "SCRIPT");
-        let last = loads.map(|request| request.number).max().unwrap_or_default();
-        let later = Matcher::command("SCRIPT").when(move |request| request.number > last);
-        redis.proxy().on(later).nth(1).hold_replies()
-    };
-    let mut load = hold_next_load();
+    flush_scripts(&mut connection).await;
+
+    let mut load = hold_next_load(redis.proxy());
     let call = locking(&redis.mutex(&keeper, "worst").max_wait(SOON));
+
+    let mut flushes = 0;
     while flushes < 6 {
         wait_for("a load or the grant", async || {
             load.times_fired() > 0 || call.is_finished()
@@ -120,10 +127,13 @@ async fn a_flush_right_before_the_call_every_time_is_not_noticed() {
         if call.is_finished() {
             break;
         }
-        cmd("SCRIPT").arg("FLUSH").exec_async(&mut connection).await.unwrap();
+
+        flush_scripts(&mut connection).await;
         flushes += 1;
-        std::mem::replace(&mut load, hold_next_load()).release();
+        let previous = std::mem::replace(&mut load, hold_next_load(redis.proxy()));
+        previous.release();
     }
+
     load.release();
     assert!(flushes > 2, "{flushes} flushes show nothing");
     let (guard, _) = soon("the lock", call).await.unwrap().expect("nothing to be noticed");
@@ -142,6 +152,7 @@ async fn every_prefix_of_requests_leaves_only_keys_that_end(layout: Layout) {
         let proxy = Proxy::start(redis.server().address());
         let cut = proxy.on(Matcher::any()).nth(prefix).cut_after_request();
         let name = format!("prefix{prefix}");
+
         let client_run = async {
             let keeper = Keeper::connect(&proxy.url()).await?;
             let mutex = redis.mutex(&keeper, &name);
@@ -153,12 +164,14 @@ async fn every_prefix_of_requests_leaves_only_keys_that_end(layout: Layout) {
             inner.unlock().await?;
             mutex.lock().await?.extend(Duration::from_secs(35)).await
         };
+
         let died = async {
             cut.fired().await;
             // Block the client's clean-up, as its death would.
             proxy.refuse_connections();
             proxy.reset_all();
         };
+
         tokio::select! {
             () = died => {}
             lived = client_run => {
@@ -167,6 +180,7 @@ async fn every_prefix_of_requests_leaves_only_keys_that_end(layout: Layout) {
             }
         }
         drop(proxy);
+
         for key in redis.server().keys().await {
             let ttl = redis.ttl(&key).await;
             assert!(ttl != -1, "{key} never ends after {prefix} requests");
@@ -174,10 +188,12 @@ async fn every_prefix_of_requests_leaves_only_keys_that_end(layout: Layout) {
                 seen.insert(key.replace(&name, "NAME"));
             }
         }
+
         if complete {
             break;
         }
     }
+
     assert!(complete, "more than 40 requests");
     // Make sure that the loop checked any keys at all.
     let expected = match layout {

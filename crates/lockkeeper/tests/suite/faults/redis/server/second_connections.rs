@@ -20,8 +20,16 @@ async fn a_holder_finds_out_at_once_that_a_restart_has_lost_its_lock() {
     assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
 }
 
+/// The state after a [`hedged_count_down`].
+struct Outcome {
+    /// The count on the server.
+    count: u64,
+    /// The effect that the call's error reports, if it failed.
+    error_effect: Option<Effect>,
+}
+
 /// Counts a latch down from 5, and runs `meanwhile` between the unanswered first request and its hedge.
-async fn hedged_count_down(meanwhile: impl AsyncFnOnce(&RedisServer, &SteeredClock)) -> (u64, Option<Effect>) {
+async fn hedged_count_down(meanwhile: impl AsyncFnOnce(&RedisServer, &SteeredClock)) -> Outcome {
     let server = RedisServer::start();
     let clock = SteeredClock::running();
     let proxy = Proxy::start(server.address());
@@ -30,19 +38,24 @@ async fn hedged_count_down(meanwhile: impl AsyncFnOnce(&RedisServer, &SteeredClo
     latch.try_set_count(6).await.unwrap();
     latch.count_down().await.unwrap();
 
+    // The first request runs but gets no reply, and the hedge must wait for its connection.
     let _silent = proxy.on(Matcher::scripts().containing("steps")).nth(1).hold_replies();
     let connecting = proxy.on(Matcher::command("HELLO")).hold_requests();
     let count = async || server.query::<u64>(cmd("GET").arg("steps")).await;
     let mut counting = pin!(latch.count_down());
     tokio::select! {
         result = &mut counting => panic!("{result:?}"),
-        () = wait_until("the first request", SOON, async || (count().await == 4).then_some(()).ok_or(())) => {}
+        () = wait_until("the first request", SOON, async || count().await == 4) => {}
     }
+
     meanwhile(&server, &clock).await;
     let _far = proxy.on(Matcher::scripts()).delay_replies(Duration::from_millis(20));
     connecting.release();
     let result = counting.await;
-    (count().await, result.as_ref().err().map(Error::effect))
+    Outcome {
+        count: count().await,
+        error_effect: result.as_ref().err().map(Error::effect),
+    }
 }
 
 #[test(timed)]
@@ -51,8 +64,11 @@ async fn a_refused_hedge_does_not_deny_the_first_request() {
         server
             .query::<()>(cmd("ACL").arg(&["SETUSER", "default", "-@scripting"]))
             .await;
-    });
-    assert_eq!(outcome.await, (4, Some(Effect::Possible)));
+    })
+    .await;
+
+    assert_eq!(outcome.count, 4);
+    assert_eq!(outcome.error_effect, Some(Effect::Possible));
 }
 
 /// The timers of tokio stand still while the machine sleeps.
@@ -60,17 +76,24 @@ async fn a_refused_hedge_does_not_deny_the_first_request() {
 async fn a_change_is_not_hedged_after_a_suspend() {
     let outcome = hedged_count_down(async |server, clock| {
         clock.put_forward(Duration::from_secs(70));
+
+        // The keys that would have expired during the suspend are gone.
         for key in server.query::<Vec<String>>(cmd("KEYS").arg("*")).await {
             if (0..70).contains(&server.query::<i64>(cmd("TTL").arg(&key)).await) {
                 server.query::<()>(cmd("DEL").arg(key)).await;
             }
         }
-    });
-    assert_eq!(outcome.await, (4, Some(Effect::Possible)));
+    })
+    .await;
+
+    assert_eq!(outcome.count, 4);
+    assert_eq!(outcome.error_effect, Some(Effect::Possible));
 }
 
 #[test(timed)]
 async fn a_short_suspend_is_no_silence_of_the_server() {
-    let outcome = hedged_count_down(async |_, clock| clock.put_forward(Duration::from_secs(12)));
-    assert_eq!(outcome.await, (4, None));
+    let outcome = hedged_count_down(async |_, clock| clock.put_forward(Duration::from_secs(12))).await;
+
+    assert_eq!(outcome.count, 4);
+    assert_eq!(outcome.error_effect, None);
 }

@@ -31,6 +31,7 @@ impl Listening {
         let guard = redis.mutex(&holder, name).lock().await.unwrap();
         let waiting = locking(&redis.mutex(&waiter, name).max_wait(Duration::from_secs(60)));
         redis.wait_for_subscriber(name).await;
+
         let log = redis.proxy().log();
         let connection = log
             .iter()
@@ -46,7 +47,7 @@ impl Listening {
     }
 
     /// Waits until a new connection has resubscribed, while the lock is still held.
-    async fn is_replaced(&self, redis: &ProxiedRedis) {
+    async fn wait_for_replacement(&self, redis: &ProxiedRedis) {
         wait_until("another subscription", SOON, async || {
             let log = redis.proxy().log();
             let subscribe = |request: &&Arc<Request>| request.command == "SUBSCRIBE";
@@ -55,31 +56,33 @@ impl Listening {
                 .any(|request| request.connection > self.connection)
         })
         .await;
-        self.bury(redis);
+        self.close_old_connection(redis);
     }
 
     /// Closes the server's side of the black-holed connection, which still has the subscription.
-    fn bury(&self, redis: &ProxiedRedis) {
+    fn close_old_connection(&self, redis: &ProxiedRedis) {
         redis.proxy().reset(&Matcher::any().on_connection(self.connection));
     }
 
     /// Asserts that a release wakes the waiter promptly, and that the next wait has a working subscription.
-    async fn recovers(self, redis: &ProxiedRedis, name: &str) {
+    async fn assert_recovers(self, redis: &ProxiedRedis, name: &str) {
         let connection = self.connection;
         self.guard.unlock().await.unwrap();
         let freed = Instant::now();
-        let (guard, got) = soon("the freed lock", self.waiting).await.unwrap().unwrap();
-        assert!(got - freed < Duration::from_secs(2), "{:?}", got - freed);
+        let (guard, granted) = soon("the freed lock", self.waiting).await.unwrap().unwrap();
+        assert!(granted - freed < Duration::from_secs(2), "{:?}", granted - freed);
         guard.unlock().await.unwrap();
+
         redis.proxy().reset(&Matcher::any().on_connection(connection));
         let other = redis.direct().await;
         let guard = redis.mutex(&other, name).lock().await.unwrap();
         let waiting = locking(&redis.mutex(&self.waiter, name));
         redis.wait_for_subscriber(name).await;
+
         guard.unlock().await.unwrap();
         let freed = Instant::now();
-        let (guard, got) = soon("the lock after its signal", waiting).await.unwrap().unwrap();
-        assert!(got - freed < MOMENT, "{:?}", got - freed);
+        let (guard, granted) = soon("the lock after its signal", waiting).await.unwrap().unwrap();
+        assert!(granted - freed < MOMENT, "{:?}", granted - freed);
         guard.unlock().await.unwrap();
         redis.wait_for_cleanup(name).await;
     }
@@ -90,13 +93,15 @@ impl Listening {
 async fn a_silent_signal_connection_is_found_out() {
     let redis = ProxiedRedis::new(Layout::Redisson);
     let listening = Listening::on(&redis, "silent").await;
+
     let hole = redis
         .proxy()
         .on(Matcher::any().on_connection(listening.connection))
         .black_hole();
     hole.fired().await;
-    listening.is_replaced(&redis).await;
-    listening.recovers(&redis, "silent").await;
+
+    listening.wait_for_replacement(&redis).await;
+    listening.assert_recovers(&redis, "silent").await;
 }
 
 /// The release message itself is lost in the black hole. From redis-rs/redis-rs#404.
@@ -104,12 +109,14 @@ async fn a_silent_signal_connection_is_found_out() {
 async fn a_release_during_a_black_hole_is_found_within_two_probes() {
     let redis = ProxiedRedis::new(Layout::Redisson);
     let listening = Listening::on(&redis, "dark").await;
+
     let hole = redis
         .proxy()
         .on(Matcher::any().on_connection(listening.connection))
         .black_hole();
     hole.fired().await;
-    listening.recovers(&redis, "dark").await;
+
+    listening.assert_recovers(&redis, "dark").await;
 }
 
 /// The server closes a subscriber whose output is larger than its limit. From redis-rs/redis-rs#404.
@@ -117,15 +124,17 @@ async fn a_release_during_a_black_hole_is_found_within_two_probes() {
 async fn a_signal_connection_closed_by_its_output_limit_is_replaced() {
     let redis = ProxiedRedis::new(Layout::Redisson);
     let listening = Listening::on(&redis, "output").await;
+
     let limit = "pubsub 1024 1024 1";
     let () = redis
         .ask(cmd("CONFIG").arg("SET").arg("client-output-buffer-limit").arg(limit))
         .await;
     let channel = redis.server().pubsub_channels().await.remove(0);
-    let reported: u64 = redis.ask(cmd("PUBLISH").arg(channel).arg("x".repeat(4 << 20))).await;
-    assert_eq!(reported, 1);
-    listening.is_replaced(&redis).await;
-    listening.recovers(&redis, "output").await;
+    let receivers: u64 = redis.ask(cmd("PUBLISH").arg(channel).arg("x".repeat(4 << 20))).await;
+    assert_eq!(receivers, 1);
+
+    listening.wait_for_replacement(&redis).await;
+    listening.assert_recovers(&redis, "output").await;
 }
 
 /// From redis-rs/redis-rs#404.
@@ -134,8 +143,8 @@ async fn a_reset_signal_connection_is_replaced() {
     let redis = ProxiedRedis::new(Layout::Redisson);
     let listening = Listening::on(&redis, "reset").await;
     assert_eq!(redis.proxy().reset(&Matcher::subscribers()), 1);
-    listening.is_replaced(&redis).await;
-    listening.recovers(&redis, "reset").await;
+    listening.wait_for_replacement(&redis).await;
+    listening.assert_recovers(&redis, "reset").await;
 }
 
 /// Subscriptions that are cut all the time cost speed at most.
@@ -143,6 +152,7 @@ async fn a_reset_signal_connection_is_replaced() {
 async fn subscribers_killed_again_and_again_lose_no_wake_up() {
     let redis = ProxiedRedis::new(Layout::Redisson);
     let keepers = [redis.direct().await, redis.direct().await];
+
     let work = async {
         let mut tasks = tokio::task::JoinSet::new();
         for task in 0..8 {
@@ -160,6 +170,7 @@ async fn subscribers_killed_again_and_again_lose_no_wake_up() {
         }
     };
     tokio::pin!(work);
+
     let mut killed = 0;
     let started = Instant::now();
     loop {
@@ -171,6 +182,7 @@ async fn subscribers_killed_again_and_again_lose_no_wake_up() {
         }
         assert_in_time!(started.elapsed() < SOON, "a wake-up was lost");
     }
+
     assert!(killed > 0, "nobody was killed: nothing was tried");
     redis.wait_for_cleanup("killed").await;
 }

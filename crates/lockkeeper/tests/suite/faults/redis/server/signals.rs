@@ -16,6 +16,7 @@ async fn a_failed_subscription_does_not_poison_the_name() {
     let holder = redis.direct().await;
     let waiter = redis.behind_proxy().await;
     let guard = redis.mutex(&holder, "poison").lock().await.unwrap();
+
     // The heartbeat times out, so the connection is dropped with its subscription unconfirmed.
     let stuck = redis.proxy().on(Matcher::command("SUBSCRIBE")).black_hole();
     let wait_timeout = Duration::from_millis(500);
@@ -26,11 +27,13 @@ async fn a_failed_subscription_does_not_poison_the_name() {
     .await;
     assert!(matches!(error, Error::TimedOut { .. }), "{error:?}");
     stuck.fired().await;
+
     stuck.remove();
     let waiting: Vec<_> = (0..30)
         .map(|_| taking_a_turn(&redis.mutex(&waiter, "poison")))
         .collect();
     redis.wait_for_subscriber("poison").await;
+
     guard.unlock().await.unwrap();
     let freed = Instant::now();
     for wait in waiting {
@@ -52,42 +55,59 @@ async fn a_refused_subscription_only_costs_speed() {
     let waiter = Keeper::connect(&format!("redis://deaf:x@{}/", redis.server().address()))
         .await
         .unwrap();
+
     let guard = redis.mutex(&holder, "deaf-name").lock().await.unwrap();
     let lease = Lease::renewed(Duration::from_secs(1));
     let waiting = locking(&redis.mutex(&waiter, "deaf-name").lease(lease));
     wait_until("the refusal", SOON, async || {
-        redis
-            .server()
-            .command_stats()
-            .await
-            .get("subscribe")
-            .is_some_and(|reported| reported.rejected > 0)
+        let stats = redis.server().command_stats().await;
+        stats.get("subscribe").is_some_and(|subscribe| subscribe.rejected > 0)
     })
     .await;
+
     guard.unlock().await.unwrap();
     let freed = Instant::now();
-    let (guard, got) = soon("the freed lock", waiting).await.unwrap().unwrap();
-    assert!(got - freed < Duration::from_secs(2), "{:?}", got - freed);
+    let (guard, granted) = soon("the freed lock", waiting).await.unwrap().unwrap();
+    assert!(granted - freed < Duration::from_secs(2), "{:?}", granted - freed);
+
     let waiting = locking(&redis.mutex(&holder, "deaf-name"));
     redis.wait_for_subscriber("deaf-name").await;
     // The release works without permission to publish. The waiter retries when the last known TTL expires.
     guard.unlock().await.unwrap();
     let (guard, _) = soon("the lock freed in silence", waiting).await.unwrap().unwrap();
+
+    // The user gets the permission during a wait.
     let waiting = locking(&redis.mutex(&waiter, "deaf-name"));
     let () = redis
         .ask(cmd("ACL").arg("SETUSER").arg("deaf").arg("allchannels"))
         .await;
     wait_until("the subscription that is allowed now", SOON, async || {
-        redis
-            .server()
-            .client_list()
-            .await
+        let clients = redis.server().client_list().await;
+        clients
             .iter()
             .any(|client| client.field("user") == "deaf" && client.subscriptions() > 0)
     })
     .await;
+
     guard.unlock().await.unwrap();
     drop(soon("the freed lock", waiting).await.unwrap().unwrap());
+}
+
+/// Waits until the keeper named "crowd" has at most three connections, and `wanted` subscriptions on one of them.
+async fn wait_for_subscriptions_on_one_connection(server: &RedisServer, wanted: u64) {
+    wait_until("all subscriptions on one connection", SOON, async || {
+        let mut clients = server.client_list().await;
+        clients.retain(|client| client.name().starts_with("crowd@"));
+
+        let listening = clients.iter().filter(|client| client.subscriptions() > 0);
+        let counts: Vec<u64> = listening.map(|client| client.subscriptions()).collect();
+        if clients.len() <= 3 && counts == [wanted] {
+            Ok(())
+        } else {
+            Err((clients.len(), counts))
+        }
+    })
+    .await;
 }
 
 /// Channels are multiplexed on one connection, and one wait that ends does not disturb the others.
@@ -102,6 +122,7 @@ async fn many_contended_names_share_one_connection(layout: Layout) {
     let waiter = Keeper::connect(&(redis.server().url() + "?client-name=crowd"))
         .await
         .unwrap();
+
     let name = |number: usize| format!("crowd{number}");
     let mut guards = Vec::new();
     for number in 0..NAMES {
@@ -110,37 +131,20 @@ async fn many_contended_names_share_one_connection(layout: Layout) {
     let mut waiting: Vec<_> = (0..NAMES)
         .map(|number| locking(&redis.mutex(&waiter, &name(number))))
         .collect();
-    let subscriptions = async || {
-        let clients = redis.server().client_list().await;
-        let ours: Vec<_> = clients
-            .iter()
-            .filter(|client| client.name().starts_with("crowd@"))
-            .collect();
-        let listening = ours.iter().filter(|client| client.subscriptions() > 0);
-        let counts: Vec<u64> = listening.map(|client| client.subscriptions()).collect();
-        (ours.len(), counts)
-    };
-    let all_on_one_connection = async |names: usize| {
-        wait_until("all subscriptions on one connection", SOON, async || {
-            let (connections, counts) = subscriptions().await;
-            if connections <= 3 && counts == [channels * names as u64] {
-                Ok(())
-            } else {
-                Err((connections, counts))
-            }
-        })
-        .await;
-    };
-    all_on_one_connection(NAMES).await;
-    // One waiter gives up. Then one of the other locks is released.
+    wait_for_subscriptions_on_one_connection(redis.server(), channels * NAMES as u64).await;
+
+    // One waiter gives up.
     waiting.pop().unwrap().abort();
-    all_on_one_connection(NAMES - 1).await;
+    wait_for_subscriptions_on_one_connection(redis.server(), channels * (NAMES - 1) as u64).await;
+
+    // A release wakes only its own waiter.
     guards.remove(0).unlock().await.unwrap();
     let (first, _) = soon("the one that was freed", waiting.remove(0))
         .await
         .unwrap()
         .unwrap();
     assert!(waiting.iter().all(|wait| !wait.is_finished()));
+
     for guard in guards {
         guard.unlock().await.unwrap();
     }
@@ -149,6 +153,7 @@ async fn many_contended_names_share_one_connection(layout: Layout) {
         guard.unlock().await.unwrap();
     }
     first.unlock().await.unwrap();
+
     redis.wait_for_no_subscriber().await;
     redis.assert_every_key_expires().await;
 }

@@ -20,7 +20,7 @@ fn silence_until(redis: &ProxiedRedis, connections: u64) -> Rule {
 }
 
 /// Asserts that no hold is lost within `length`.
-async fn are_kept(guards: &[MutexGuard], length: Duration) {
+async fn assert_kept(guards: &[MutexGuard], length: Duration) {
     let losses = select_all(guards.iter().map(|guard| Box::pin(guard.lost())));
     if let Ok((reason, index, _)) = tokio::time::timeout(length, losses).await {
         panic!("{}: {reason}", guards[index].name());
@@ -37,10 +37,11 @@ async fn holds_outlive_silent_connections() {
         let mutex = redis.behind_proxy().await.mutex(format!("{lease:?}"));
         guards.push(mutex.lease(Lease::renewed(lease)).lock().await.unwrap());
     }
+
     for _ in 0..3 {
         // The first new connection hangs too, as after a lost packet.
         let silent = silence_until(&redis, redis.proxy().connections() + 1);
-        are_kept(&guards, ms(3_000)).await;
+        assert_kept(&guards, ms(3_000)).await;
         silent.fired().await;
     }
 }
@@ -50,22 +51,26 @@ async fn holds_outlive_silent_connections() {
 async fn the_next_hold_after_an_outage_survives() {
     let redis = ProxiedRedis::new(Layout::Redisson);
     let mutex = redis.behind_proxy().await.mutex("next");
+
     silence(&redis);
     wait_until("a lock afterwards", SOON, async || mutex.try_lock().await.map(drop)).await;
+
     let guard = mutex.lease(Lease::renewed(ms(1_500))).lock().await.unwrap();
-    are_kept(&[guard], ms(4_000)).await;
+    assert_kept(&[guard], ms(4_000)).await;
 }
 
 /// Begins an outage in which the keeper's own thread tries to release a lock, and ends it just after an attempt.
 ///
 /// The pause before the next attempt has then grown beyond `lease`.
-async fn the_next_hold_survives(redis: &ProxiedRedis, outage: impl FnOnce(), length: Duration, lease: Duration) {
+async fn assert_next_hold_survives(redis: &ProxiedRedis, outage: impl FnOnce(), length: Duration, lease: Duration) {
     let keeper = Keeper::connect(&format!("{}?connect-timeout=30s", redis.proxy().url())).await;
     let keeper = keeper.unwrap();
     let guard = redis.mutex(&keeper, "before").lock().await.unwrap();
+
     outage();
     drop(guard);
     tokio::time::sleep(length).await;
+
     let hellos = || redis.proxy().requests_of("HELLO");
     let attempts = redis.proxy().connections();
     let before = hellos();
@@ -74,18 +79,19 @@ async fn the_next_hold_survives(redis: &ProxiedRedis, outage: impl FnOnce(), len
         redis.proxy().connections() > attempts && has_failed()
     })
     .await;
+
     redis.proxy().clear();
     redis.proxy().set_upstream(redis.server().address());
 
     let guard = keeper.mutex("next").lease(Lease::renewed(lease)).lock().await.unwrap();
-    are_kept(&[guard], lease * 3 / 2).await;
+    assert_kept(&[guard], lease * 3 / 2).await;
 }
 
 #[test(long, multi_thread)]
 async fn a_renewal_does_not_wait_for_an_attempt_from_an_outage() {
     let redis = ProxiedRedis::new(Layout::Redisson);
     let outage = || drop(redis.proxy().on(Matcher::any()).black_hole());
-    the_next_hold_survives(&redis, outage, ms(3_000), ms(1_500)).await;
+    assert_next_hold_survives(&redis, outage, ms(3_000), ms(1_500)).await;
 }
 
 #[test(timed, multi_thread)]
@@ -95,7 +101,7 @@ async fn a_renewal_does_not_wait_for_the_backoff_from_an_outage() {
         redis.proxy().set_upstream(free_address());
         redis.proxy().reset_all();
     };
-    the_next_hold_survives(&redis, outage, ms(2_000), ms(500)).await;
+    assert_next_hold_survives(&redis, outage, ms(2_000), ms(500)).await;
 }
 
 /// Black-holes the open connections and asserts that `call` still finishes within the response timeout.
@@ -113,6 +119,7 @@ async fn calls_find_their_way_around_a_silent_connection() {
     let redis = ProxiedRedis::new(Layout::Redisson);
     let keeper = redis.behind_proxy().await;
     let mutex = redis.mutex(&keeper, "found");
+
     let guard = around_the_silence(&redis, "a try", mutex.try_lock()).await.unwrap();
     around_the_silence(&redis, "an extension", guard.extend(ms(40_000)))
         .await
@@ -121,14 +128,17 @@ async fn calls_find_their_way_around_a_silent_connection() {
         .await
         .unwrap();
     assert_eq!(seen.holders[0].owner, guard.owner());
+
     let freed = around_the_silence(&redis, "an unlock", guard.unlock()).await;
     assert_eq!(freed.unwrap(), Unlocked::Freed);
+
     let guard = around_the_silence(&redis, "a lock", mutex.lock()).await.unwrap();
     let freeing = async {
         drop(guard);
         wait_until("a free lock", SOON, async || !redis.is_locked("found").await).await;
     };
     around_the_silence(&redis, "a drop", freeing).await;
+
     // Wait for the earlier release, whose reply may still be in flight.
     mutex.lock().await.unwrap().unlock().await.unwrap();
     let short = mutex.max_wait(ms(500));
@@ -144,11 +154,13 @@ async fn a_silent_connection_is_replaced_though_nobody_waits_long() {
     let keeper = redis.behind_proxy().await;
     let brief = redis.mutex(&keeper, "brief").max_wait(ms(5));
     let dropped = redis.mutex(&keeper, "dropped");
+
     silence(&redis);
     wait_until("an answer on a new connection", SOON, async || {
         brief.lock().await.map(drop)
     })
     .await;
+
     silence(&redis);
     wait_until("an answer on a new connection", SOON, async || {
         tokio::time::timeout(ms(5), dropped.lock()).await.map(drop)
@@ -172,13 +184,15 @@ async fn a_slow_server_keeps_its_connection() {
     let redis = ProxiedRedis::new(Layout::Redisson);
     let latch = redis.behind_proxy().await.latch("slow");
     latch.count().await.unwrap();
+
     let _slow = redis.proxy().on(Matcher::any()).delay_replies(ms(400));
     redis.proxy().clear_log();
     for _ in 0..5 {
         latch.count().await.unwrap();
     }
+
     let log = redis.proxy().log();
     let scripts = log.iter().filter(|request| request.command == "EVALSHA");
-    let connections = Vec::from_iter(scripts.map(|request| request.connection));
+    let connections: Vec<_> = scripts.map(|request| request.connection).collect();
     assert_eq!(connections, [connections[0]; 5]);
 }

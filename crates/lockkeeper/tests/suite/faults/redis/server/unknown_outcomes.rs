@@ -16,12 +16,14 @@ async fn a_frozen_server_grants_nothing_to_the_dead(layout: Layout) {
     let timeout = Duration::from_millis(200);
     let keeper = redis.behind_proxy_within(timeout).await;
     let ran = redis.server().calls("evalsha").await;
+
     // Discard the clean-up requests.
-    let buried = redis.proxy().on(releases("dead")).black_hole();
+    let clean_up = redis.proxy().on(releases("dead")).black_hole();
     redis.server().freeze();
     let error = redis.mutex(&keeper, "dead").try_lock().await.unwrap_err();
     assert_unreachable(&error);
-    buried.fired().await;
+    clean_up.fired().await;
+
     // Wait well past the use-by time, since the estimate of the server's clock is rough on a busy machine.
     tokio::time::sleep(timeout).await;
     redis.server().thaw();
@@ -29,6 +31,7 @@ async fn a_frozen_server_grants_nothing_to_the_dead(layout: Layout) {
         redis.server().calls("evalsha").await > ran
     })
     .await;
+
     assert_eq!(redis.grants("dead"), 0);
     assert!(!redis.is_locked("dead").await);
 }
@@ -39,15 +42,18 @@ async fn a_lost_reply_costs_no_token(layout: Layout) {
     let redis = ProxiedRedis::recorded(layout);
     let keeper = redis.behind_proxy().await;
     let tokens = redis.writes(CLOCK_KEY, "ZADD");
+
     let lost = redis.proxy().on(acquires("lost")).swallow_reply_then_reset();
     let mutex = redis.mutex(&keeper, "lost").lease(Lease::fixed(HOUR));
     let guard = soon("the lock", mutex.lock()).await.unwrap();
     lost.fired().await;
+
     assert_eq!(redis.grants("lost"), 1);
     assert_eq!(redis.writes(CLOCK_KEY, "ZADD"), tokens + 1, "one token");
     let seen = keeper.inspect("lost").await.unwrap();
     assert_eq!(seen.token, Some(guard.token()));
     assert_eq!(seen.holders[0].holds, 1);
+
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     redis.wait_for_cleanup("lost").await;
 }
@@ -61,6 +67,7 @@ async fn an_acquire_that_arrives_after_its_own_release_is_undone() {
     let near = Proxy::start(redis.proxy().address());
     let keeper = Keeper::connect(&near.url()).await.unwrap();
     drop(redis.mutex(&keeper, "warm-up").lock().await.unwrap());
+
     let slow = redis.proxy().on(acquires("fresh")).nth(1).hold_requests();
     let cut = near.on(acquires("fresh")).cut_after_request();
     let lease = Lease::fixed(Duration::from_secs(60));
@@ -70,6 +77,7 @@ async fn an_acquire_that_arrives_after_its_own_release_is_undone() {
     cut.fired().await;
     slow.fired().await;
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
+
     slow.release();
     wait_until("the late request", SOON, async || redis.grants("fresh") == 2).await;
     // The lock is freed by the request's use-by time at the latest, two seconds after it was sent.
@@ -77,6 +85,7 @@ async fn an_acquire_that_arrives_after_its_own_release_is_undone() {
         !redis.is_locked("fresh").await
     })
     .await;
+
     soon("all clean-up", keeper.close()).await;
 }
 
@@ -88,9 +97,11 @@ async fn a_lost_reply_of_a_release_is_no_theft() {
     let keeper = redis.behind_proxy().await;
     let other = redis.direct().await;
     let guard = redis.mutex(&keeper, "theft").lock().await.unwrap();
+
     let lost = redis.proxy().on(releases("theft")).swallow_reply_then_reset();
     assert_eq!(soon("the release", guard.unlock()).await.unwrap(), Unlocked::Ended);
     lost.fired().await;
+
     // The same without a reset, where the retry is sent on another connection.
     let guard = redis.mutex(&keeper, "theft").lock().await.unwrap();
     let connections = redis.proxy().connections();
@@ -98,6 +109,7 @@ async fn a_lost_reply_of_a_release_is_no_theft() {
     let silent = redis.proxy().on(old).hold_replies();
     assert_eq!(soon("the release", guard.unlock()).await.unwrap(), Unlocked::Ended);
     silent.fired().await;
+
     let guard = soon("the freed lock", redis.mutex(&other, "theft").try_lock())
         .await
         .unwrap();
@@ -118,6 +130,7 @@ async fn a_repeated_request_has_one_effect(layout: Layout) {
     let other = redis.direct().await;
     let steps = async || redis.server().calls("evalsha").await + redis.server().calls("hdel").await;
     let ran = steps().await;
+
     let twice = redis
         .proxy()
         .on(Matcher::commands(["EVALSHA", "HDEL"]).containing("twice"))
@@ -125,16 +138,20 @@ async fn a_repeated_request_has_one_effect(layout: Layout) {
         .repeat_request();
     let mutex = redis.mutex(&keeper, "twice");
     let tokens = redis.writes(CLOCK_KEY, "ZADD");
+
     for round in 1..=5 {
         let guard = soon("the lock", mutex.lock()).await.unwrap();
         assert_eq!(redis.grants("twice"), round);
         assert_eq!(redis.writes(CLOCK_KEY, "ZADD"), tokens + round);
         assert_eq!(keeper.inspect("twice").await.unwrap().holders[0].holds, 1);
+
         guard.extend(Duration::from_secs(40)).await.unwrap();
         assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
         assert!(!redis.is_locked("twice").await);
     }
-    assert!(steps().await - ran >= 40 && twice.times_fired() >= 20);
+
+    assert!(steps().await - ran >= 40);
+    assert!(twice.times_fired() >= 20);
     drop(soon("the lock", redis.mutex(&other, "twice").try_lock()).await.unwrap());
 }
 
@@ -144,18 +161,18 @@ async fn a_cut_request_has_one_effect(layout: Layout) {
     let redis = ProxiedRedis::recorded(layout);
     let keeper = redis.behind_proxy().await;
     let mut token = None;
+
     for round in 1..=5 {
         let cut = redis.proxy().on(acquires("cut")).cut_after_request();
         let guard = soon("the lock", redis.mutex(&keeper, "cut").lock()).await.unwrap();
         cut.fired().await;
+
         assert_eq!(redis.grants("cut"), round);
         assert!(token < Some(guard.token()));
         token = Some(guard.token());
+
         assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
-        soon("all that is left of it", async {
-            redis.wait_for_cleanup("cut").await;
-        })
-        .await;
+        soon("all that is left of it", redis.wait_for_cleanup("cut")).await;
     }
 }
 
@@ -168,10 +185,12 @@ async fn a_reply_slower_than_the_drivers_default_is_awaited() {
         .proxy()
         .on(Matcher::any())
         .delay_replies(Duration::from_millis(700));
+
     let guard = redis.mutex(&keeper, "patient").try_lock().await.unwrap();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
+
     assert!(slow.times_fired() >= 2);
     let Traffic { acquires, releases, .. } = traffic(redis.proxy(), "patient");
-    assert_eq!(acquires, 1, "neither was sent again");
-    assert_eq!(releases, 1, "neither was sent again");
+    assert_eq!(acquires, 1, "the acquire was not sent again");
+    assert_eq!(releases, 1, "the release was not sent again");
 }

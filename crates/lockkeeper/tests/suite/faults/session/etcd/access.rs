@@ -1,5 +1,6 @@
 //! Users, permissions and TLS.
 
+use std::io::Write;
 use std::sync::{Arc, Mutex};
 
 use lockkeeper::{Credentials, Effect, Refusal};
@@ -18,6 +19,7 @@ pub(super) async fn with_user(prefixes: &[&str]) -> Ensemble {
     ] {
         etcdctl(&server, line);
     }
+
     for prefix in prefixes {
         etcdctl(
             &server,
@@ -40,10 +42,8 @@ pub(super) fn assert_denied(error: &Error, advice: &str) {
         ),
         "{error:?}"
     );
-    assert!(
-        error.to_string().contains(advice) && !error.to_string().contains("hunter"),
-        "{error}"
-    );
+    assert!(error.to_string().contains(advice), "{error}");
+    assert!(!error.to_string().contains("hunter"), "{error}");
 }
 
 #[test(stores)]
@@ -51,6 +51,7 @@ async fn a_user_needs_only_its_prefixes() {
     let server = with_user(&["/locks/", "a/", "lockkeeper_"]).await;
     let url = |login, path| format!("etcd://{login}{}{path}", server.address(0));
     let [early] = keepers(&url("shop:hunter2@", "")).await;
+
     etcdctl(&server, "auth enable");
     early.mutex("a").lock().await.unwrap().unlock().await.unwrap();
     assert_denied(&early.mutex("b").lock().await.unwrap_err(), "readwrite");
@@ -60,8 +61,10 @@ async fn a_user_needs_only_its_prefixes() {
     let waiter = enqueue(&other, "b").await;
     // The holder watches its own entry.
     wait_for_watches(&server, 2).await;
+
     let found = other.scan("*").unwrap().next().await.unwrap().unwrap();
     assert!(found.holders[0].process.is_some(), "{found:?}");
+
     guard.unlock().await.unwrap();
     drop(waiter.await.unwrap().unwrap());
 
@@ -88,15 +91,28 @@ async fn a_user_who_may_only_read_inspects_without_a_lease() {
     let reader = builder.connect(&url("shop:hunter2")).await.unwrap();
     assert!(keys::scanned(&reader, "*").await.contains("a"));
     let found = reader.inspect("a").await.unwrap();
-    assert!(found.holders[0].owner == guard.owner() && found.holders[0].process.is_some());
+    assert_eq!(found.holders[0].owner, guard.owner());
+    assert!(found.holders[0].process.is_some());
+
     assert_denied(&reader.force_unlock(&found.name).await.unwrap_err(), "readwrite");
     assert_eq!(metric(&server, &["grpc_server_started_total", "LeaseGrant"]).await, 1);
+}
+
+/// Changes the password of the user `shop`.
+fn change_password(server: &Ensemble, password: &str) {
+    let (input, mut typed) = std::io::pipe().unwrap();
+    writeln!(typed, "{password}").unwrap();
+
+    let line = "--dial-timeout=30s --command-timeout=30s --user=root:root user passwd shop --interactive=false";
+    let output = server.etcdctl().args(line.split(' ')).stdin(input).output().unwrap();
+    assert!(output.status.success());
 }
 
 #[test(stores)]
 async fn an_invalid_token_is_replaced_with_current_credentials() {
     let server = with_user(&["/locks/"]).await;
     etcdctl(&server, "auth enable");
+
     let password = Arc::new(Mutex::new("hunter2"));
     let current = Arc::clone(&password);
     let builder =
@@ -104,28 +120,18 @@ async fn an_invalid_token_is_replaced_with_current_credentials() {
     let url = format!("etcd://shop@{}/locks", server.address(0));
     let holder = builder.clone().connect(&url).await.unwrap();
     let other = builder.connect(&url).await.unwrap();
+
     let guard = holder.multi_lock(["a", "b"]).lock().await.unwrap();
     let for_a = enqueue(&other, "a").await;
     wait_for_watches(&server, 3).await;
 
     // A new password invalidates all tokens of the user, including that of the open watch stream.
     *password.lock().unwrap() = "hunter3";
-    let (input, mut typed) = std::io::pipe().unwrap();
-    std::io::Write::write_all(&mut typed, b"hunter3\n").unwrap();
-    let arguments =
-        "--dial-timeout=30s --command-timeout=30s --user=root:root user passwd shop --interactive=false".split(' ');
-    assert!(
-        server
-            .etcdctl()
-            .args(arguments)
-            .stdin(input)
-            .output()
-            .unwrap()
-            .status
-            .success()
-    );
+    change_password(&server, "hunter3");
+
     let for_b = enqueue(&other, "b").await;
     wait_for_watches(&server, 4).await;
+
     guard.unlock().await.unwrap();
     drop((for_a.await.unwrap().unwrap(), for_b.await.unwrap().unwrap()));
 }
@@ -141,21 +147,23 @@ async fn tls_checks_both_certificates() {
         .client_certificates()
         .start()
         .await;
+
     let url = |ca: &Authority, name: &str, client: Option<&Identity>| {
-        let files = |own: &Identity| {
+        let ca = ca.file().display();
+        let client = client.map(|own| {
             format!(
                 "&tls-cert={}&tls-key={}",
                 own.certificate().display(),
                 own.key().display()
             )
-        };
-        let client = client.map(files).unwrap_or_default();
+        });
         format!(
-            "{}?tls-ca={}&tls-server-name={name}{client}",
+            "{}?tls-ca={ca}&tls-server-name={name}{}",
             server.url(),
-            ca.file().display()
+            client.unwrap_or_default()
         )
     };
+
     let [holder, other] = keepers(&url(&authority, "etcd.test", Some(&client))).await;
     let guard = holder.mutex("a").lock().await.unwrap();
     let waiter = enqueue(&other, "a").await;
@@ -173,6 +181,7 @@ async fn tls_checks_both_certificates() {
             "{url}: {error}"
         );
     }
+
     // In TLS 1.3 this rejection follows the handshake, so the client sees a broken connection.
     for client in [None, Some(&untrusted)] {
         let error = Keeper::connect(&url(&authority, "etcd.test", client))
@@ -180,6 +189,7 @@ async fn tls_checks_both_certificates() {
             .unwrap_err();
         assert!(error.to_string().contains("tls-cert=FILE"), "{error}");
     }
+
     let error = Keeper::connect(&server.url().replace("etcds", "etcd"))
         .await
         .unwrap_err();
@@ -192,6 +202,7 @@ async fn a_wrong_port_is_explained() {
     let plain = Ensemble::shared(Store::Etcd).await;
     let authority = Authority::new();
     let closed = [free_address(), free_address()];
+
     for (url, advice) in [
         (format!("etcd://{}", redis.address()), "etcd's client port"),
         (plain.url_of(&closed), &closed[1].to_string()),

@@ -12,10 +12,10 @@ use super::access::{assert_denied, with_user};
 use super::*;
 use crate::fixture::{LONG_TIMEOUT, RelayedNamespace};
 
-/// Further calls wait for a reply to one of so many requests.
+/// How many requests a keeper has in flight. Further calls wait for a reply to one of them.
 const SENDERS: u64 = 8;
 
-/// They fit into one group.
+/// How many calls each round makes. They fit into one group.
 const CALLERS: usize = 40;
 
 /// The caller whose name is busy or broken.
@@ -45,7 +45,7 @@ fn unwrap_all(results: Vec<Result<MutexGuard, Error>>) -> Vec<MutexGuard> {
 
 /// How many transactions granted these holds. A token stands for a revision.
 fn transactions_of(guards: &[MutexGuard]) -> u64 {
-    BTreeSet::from_iter(guards.iter().map(MutexGuard::token)).len() as u64
+    guards.iter().map(MutexGuard::token).collect::<BTreeSet<_>>().len() as u64
 }
 
 async fn transactions_with(server: &Ensemble, code: &str) -> u64 {
@@ -58,22 +58,28 @@ async fn locks_and_unlocks_share_transactions_and_a_busy_name_costs_no_resend() 
     let keeper = namespace.keeper().await;
     let other = namespace.keeper().await;
     open_session(&keeper, Lease::default()).await.unlock().await.unwrap();
+
     wait_until("a group around the busy name", LONG_TIMEOUT, async || {
         let names = new_names();
         let _held = other.mutex(&names[ODD]).lock().await.unwrap();
+
         let before = keeper.round_trips();
         let mut results = try_lock_all(&keeper, &names).await;
         let locked = keeper.round_trips();
+
         let busy = results.remove(ODD);
         assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
         let guards = unwrap_all(results);
         // The busy attempt may have been a request of its own.
         assert!(locked - before <= transactions_of(&guards) + 1);
+
+        // The busy name was inside a group if the same transaction granted both its neighbours.
         let was_inside = guards[ODD - 1].token() == guards[ODD].token();
         unlock_all(guards).await;
         was_inside && keeper.round_trips() - before <= CALLERS as u64 * 2 / 3
     })
     .await;
+
     namespace.wait_for_cleanup("row").await;
 }
 
@@ -84,13 +90,17 @@ async fn a_forbidden_name_is_refused_and_costs_the_others_one_resend() {
     etcdctl(&server, "auth enable");
     let [keeper] = keepers(&format!("etcd://shop:hunter2@{}", server.address(0))).await;
     open_session(&keeper, Lease::default()).await.unlock().await.unwrap();
+
     wait_until("a group with the forbidden name", LONG_TIMEOUT, async || {
         let before = keeper.round_trips();
         let denied = transactions_with(&server, "Denied").await;
+
         let mut results = try_lock_all(&keeper, &new_names()).await;
         assert!(keeper.round_trips() - before <= CALLERS as u64 + 1);
         assert_denied(&results.remove(ODD).unwrap_err(), "readwrite");
         unlock_all(unwrap_all(results)).await;
+
+        // The server denies the group, and then the forbidden name alone.
         transactions_with(&server, "Denied").await - denied == 2
     })
     .await;
@@ -100,6 +110,7 @@ async fn a_forbidden_name_is_refused_and_costs_the_others_one_resend() {
 async fn a_group_beyond_the_limit_of_the_server_fails_no_call() {
     let server = Ensemble::builder(Store::Etcd).option("max-txn-ops", 16).start().await;
     let [keeper] = keepers(&server.url()).await;
+
     wait_until("a refused group", LONG_TIMEOUT, async || {
         unlock_all(unwrap_all(try_lock_all(&keeper, &new_names()).await)).await;
         transactions_with(&server, "InvalidArgument").await > 0
@@ -113,8 +124,10 @@ async fn a_full_server_refuses_a_group_and_still_releases_its_names() {
     let server = builder.start().await;
     let [keeper] = keepers(&server.url()).await;
     let guards = unwrap_all(try_lock_all(&keeper, &new_names()).await);
+
     let filled = server.etcdctl().args(["put", "big", &"x".repeat(100_000)]).output();
     assert!(!filled.unwrap().status.success());
+
     let exchange = async |(guard, name): (MutexGuard, String)| {
         let mutex = keeper.mutex(name);
         let (unlocked, locked) = tokio::join!(guard.unlock(), mutex.try_lock());
@@ -122,6 +135,7 @@ async fn a_full_server_refuses_a_group_and_still_releases_its_names() {
         assert!(matches!(locked, Err(Error::Refused { .. })), "{locked:?}");
     };
     join_all(guards.into_iter().zip(new_names()).map(exchange)).await;
+
     assert!(stored_keys(&server, "row").is_empty());
 }
 
@@ -135,37 +149,48 @@ fn revisions(namespace: &RelayedNamespace) -> Vec<String> {
     lines.map(str::to_owned).collect()
 }
 
+/// Waits until the callers can send no more while the relay holds their replies, and then loses those.
+///
+/// Returns whether they included the reply to a group.
+async fn lose_grants(namespace: &RelayedNamespace) -> bool {
+    let transactions = |revisions: &[String]| revisions.iter().collect::<BTreeSet<_>>().len();
+    wait_until("the grants", LONG_TIMEOUT, async || {
+        let stored = revisions(namespace);
+        stored.len() == CALLERS - 1 || transactions(&stored) as u64 >= SENDERS - 1
+    })
+    .await;
+
+    let stored = revisions(namespace);
+    namespace.lose_replies();
+    transactions(&stored) < stored.len()
+}
+
+/// Waits until a release has reached the server, and then loses the replies that the relay holds.
+async fn lose_releases(namespace: &RelayedNamespace) {
+    wait_until("a release", LONG_TIMEOUT, async || {
+        revisions(namespace).len() < CALLERS - 1
+    })
+    .await;
+    namespace.lose_replies();
+}
+
 #[test(timed, multi_thread)]
 async fn each_call_recovers_from_the_lost_reply_of_its_group() {
     let namespace = RelayedNamespace::on(Store::Etcd).await;
     let keeper = namespace.relayed(LASTING).await;
     open_session(&keeper, Lease::default()).await.unlock().await.unwrap();
-    // Returns whether the lost replies included that of a group.
-    let lose_grants = async || {
-        let is_stuck = |stored: Vec<String>| {
-            stored.len() == CALLERS - 1 || BTreeSet::from_iter(stored).len() as u64 >= SENDERS - 1
-        };
-        wait_until("the grants", LONG_TIMEOUT, async || is_stuck(revisions(&namespace))).await;
-        let stored = revisions(&namespace);
-        namespace.lose_replies();
-        BTreeSet::from_iter(&stored).len() < stored.len()
-    };
-    let lose_releases = async || {
-        wait_until("a release", LONG_TIMEOUT, async || {
-            revisions(&namespace).len() < CALLERS - 1
-        })
-        .await;
-        namespace.lose_replies();
-    };
+
     wait_until("a lost group", LONG_TIMEOUT, async || {
+        // The name at `ODD` has another prefix, so `revisions` counts one entry less than there are callers.
         let names = new_names();
         let lock = async |name: &String| keeper.mutex(name).max_wait(LONG_TIMEOUT).lock().await;
         namespace.relay.hold_replies();
-        let (results, was_grouped) = tokio::join!(join_all(names.iter().map(lock)), lose_grants());
+        let (results, was_grouped) = tokio::join!(join_all(names.iter().map(lock)), lose_grants(&namespace));
         let guards = unwrap_all(results);
         assert_eq!(revisions(&namespace).len(), CALLERS - 1);
+
         namespace.relay.hold_replies();
-        tokio::join!(unlock_all(guards), lose_releases());
+        tokio::join!(unlock_all(guards), lose_releases(&namespace));
         assert_eq!(revisions(&namespace), [""; 0]);
         was_grouped
     })
@@ -178,6 +203,7 @@ async fn a_late_group_grants_nothing_to_callers_that_have_given_up() {
     let relay = server.relay(0);
     let [keeper] = keepers(&server.url_of(&[relay.address()])).await;
     open_session(&keeper, Lease::default()).await.unlock().await.unwrap();
+
     let names = new_names();
     relay.hold_requests();
     tokio::select! {
@@ -185,8 +211,10 @@ async fn a_late_group_grants_nothing_to_callers_that_have_given_up() {
         () = wait_until("the requests", LONG_TIMEOUT, async || relay.held_bytes() as u64 > SENDERS * 200) => {}
     }
     relay.strand();
+
     let lock = async |name: &String| keeper.mutex(name).max_wait(LONG_TIMEOUT).lock().await;
     unlock_all(unwrap_all(join_all(names.iter().map(lock)).await)).await;
+
     let handled = transactions_with(&server, "").await;
     relay.release();
     let have_arrived = async || transactions_with(&server, "").await > handled;

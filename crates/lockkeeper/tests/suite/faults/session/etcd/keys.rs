@@ -31,11 +31,13 @@ async fn try_lock_is_one_transaction() {
         open_session(&holder, Lease::default()).await,
         open_session(&other, Lease::default()).await,
     );
+
     let transactions = async || metric(&server, &["grpc_server_started_total", "\"Txn\""]).await;
     let before = transactions().await;
     let first = holder.mutex("first").try_lock().await.unwrap();
     assert!(matches!(other.mutex("first").try_lock().await, Err(Error::Busy { .. })));
     let second = other.mutex("second").try_lock().await.unwrap();
+
     assert_eq!(transactions().await - before, 3);
     // Each revision has 64 tokens, so the busy attempt wrote nothing.
     assert_eq!(second.token().get(), first.token().get() + 64);
@@ -58,15 +60,39 @@ async fn odd_names_are_independent_and_listed() {
         "a/read",
         &"/".repeat(512),
     ];
+
     let mut guards = Vec::new();
     for name in names {
         guards.push(keeper.mutex(name).try_lock().await.unwrap());
     }
+
     assert_eq!(scanned(&keeper, "*").await, names.map(str::to_owned).into());
     assert_eq!(scanned(&keeper, ".*").await.len(), 3);
     assert_eq!(scanned(&keeper, "a/*").await.len(), 3);
+
     let stored = etcdctl(server, &format!("get --prefix {root}/a%2Fb/"));
     assert!(stored.ends_with(&format!("-mutex-{}\n", guards[0].owner())), "{stored}");
+}
+
+/// The distinct lines of the history under `root` from `first_revision` on. They include every key that was written.
+fn history_lines(server: &Ensemble, root: &str, first_revision: u64) -> BTreeSet<String> {
+    // A watch never ends, so this key marks where to stop reading.
+    etcdctl(server, &format!("put {root}/~end 1"));
+
+    let mut command = server.etcdctl();
+    command.args([
+        "watch",
+        "--prefix",
+        &format!("--rev={first_revision}"),
+        &format!("{root}/"),
+    ]);
+    let mut watch = command.stdout(Stdio::piped()).spawn().unwrap();
+    let lines = BufReader::new(watch.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let history = lines.take_while(|line| !line.ends_with("~end")).collect();
+
+    watch.kill().unwrap();
+    watch.wait().unwrap();
+    history
 }
 
 /// etcd keeps each key in its index until a compaction, and a read of a name walks all that the name has ever had.
@@ -74,7 +100,10 @@ async fn odd_names_are_independent_and_listed() {
 async fn the_keys_of_a_name_do_not_grow_with_its_history() {
     const TASKS: usize = 3;
     let (server, root, keepers) = shared::<2>().await;
+
+    // Each revision has 64 tokens.
     let first_revision = open_session(&keepers[0], Lease::default()).await.token().get() / 64;
+
     let contend = async |keeper: &Keeper| {
         for round in 0..20 {
             // A caller with the long lease waits in another session, and then moves its entry.
@@ -92,28 +121,14 @@ async fn the_keys_of_a_name_do_not_grow_with_its_history() {
         }
     };
     join_all(keepers.iter().flat_map(|keeper| [keeper; TASKS]).map(contend)).await;
-    etcdctl(server, &format!("put {root}/~end 1"));
 
-    let mut command = server.etcdctl();
-    command.args([
-        "watch",
-        "--prefix",
-        &format!("--rev={first_revision}"),
-        &format!("{root}/"),
-    ]);
-    let mut watch = command.stdout(Stdio::piped()).spawn().unwrap();
-    let lines = BufReader::new(watch.stdout.take().unwrap()).lines().map(Result::unwrap);
-    let keys = BTreeSet::from_iter(lines.take_while(|line| !line.ends_with("~end")));
-    watch.kill().unwrap();
-    watch.wait().unwrap();
+    let keys = history_lines(server, &root, first_revision);
+
     for name in ["mutex", "fair", "rwlock/read", "rwlock/write", "permits"] {
-        let used = keys.iter().filter(|key| key.starts_with(&format!("{root}/{name}/")));
+        let prefix = format!("{root}/{name}/");
+        let used: Vec<_> = keys.iter().filter(|key| key.starts_with(&prefix)).collect();
         // A caller has at most two entries: a permit, and its place in the queue.
-        assert!(
-            (1..=keepers.len() * TASKS * 2).contains(&used.clone().count()),
-            "{:?}",
-            Vec::from_iter(used)
-        );
+        assert!((1..=keepers.len() * TASKS * 2).contains(&used.len()), "{used:?}");
     }
 }
 
@@ -121,11 +136,13 @@ async fn the_keys_of_a_name_do_not_grow_with_its_history() {
 async fn the_sessions_of_a_keeper_use_the_same_key() {
     let (server, root, [keeper]) = shared().await;
     let mut keys = Vec::new();
+
     for lease in [Lease::default(), Lease::renewed(HOUR)] {
         let guard = keeper.mutex("a").lease(lease).lock().await.unwrap();
         keys.push(stored_keys(server, &format!("{root}/a/")));
         guard.unlock().await.unwrap();
     }
+
     assert_eq!(keys[0], keys[1]);
 }
 
@@ -134,6 +151,7 @@ async fn the_sessions_of_a_keeper_use_the_same_key() {
 async fn a_new_entry_does_not_take_the_place_of_one_that_has_reappeared() {
     let (server, root, [keeper]) = shared().await;
     let guard = keeper.mutex("a").lock().await.unwrap();
+
     let stored = etcdctl(server, &format!("get --prefix {root}/a/"));
     let (key, value) = stored.trim().split_once('\n').unwrap();
     let lease = value.split('-').next().unwrap();
@@ -161,6 +179,7 @@ async fn a_scan_continues_after_its_first_page() {
 async fn unrelated_data_is_neither_waited_for_nor_removed() {
     let (server, root, [keeper]) = shared().await;
     etcdctl(server, &format!("put {root}/config/1 precious"));
+
     let mutex = keeper.mutex("config").max_wait(LONG_TIMEOUT);
     for result in [
         mutex.lock().await.map(drop),
@@ -169,6 +188,7 @@ async fn unrelated_data_is_neither_waited_for_nor_removed() {
     ] {
         assert!(matches!(result, Err(Error::WrongKind { .. })), "{result:?}");
     }
+
     assert!(scanned(&keeper, "*").await.is_empty());
     assert_eq!(
         stored_keys(server, &format!("{root}/config/")),
@@ -183,6 +203,7 @@ async fn a_candidate_does_not_queue_behind_a_mutex_that_waits_for_a_peer() {
     let granted = etcdctl(server, "lease grant 3600");
     let lease = granted.split(' ').nth(1).unwrap();
     etcdctl(server, &format!("put --lease={lease} {root}/mixed/{lease} peer"));
+
     let mutex = keeper.mutex("mixed");
     let election = keeper.election("mixed");
     let is_rejected = async || matches!(election.try_campaign().await, Err(Error::WrongKind { .. }));
@@ -197,6 +218,7 @@ async fn a_candidate_does_not_queue_behind_a_mutex_that_waits_for_a_peer() {
 async fn locks_with_a_longer_path_are_neither_waited_for_nor_removed() {
     let (server, root, [outer]) = shared().await;
     let [inner] = keepers(&format!("{}{root}/team", server.url())).await;
+
     for name in ["x", "read"] {
         let guard = inner.mutex(name).lock().await.unwrap();
         let team = outer.mutex("team");
@@ -218,14 +240,16 @@ async fn a_full_server_says_what_to_do_and_still_releases() {
         .start()
         .await;
     let [keeper] = keepers(&server.url()).await;
-    let one = keeper.mutex("held").lock().await.unwrap();
-    let two = keeper.multi_lock(["held1", "held2"]).lock().await.unwrap();
+    let single = keeper.mutex("held").lock().await.unwrap();
+    let several = keeper.multi_lock(["held1", "held2"]).lock().await.unwrap();
+
     let filled = server
         .etcdctl()
         .args(["put", "big", &"x".repeat(100_000)])
         .output()
         .unwrap();
     assert!(!filled.status.success());
+
     let error = keeper.mutex("more").lock().await.unwrap_err();
     assert!(
         matches!(
@@ -238,9 +262,11 @@ async fn a_full_server_says_what_to_do_and_still_releases() {
         "{error}"
     );
     assert!(error.to_string().contains("alarm disarm"), "{error}");
-    one.unlock().await.unwrap();
-    two.unlock().await.unwrap();
+
+    single.unlock().await.unwrap();
+    several.unlock().await.unwrap();
     assert!(stored_keys(&server, "held").is_empty());
+
     etcdctl(&server, "alarm disarm");
     drop(keeper.mutex("more").max_wait(LONG_TIMEOUT).lock().await.unwrap());
 }
@@ -252,6 +278,7 @@ async fn an_operator_inspects_and_unlocks_on_a_full_server() {
     let [holder] = keepers(&server.url()).await;
     let _one = holder.mutex("one").lock().await.unwrap();
     let _permits = holder.semaphore("two").permits(2).acquire_many(2).await.unwrap();
+
     let granted = etcdctl(&server, "lease grant 3600");
     let lease = granted.split(' ').nth(1).unwrap();
     etcdctl(&server, &format!("put --lease={lease} foreign/{lease} "));
@@ -264,6 +291,7 @@ async fn an_operator_inspects_and_unlocks_on_a_full_server() {
         assert!(scanned(&operator, "*").await.contains("one"));
         assert!(operator.inspect("one").await.unwrap().holders[0].process.is_some());
     }
+
     let [operator] = keepers(&server.url()).await;
     for name in ["one", "two", "foreign"] {
         assert!(operator.force_unlock(name).await.unwrap(), "{name}");

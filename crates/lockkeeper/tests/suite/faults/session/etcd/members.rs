@@ -20,13 +20,16 @@ async fn a_short_session_moves_past_silent_and_dead_members() {
     silent.hold();
     let url = server.url_of(&[first.address(), silent.address(), free_address(), server.address(0)]);
     let [keeper] = keepers(&format!("{url}{root}")).await;
+
     let lease = Lease::renewed(Duration::from_secs(4));
     let held = keeper.mutex("a").lease(lease).lock().await.unwrap();
     let wanted = other.mutex("b").lock().await.unwrap();
     let waiter = enqueue_for(&keeper, "b", lease).await;
+
     first.hold();
     wanted.unlock().await.unwrap();
     drop(waiter.await.unwrap().unwrap());
+
     let lost = tokio::time::timeout(Duration::from_secs(4), held.lost()).await;
     assert!(lost.is_err(), "{lost:?}");
     held.unlock().await.unwrap();
@@ -38,15 +41,18 @@ async fn a_transaction_that_arrives_after_its_retry_has_no_effect() {
     let relay = server.relay(0);
     let [keeper] = keepers(&server.url_of(&[relay.address(), server.address(0)])).await;
     let transactions = async || metric(&server, &["grpc_server_handled_total", "\"Txn\""]).await;
+
     // No heartbeat is due during the test.
     let lease = Lease::renewed(Duration::from_secs(3_600));
     open_session(&keeper, lease).await.unlock().await.unwrap();
+
     relay.hold_requests();
     let mutex = keeper.mutex("a").lease(lease).max_wait(LONG_TIMEOUT);
     let locking = tokio::spawn(async move { mutex.lock().await });
     wait_until("the transaction", LONG_TIMEOUT, async || relay.held_bytes() > 150).await;
     relay.strand();
     locking.await.unwrap().unwrap().unlock().await.unwrap();
+
     let before = transactions().await;
     relay.release();
     wait_until("the late transaction", LONG_TIMEOUT, async || {
@@ -62,11 +68,14 @@ async fn replace_all_leases(server: &Ensemble, while_down: impl FnOnce()) {
         let listed = etcdctl(server, "lease list");
         listed.lines().skip(1).map(str::to_owned).collect::<Vec<_>>()
     };
+
     let old_leases = leases();
     assert!(!old_leases.is_empty());
+
     server.kill(0);
     while_down();
     server.restart(0).await;
+
     let are_replaced = async || leases().iter().all(|lease| !old_leases.contains(lease));
     wait_until("new leases", LONG_TIMEOUT, are_replaced).await;
 }
@@ -75,6 +84,7 @@ async fn replace_all_leases(server: &Ensemble, while_down: impl FnOnce()) {
 async fn after_an_election_all_entries_move_to_a_new_lease() {
     let server = Ensemble::start(Store::Etcd, 1).await;
     let [keeper, other] = keepers(&server.url()).await;
+
     let leadership = keeper.election("leader").candidate("me").campaign().await.unwrap();
     let mut guards = Vec::new();
     for set in ["m", "n"] {
@@ -83,21 +93,39 @@ async fn after_an_election_all_entries_move_to_a_new_lease() {
     }
     let held = other.mutex("a").lock().await.unwrap();
     let waiter = enqueue(&keeper, "a").await;
+
     let entries =
         || ["a/", "leader/", "m", "n"].map(|prefix| stored_keys(&server, prefix).into_iter().collect::<BTreeSet<_>>());
     let before = entries();
     replace_all_leases(&server, || ()).await;
+
     assert_eq!(entries(), before);
     let leader = other.election("leader").leader().await.unwrap().unwrap();
     assert_eq!(&*leader.candidate, "me");
     assert_eq!(leader.term, Some(leadership.token()));
+
     held.unlock().await.unwrap();
     waiter.await.unwrap().unwrap().unlock().await.unwrap();
     for guard in guards {
         guard.unlock().await.unwrap();
     }
+
     keeper.close().await;
     assert_eq!(stored_keys(&server, "lockkeeper_process").len(), 1);
+}
+
+fn is_lost(guard: &MutexGuard) -> bool {
+    matches!(guard.state(), HoldState::Lost(_))
+}
+
+/// Waits until the hold is lost, or its deadline has moved by more than a second.
+async fn wait_for_heartbeat_or_loss(guard: &MutexGuard) {
+    let deadline = || Instant::now() + guard.remaining();
+    let later = deadline() + Duration::from_secs(1);
+    wait_until("the next heartbeat", LONG_TIMEOUT, async || {
+        is_lost(guard) || deadline() > later
+    })
+    .await;
 }
 
 /// The first election counts the replies. In the second, each keeper loses another one of them.
@@ -111,6 +139,7 @@ async fn a_session_moves_to_its_new_lease_whichever_reply_is_lost() {
         keeper.barrier(relay.address().to_string(), 1).wait().await.unwrap();
         (keeper, relay)
     };
+
     let (keeper, relay) = relayed().await;
     replace_all_leases(&server, || relay.lose_reply(0)).await;
     let replies = relay.replies();
@@ -119,18 +148,21 @@ async fn a_session_moves_to_its_new_lease_whichever_reply_is_lost() {
     // A hold would add replies at times of its own.
     let all = join_all((0..replies).map(|_| relayed())).await;
     let records = stored_keys(&server, "lockkeeper_process");
-    let lose_replies = || (1..).zip(&all).for_each(|(lost, (_, relay))| relay.lose_reply(lost));
+    let lose_replies = || {
+        for (lost, (_, relay)) in (1..).zip(&all) {
+            relay.lose_reply(lost);
+        }
+    };
     replace_all_leases(&server, lose_replies).await;
-    join_all((1..).zip(&all).map(async |(lost, (keeper, _)): (u32, _)| {
+
+    let assert_session_works = async |(lost, (keeper, _)): (u32, &(Keeper, _))| {
         let mutex = keeper.mutex(lost.to_string()).max_wait(LONG_TIMEOUT);
         let guard = mutex.lock().await.unwrap();
-        let before = Instant::now() + guard.remaining() + Duration::from_secs(1);
-        let is_lost = || matches!(guard.state(), HoldState::Lost(_));
-        let is_decided = async || is_lost() || Instant::now() + guard.remaining() > before;
-        wait_until("the next heartbeat", LONG_TIMEOUT, is_decided).await;
-        assert!(!is_lost(), "reply {lost} of {replies}");
-    }))
-    .await;
+        wait_for_heartbeat_or_loss(&guard).await;
+        assert!(!is_lost(&guard), "reply {lost} of {replies}");
+    };
+    join_all((1..).zip(&all).map(assert_session_works)).await;
+
     assert_eq!(stored_keys(&server, "lockkeeper_process"), records);
 }
 
@@ -142,10 +174,12 @@ async fn a_session_that_ends_during_the_move_leaves_no_lease() {
     let [keeper] = keepers(&server.url_of(&[relay.address()])).await;
     let _session = open_session(&keeper, Lease::default()).await;
     let listed = etcdctl(&server, "lease list");
+
     // This request moves the keys.
     relay.hold_replies_from("lockkeeper_process");
     server.restart(0).await;
     wait_until("the move", LONG_TIMEOUT, async || relay.held_bytes() > 0).await;
+
     etcdctl(&server, &format!("lease revoke {}", listed.lines().nth(1).unwrap()));
     relay.release();
     let has_no_lease = async || etcdctl(&server, "lease list").starts_with("found 0 ");
@@ -158,6 +192,7 @@ async fn the_grpc_proxy_is_refused_and_skipped() {
     let (server, root, []) = shared().await;
     let (proxy, _process) = server.grpc_proxy(0).await;
     let url = |members: &[_]| format!("{}{root}", server.url_of(members));
+
     let error = Keeper::connect(&with_parameters(&url(&[proxy]), LASTING))
         .await
         .unwrap_err();

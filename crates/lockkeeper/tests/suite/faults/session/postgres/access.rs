@@ -29,9 +29,12 @@ async fn each_sslmode_checks_what_libpq_checks() {
     server
         .sql("CREATE USER certified SUPERUSER; CREATE USER bound SUPERUSER PASSWORD 'secret'")
         .await;
-    let [ours, theirs] = [&authority, &stranger].map(|one| format!("sslrootcert={}", one.file().display()));
+
+    let ours = format!("sslrootcert={}", authority.file().display());
+    let theirs = format!("sslrootcert={}", stranger.file().display());
     let connect = async |parameters: &str| try_connect(&with_parameters(&server.url(), parameters)).await;
     let port = server.address().port();
+
     let client = authority.issue(&["certified"]);
     let certificate = client.certificate().display();
     let key = client.key().display();
@@ -48,12 +51,15 @@ async fn each_sslmode_checks_what_libpq_checks() {
         format!("sslmode=require&user=certified&sslcert={certificate}&sslkey={key}"),
         "user=bound&password=secret&channel_binding=require".to_owned(),
     ] {
-        assert!(!is_busy(&connect(&accepted).await.expect(&accepted), "a").await);
+        let keeper = connect(&accepted).await.expect(&accepted);
+        assert!(!is_busy(&keeper, "a").await);
     }
+
     assert_tls_fault(connect(&format!("sslmode=verify-full&{ours}")).await, "wrong name");
     for mode in ["require", "verify-ca", "verify-full"] {
         assert_tls_fault(connect(&format!("sslmode={mode}&{theirs}")).await, "unknown issuer");
     }
+
     assert_refused(
         connect("sslmode=disable").await,
         Refusal::Permission,
@@ -68,6 +74,17 @@ async fn each_sslmode_checks_what_libpq_checks() {
     assert_invalid(connect("sslmode=verify-ca").await, "sslrootcert");
 }
 
+/// Replaces the files of `identity` with a new key of the type `key`, and a certificate that this key has signed.
+fn self_sign_with_openssl(identity: &Identity, key: &str) {
+    let script = format!(
+        r#"openssl req -new -nodes -newkey {key} -keyout "$0" -subj /CN=db -out "$1.csr"
+    openssl x509 -req -in "$1.csr" -signkey "$0" -text -out "$1""#
+    );
+    let files = [identity.key(), identity.certificate()];
+    let output = Command::new("sh").args(["-ec", &script]).args(files).output().unwrap();
+    assert!(output.status.success());
+}
+
 /// Before version 3.2, OpenSSL signs certificates of X.509 version 1 by default.
 #[test(stores, multi_thread)]
 async fn a_certificate_from_the_manuals_commands_is_accepted() {
@@ -75,31 +92,20 @@ async fn a_certificate_from_the_manuals_commands_is_accepted() {
     for (key, version) in [("rsa:2048", "TLSv1.2"), ("rsa:2048", "TLSv1.3"), ("ed25519", "TLSv1.3")] {
         let authority = Authority::new();
         let identity = authority.issue(&["localhost"]);
-        let script = format!(
-            r#"openssl req -new -nodes -newkey {key} -keyout "$0" -subj /CN=db -out "$1.csr"
-            openssl x509 -req -in "$1.csr" -signkey "$0" -text -out "$1""#
-        );
-        let mut openssl = Command::new("sh");
-        let files = [identity.key(), identity.certificate()];
-        assert!(
-            openssl
-                .args(["-ec", &script])
-                .args(files)
-                .output()
-                .unwrap()
-                .status
-                .success()
-        );
+        self_sign_with_openssl(&identity, key);
+
         let builder = PostgresServer::builder().setting("ssl_max_protocol_version", version);
         let server = builder.tls(&identity, &authority).start().await;
         for parameters in ["sslmode=require", &trusting(&identity)] {
-            assert!(!is_busy(&quiet(&with_parameters(&server.url(), parameters)).await, "a").await);
+            let keeper = quiet(&with_parameters(&server.url(), parameters)).await;
+            assert!(!is_busy(&keeper, "a").await);
         }
+
         // rustls follows no chain from such a certificate.
         let chained = format!("sslmode=verify-ca&sslrootcert={}", authority.file().display());
         let error = try_connect(&with_parameters(&server.url(), &chained)).await;
         let error = error.unwrap_err().to_string();
-        let text = read_to_string(files[1]).unwrap();
+        let text = read_to_string(identity.certificate()).unwrap();
         assert_eq!(error.contains("version 3"), text.contains("Version: 1"), "{error}");
     }
 }
@@ -131,14 +137,14 @@ async fn a_changed_password_is_fetched_for_the_next_connection() {
     let builder = PostgresServer::builder().access_rules("host all all 127.0.0.1/32 scram-sha-256");
     let server = builder.start().await;
     server.sql("CREATE USER app SUPERUSER PASSWORD 'p@ss+1'").await;
+
     let with_login = |login: &str| server.url().replace("postgres@", &format!("{login}@"));
     quiet(&with_login("app:p%40ss+1")).await;
     assert_refused(try_connect(&with_login("app")).await, Refusal::Permission, "PGPASSWORD");
+
     let wrong = try_connect(&with_login("app:hunter2")).await;
-    assert_eq!(
-        format!("{wrong:?}"),
-        format!("{:?}", try_connect(&with_login("app:e")).await)
-    );
+    let wrong_and_short = try_connect(&with_login("app:e")).await;
+    assert_eq!(format!("{wrong:?}"), format!("{wrong_and_short:?}"));
     assert_refused(wrong, Refusal::Permission, "check the user and the password");
 
     let current = Arc::new(Mutex::new("p@ss+1"));
@@ -149,11 +155,13 @@ async fn a_changed_password_is_fetched_for_the_next_connection() {
     });
     let keeper = builder.connect(&(server.url() + "?connect-timeout=20s")).await.unwrap();
     let guard = lock(&keeper, "a").await;
+
     server.sql("ALTER USER app PASSWORD 'second'").await;
     *current.lock().unwrap() = "second";
     server
         .sql("SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = 'app'")
         .await;
+
     drop(lock(&keeper, "b").await);
     guard.unlock().await.unwrap();
 }
@@ -162,6 +170,7 @@ async fn a_changed_password_is_fetched_for_the_next_connection() {
 async fn each_form_of_the_url_leads_to_the_same_locks() {
     let namespace = namespace().await;
     let _guard = lock(&quiet(&namespace.url()).await, "a").await;
+
     let server = namespace.postgres();
     let schema = &namespace.root;
     let folder = server.folder().to_str().unwrap();
@@ -178,14 +187,8 @@ async fn each_form_of_the_url_leads_to_the_same_locks() {
         server.url() + "?options[search_path]=chatbot,+public&options%5Bwork_mem%5D=8MB",
         server.url() + "?options=-c+search_path%3Dchatbot&options=-c%20work_mem%3D8MB",
     ] {
-        assert!(
-            is_busy(
-                &quiet(&with_parameters(&url, &format!("lockkeeper-schema={schema}"))).await,
-                "a"
-            )
-            .await,
-            "two holders"
-        );
+        let keeper = quiet(&with_parameters(&url, &format!("lockkeeper-schema={schema}"))).await;
+        assert!(is_busy(&keeper, "a").await, "two holders");
     }
 }
 

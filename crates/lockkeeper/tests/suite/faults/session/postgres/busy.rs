@@ -9,8 +9,8 @@ use tokio::time::{sleep, timeout};
 
 use super::roles::{Database, HELD, OWNER, READER, SUPERUSER, look_at, url_for};
 use super::{
-    LONG_TIMEOUT, RelayedNamespace, assert_refused, beating, enqueue, lock, namespace, next_heartbeat, quiet,
-    try_connect,
+    LONG_TIMEOUT, RelayedNamespace, assert_refused, beating, enqueue, lock, namespace, quiet, try_connect,
+    wait_for_heartbeat,
 };
 use crate::fixture::{HOUR, soon, spawn, wait_for};
 
@@ -34,14 +34,17 @@ async fn a_hold_survives_when_every_statement_is_slow(link: Link) {
     let (namespace, pooler, network) = slow_namespace().await;
     let keeper = Keeper::connect(&namespace.url_of(&[network.address()])).await.unwrap();
     let guard = keeper.mutex("a").lock().await.unwrap();
+
     pooler.delay_each_by(Duration::from_millis(2_650));
     if link == Link::Cut {
         network.cut();
     }
+
     let loss = timeout(Duration::from_secs(45), guard.lost()).await;
     assert!(loss.is_err(), "{loss:?}");
     let _second = keeper.mutex("b").max_wait(LONG_TIMEOUT).lock().await.unwrap();
     assert_eq!(guard.state(), HoldState::Held);
+
     drop(guard);
     namespace.wait_for_cleanup("a").await;
 }
@@ -55,11 +58,16 @@ enum Warmth {
     SessionWithoutConnection,
 }
 
-#[test(timed = [Warmth::Session], long = [Warmth::Nothing, Warmth::Connection, Warmth::SessionWithoutConnection], multi_thread)]
+#[test(
+    timed = [Warmth::Session],
+    long = [Warmth::Nothing, Warmth::Connection, Warmth::SessionWithoutConnection],
+    multi_thread
+)]
 async fn a_free_name_is_locked_when_every_statement_is_slow(warmth: Warmth) {
     const DELAY: Duration = Duration::from_millis(2_650);
     let (namespace, pooler, network) = slow_namespace().await;
     let _installer = quiet(&namespace.url()).await;
+
     let url = namespace.url_of(&[network.address()]);
     let keeper = if warmth == Warmth::Nothing {
         pooler.delay_each_by(DELAY);
@@ -70,11 +78,13 @@ async fn a_free_name_is_locked_when_every_statement_is_slow(warmth: Warmth) {
     if matches!(warmth, Warmth::Session | Warmth::SessionWithoutConnection) {
         keeper.mutex("a").lock().await.unwrap().unlock().await.unwrap();
     }
+
     pooler.delay_each_by(DELAY);
     if warmth == Warmth::SessionWithoutConnection {
         network.cut();
         sleep(Duration::from_millis(300)).await;
     }
+
     let started = Instant::now();
     let guard = keeper
         .mutex("b")
@@ -93,14 +103,17 @@ async fn every_keeper_behind_a_load_balancer_uses_the_primary(user: &'static str
     let standby = database.server.start_standby(Replication::Asynchronous).await;
     let balancer = Pgpool::start(&database.server, &standby).await;
     standby.upstream().hold();
+
     let url = url_for(user, balancer.address());
     let guard = lock(&quiet(&url).await, "a").await;
+
     // The balancer chooses a server at random for each connection.
     for _ in 0..10 {
         let keeper = quiet(&url).await;
         keeper.mutex("b").try_lock().await.unwrap().unlock().await.unwrap();
         let _report = keeper.close().await;
     }
+
     let waiter = enqueue(&quiet(&url).await, "a").await;
     guard.unlock().await.unwrap();
     drop(soon("the waiter", waiter).await.unwrap().unwrap());
@@ -111,16 +124,17 @@ async fn looking_behind_a_load_balancer_never_reads_the_standby(installer: &'sta
     let database = Database::start().await;
     let holder = database.keeper(installer).await;
     drop(lock(&holder, "b").await);
+
     let standby = database.server.start_standby(Replication::Asynchronous).await;
     let balancer = Pgpool::start(&database.server, &standby).await;
     standby.upstream().hold();
     let _guard = lock(&holder, "a").await;
+
     for _ in 0..10 {
-        assert_eq!(
-            look_at(&url_for(OWNER, balancer.address())).await.map(Result::unwrap),
-            HELD
-        );
+        let seen = look_at(&url_for(OWNER, balancer.address())).await;
+        assert_eq!(seen.map(Result::unwrap), HELD);
     }
+
     for seen in look_at(&url_for(READER, balancer.address())).await {
         assert_refused(seen, Refusal::Unsupported, "the primary's own address");
     }
@@ -136,7 +150,8 @@ async fn short_lived_keepers_leave_few_backends_while_the_standby_is_away() {
     lock(&installer, "a").await.unlock().await.unwrap();
     let _report = installer.close().await;
     drop(installer);
-    database.has_no_clients().await;
+    database.wait_for_no_clients().await;
+
     standby.upstream().hold();
     for _ in 0..4 {
         // Its end closes the connections, as the end of a process does.
@@ -149,12 +164,14 @@ async fn short_lived_keepers_leave_few_backends_while_the_standby_is_away() {
         };
         join_all((0..5).map(run)).await;
     }
+
     let backends = format!("SELECT wait_event FROM pg_stat_activity WHERE usename = '{OWNER}'");
     wait_for("at most four backends", async || {
-        let left = database.admin.sql(&backends).await;
-        if left.len() <= 4 { Ok(()) } else { Err(left) }
+        let events = database.admin.sql(&backends).await;
+        if events.len() <= 4 { Ok(()) } else { Err(events) }
     })
     .await;
+
     standby.upstream().release();
     drop(database.lock_as(OWNER, "b").await.unwrap());
 }
@@ -172,10 +189,12 @@ async fn a_live_holder_keeps_its_lock_after_the_clock_steps_back() {
     let server = PostgresServer::builder().own_clock().start().await;
     let relay = server.relay();
     let guard = holder_behind(&relay).await;
+
     server.set_clock(-3_600_000);
     let waiter = enqueue(&quiet(&server.url()).await, "a").await;
     sleep(3 * LEASE).await;
     assert!(!waiter.is_finished(), "two holders");
+
     guard.unlock().await.unwrap();
     drop(soon("the waiter", waiter).await.unwrap().unwrap());
 }
@@ -185,30 +204,36 @@ async fn a_waiter_for_any_of_many_names_wakes_promptly() {
     let namespace = namespace().await;
     let holder = quiet(&namespace.url()).await;
     let other = quiet(&namespace.url()).await;
-    let names = Vec::from_iter((0..1_024).map(|number| format!("slot{number}")));
+    let names: Vec<_> = (0..1_024).map(|number| format!("slot{number}")).collect();
     let mut guards = join_all(names.iter().map(|name| lock(&holder, name))).await;
+
     let mut delays = Vec::new();
     for index in [0, 300, 500, 700, 1_000] {
         let any = other.any_mutex(&names).max_wait(LONG_TIMEOUT);
         let waiter = spawn(async move { any.lock().await });
         sleep(Duration::from_secs(4)).await;
+
         guards.remove(index).unlock().await.unwrap();
         let released = Instant::now();
         guards.push(waiter.await.unwrap().unwrap());
         delays.push(released.elapsed());
     }
+
     delays.sort();
     note!("the waiter woke after {delays:?}");
-    assert!(delays[2] < Duration::from_millis(300), "{delays:?}");
+    let median = delays[2];
+    assert!(median < Duration::from_millis(300), "{delays:?}");
 }
 
 #[test(timed, multi_thread)]
 async fn a_short_hold_survives_a_new_connection_that_is_never_answered() {
     let namespace = namespace().await;
     let guard = beating(&namespace.url_of(&[namespace.relay.address()]), "a", 2).await;
-    next_heartbeat(&guard).await;
+    wait_for_heartbeat(&guard).await;
+
     namespace.relay.swallow_connections(1);
     namespace.relay.cut();
+
     let loss = timeout(Duration::from_secs(3), guard.lost()).await;
     assert!(loss.is_err(), "{loss:?}");
 }
@@ -218,9 +243,11 @@ async fn a_short_hold_survives_a_new_connection_that_is_never_answered() {
 async fn a_heartbeat_reconnects_at_its_own_pace_during_a_restart() {
     let namespace = namespace().await;
     let guard = beating(&namespace.url_of(&[namespace.relay.address()]), "a", 4).await;
-    next_heartbeat(&guard).await;
+    wait_for_heartbeat(&guard).await;
+
     namespace.relay.refuse_connections(15);
     namespace.relay.cut();
+
     let loss = timeout(Duration::from_secs(5), guard.lost()).await;
     assert!(loss.is_err(), "{loss:?}");
 }
@@ -234,11 +261,13 @@ async fn a_heartbeat_adds_few_logins_to_a_server_that_answers_none(seconds: u64)
     let lease = Lease::fixed(Duration::from_secs(seconds));
     let guard = keeper.mutex("a").lease(lease).lock().await.unwrap();
     guard.extend(HOUR).await.unwrap();
-    next_heartbeat(&guard).await;
+    wait_for_heartbeat(&guard).await;
+
     let before = namespace.relay.accepted();
     namespace.relay.swallow_connections(100);
     namespace.relay.cut();
     guard.lost().await;
+
     let logins = namespace.relay.accepted() - before;
     // The pool and the heartbeat each start one about every two seconds.
     assert!(logins as u64 <= seconds + 1, "{logins}");
@@ -248,11 +277,13 @@ async fn a_heartbeat_adds_few_logins_to_a_server_that_answers_none(seconds: u64)
 async fn the_heartbeats_of_other_leases_cost_no_hold_on_a_slow_server() {
     let (namespace, pooler, network) = slow_namespace().await;
     let keeper = try_connect(&namespace.url_of(&[network.address()])).await.unwrap();
+
     let mut guards = Vec::new();
     for seconds in 6..12 {
         let lease = Lease::renewed(Duration::from_secs(seconds));
         guards.push(keeper.mutex(seconds.to_string()).lease(lease).lock().await.unwrap());
     }
+
     // The delay grows in steps, so that the keeper can open its connections.
     for delay in [850, 1_100] {
         pooler.delay_each_by(Duration::from_millis(delay));
@@ -268,20 +299,24 @@ async fn the_heartbeats_of_other_leases_cost_no_hold_on_a_slow_server() {
 async fn a_silent_connection_is_replaced_in_time_after_a_slow_reply(link: Link) {
     let (namespace, pooler, network) = slow_namespace().await;
     let keeper = quiet(&namespace.url_of(&[network.address()])).await;
+
     pooler.delay_each_by(Duration::from_millis(1_800));
     let _first = lock(&keeper, "a").await;
     pooler.delay_each_by(Duration::from_secs(3));
     let _second = lock(&keeper, "b").await;
+
     pooler.delay_each_by(Duration::ZERO);
     if link == Link::Cut {
         network.cut();
         sleep(Duration::from_millis(300)).await;
     }
+
     network.jam_connections_with("add_v1");
     let mutex = keeper.mutex("c").lease(Lease::renewed(HOUR));
     let third = spawn(async move { mutex.lock().await });
     sleep(Duration::from_secs(3)).await;
     assert!(!third.is_finished(), "no connection was jammed");
+
     network.jam_connections_with("no request has this text");
     drop(soon("the third lock", third).await.unwrap().unwrap());
 }
@@ -292,6 +327,7 @@ async fn the_wait_at_an_open_latch_ends_when_every_statement_is_slow(seconds: u6
     let (namespace, pooler, network) = slow_namespace().await;
     let keeper = try_connect(&namespace.url_of(&[network.address()])).await.unwrap();
     let _guard = keeper.mutex("a").lock().await.unwrap();
+
     pooler.delay_each_by(Duration::from_secs(seconds));
     let end = timeout(Duration::from_secs(45), keeper.latch("l").wait()).await;
     match end.expect("the wait has no end") {
@@ -304,12 +340,15 @@ async fn the_wait_at_an_open_latch_ends_when_every_statement_is_slow(seconds: u6
 async fn the_first_call_on_a_new_connection_to_a_slow_server_does_not_time_out() {
     let (namespace, pooler, network) = slow_namespace().await;
     let keeper = quiet(&namespace.url_of(&[network.address()])).await;
+
     pooler.delay_each_by(Duration::from_millis(1_100));
     let _first = lock(&keeper, "a").await;
+
     pooler.delay_each_by(Duration::from_millis(1_300));
     network.cut();
     sleep(Duration::from_millis(300)).await;
     let _second = lock(&keeper, "b").await;
+
     // A write without a reply would have ended the generation.
     assert_eq!(namespace.sql("SELECT generation FROM lockkeeper.session").await, ["0"]);
 }

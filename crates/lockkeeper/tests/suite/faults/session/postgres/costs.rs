@@ -27,50 +27,67 @@ async fn metered_keepers(address: SocketAddr, count: u32) -> (StatementRelay, Ve
     (relay, keepers)
 }
 
+/// What one keeper costs on average.
+#[derive(Debug)]
+struct Cost {
+    connections: f64,
+    statements_per_second: f64,
+}
+
+/// Measures the keepers behind `relay` for ten seconds.
+async fn measure(relay: &StatementRelay, keepers: u32) -> Cost {
+    const WINDOW: Duration = Duration::from_secs(10);
+    let keepers = f64::from(keepers);
+    let before = relay.statements();
+    sleep(WINDOW).await;
+
+    Cost {
+        connections: f64::from(relay.connections()) / keepers,
+        statements_per_second: f64::from(relay.statements() - before) / keepers / WINDOW.as_secs_f64(),
+    }
+}
+
 #[test(long = [Route::Direct, Route::Pooler], multi_thread)]
 async fn a_quiet_keeper_costs_one_connection_and_an_idle_one_none(route: Route) {
-    const WINDOW: Duration = Duration::from_secs(10);
     let server = PostgresServer::builder().setting("max_connections", 200).start().await;
     let pooler = match route {
         Route::Direct => None,
         Route::Pooler => Some(PgBouncer::start(&server, 10).await),
     };
     let address = pooler.as_ref().map_or(server.address(), PgBouncer::address);
+
     let (idle, idlers) = metered_keepers(address, 5).await;
     let (holding, holders) = metered_keepers(address, 5).await;
     let (waiting, candidates) = metered_keepers(address, 25).await;
+
     // The first one has only connected.
     for keeper in &idlers[1..] {
         keeper.mutex("a").lock().await.unwrap().unlock().await.unwrap();
     }
+
     let mut guards = Vec::new();
     for (number, keeper) in holders.iter().enumerate() {
         guards.push(keeper.election(format!("e{number}")).campaign().await.unwrap());
     }
-    let campaigns = Vec::from_iter(candidates.iter().map(|keeper| {
+    let mut campaigns = Vec::new();
+    for keeper in &candidates {
         let election = keeper.election("e0");
-        spawn(async move { election.campaign().await })
-    }));
+        campaigns.push(spawn(async move { election.campaign().await }));
+    }
 
     sleep(Duration::from_secs(30)).await;
-    let measure = async |what: &str, relay: &StatementRelay, keepers: f64| {
-        let before = relay.statements();
-        sleep(WINDOW).await;
-        let connections = f64::from(relay.connections()) / keepers;
-        let rate = f64::from(relay.statements() - before) / keepers / WINDOW.as_secs_f64();
-        note!("{route:?}, each {what} keeper: {connections:.2} connections, {rate:.2} statements a second");
-        (connections, rate)
-    };
-    let (idle, holding, waiting) = tokio::join!(
-        measure("idle", &idle, 5.0),
-        measure("holding", &holding, 5.0),
-        measure("waiting", &waiting, 25.0)
-    );
-    assert_eq!(idle, (0.0, 0.0));
-    assert!(holding.0 <= 1.0 && holding.1 <= 1.5, "{holding:?}");
+    let (idle, holding, waiting) = tokio::join!(measure(&idle, 5), measure(&holding, 5), measure(&waiting, 25));
+    note!("{route:?}, each keeper: idle {idle:.2?}, holding {holding:.2?}, waiting {waiting:.2?}");
+
+    assert!(idle.connections == 0.0, "{idle:?}");
+    assert!(idle.statements_per_second == 0.0, "{idle:?}");
+    assert!(holding.connections <= 1.0, "{holding:?}");
+    assert!(holding.statements_per_second <= 1.5, "{holding:?}");
+
     // Behind a pooler, the waiters near the head of the queue poll faster.
     let highest_rate = if route == Route::Pooler { 2.0 } else { 1.5 };
-    assert!(waiting.0 <= 1.0 && waiting.1 <= highest_rate, "{waiting:?}");
+    assert!(waiting.connections <= 1.0, "{waiting:?}");
+    assert!(waiting.statements_per_second <= highest_rate, "{waiting:?}");
 
     assert!(guards.iter().all(|guard| guard.state() == HoldState::Held));
     assert!(!campaigns.iter().any(tokio::task::JoinHandle::is_finished));
@@ -89,18 +106,20 @@ enum Ending {
 async fn connections_end_with_terminate(ending: Ending) {
     let database = Database::start().await;
     let abandoned = async || {
-        database.has_no_clients().await;
+        database.wait_for_no_clients().await;
         database
             .admin
             .sql("SELECT sum(sessions_abandoned) FROM pg_stat_database")
             .await
     };
     let before = abandoned().await;
+
     let mut keepers = vec![database.keeper(OWNER).await, database.keeper(OWNER).await];
     let guard = lock(&keepers[0], "a").await;
     let waiter = enqueue(&keepers[1], "a").await;
     guard.unlock().await.unwrap();
     waiter.await.unwrap().unwrap().unlock().await.unwrap();
+
     match ending {
         Ending::Closed => {
             for keeper in keepers {
@@ -110,6 +129,7 @@ async fn connections_end_with_terminate(ending: Ending) {
         Ending::Dropped => keepers.clear(),
         Ending::Idle => {}
     }
+
     assert_eq!(abandoned().await, before);
 }
 
@@ -118,15 +138,18 @@ async fn one_connection_is_enough_to_hold_and_to_wait() {
     let database = Database::start().await;
     let roles = format!("CREATE ROLE limited LOGIN CONNECTION LIMIT 1 IN ROLE {OWNER}");
     database.admin.sql(&roles).await;
+
     let wanted = lock(&database.keeper(OWNER).await, "wanted").await;
     let keeper = Keeper::connect(&database.url("limited")).await.unwrap();
     let guard = keeper.mutex("a").lock().await.unwrap();
     let waiter = enqueue(&keeper, "wanted").await;
+
     // Heartbeats, polls and the listener all want the next connection.
     let terminate = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'limited'";
     database.admin.sql(terminate).await;
     sleep(Duration::from_secs(35)).await;
     assert_eq!(guard.state(), HoldState::Held);
+
     wanted.unlock().await.unwrap();
     drop(soon("the waiter", waiter).await.unwrap().unwrap());
     guard.unlock().await.unwrap();
@@ -139,6 +162,7 @@ async fn a_keeper_does_not_walk_the_dead_rows_of_its_session() {
     let relay = database.server.relay();
     let keeper = Keeper::connect(&url_for(OWNER, relay.address())).await.unwrap();
     let guard = keeper.mutex("a").lock().await.unwrap();
+
     let dump = database.server.client().await;
     dump.sql("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1").await;
     let release_many = "INSERT INTO lockkeeper.entry
@@ -147,6 +171,7 @@ async fn a_keeper_does_not_walk_the_dead_rows_of_its_session() {
         WHERE e.name = 'a';
         DELETE FROM lockkeeper.entry WHERE name LIKE 'old%'";
     database.server.sql(release_many).await;
+
     let is_reported = "SELECT n_tup_del >= 100000 FROM pg_stat_user_tables WHERE relname = 'entry'";
     database.server.wait_for_rows(is_reported, &["t"]).await;
     database.admin.sql("SELECT pg_stat_reset()").await;
@@ -156,12 +181,14 @@ async fn a_keeper_does_not_walk_the_dead_rows_of_its_session() {
         keeper.mutex("b").lock().await.unwrap().unlock().await.unwrap();
     }
     assert_eq!(guard.state(), HoldState::Held);
+
     drop((relay, dump));
-    database.has_no_clients().await;
+    database.wait_for_no_clients().await;
     let counts = "SELECT unnest(ARRAY[heap_blks_read + heap_blks_hit, pg_relation_size(relid) / 8192])
         FROM pg_statio_user_tables WHERE relname = 'entry'";
     let counts = database.admin.sql(counts).await;
-    let [read, size] = [0, 1].map(|row| counts[row].parse::<u64>().unwrap());
+    let read: u64 = counts[0].parse().unwrap();
+    let size: u64 = counts[1].parse().unwrap();
     assert!(
         read < size / 2,
         "the keeper has read {read} blocks of a table that has {size}"
@@ -173,11 +200,13 @@ async fn callers_with_alternating_leases_share_their_requests() {
     let namespace = super::namespace().await;
     let relay = StatementRelay::start(namespace.postgres().address()).await;
     let keeper = super::quiet(&namespace.url_of(&[relay.address()])).await;
+
     let lock = async |number: u32| {
         let lease = Lease::renewed(HOUR * (1 + number % 2));
         super::mutex(&keeper, &number.to_string()).lease(lease).lock().await
     };
     let _in_second_session = lock(1).await.unwrap();
+
     relay.delay_each_by(Duration::from_millis(20));
     let before = keeper.round_trips();
     let _guards = try_join_all((2..202).map(lock)).await.unwrap();

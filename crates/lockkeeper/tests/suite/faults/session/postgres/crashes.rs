@@ -6,7 +6,7 @@ use lockkeeper::HoldState;
 use lockkeeper_testkit::{Need, PostgresServer, Relay, needs, wait_until};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::{LONG_TIMEOUT, beating, enqueue, is_busy, lock, mutex, namespace, next_heartbeat, quiet};
+use super::{LONG_TIMEOUT, beating, enqueue, is_busy, lock, mutex, namespace, quiet, wait_for_heartbeat};
 use crate::fixture::{hourly, runs, spawn};
 
 /// A server that flushes only on request, a relay in front of it, and the URL of that.
@@ -33,6 +33,7 @@ async fn each_answered_write_but_a_release_survives_a_crash() {
             is_busy(keeper, "reconnect").await;
         }
     };
+
     let _guard = lock(&keeper, "mutex").await;
     crash().await;
     assert!(is_busy(&other, "mutex").await, "two holders");
@@ -56,9 +57,11 @@ async fn a_confirmed_heartbeat_survives_a_crash() {
     let (server, relay, url) = forgetful().await;
     let guard = beating(&url, "a", 12).await;
     let first = server.sql("SELECT expires_at FROM lockkeeper.session").await.remove(0);
-    next_heartbeat(&guard).await;
+    wait_for_heartbeat(&guard).await;
+
     relay.hold();
     server.restart().await;
+
     let is_extended = format!("SELECT expires_at > '{first}' FROM lockkeeper.session");
     assert_eq!(server.sql(&is_extended).await, ["t"]);
 }
@@ -69,18 +72,22 @@ async fn a_writers_token_survives_a_crash() {
     let (server, _relay, url) = forgetful().await;
     let keeper = quiet(&url).await;
     let other = quiet(&url).await;
+
     let reader = other.rwlock("a").read().await.unwrap();
     let lock = keeper.rwlock("a");
     let writer = spawn(async move { lock.max_wait(LONG_TIMEOUT).write().await });
     let is_queued = async || other.inspect("a").await.unwrap().waiting.len() == 1;
     wait_until("the writer", LONG_TIMEOUT, is_queued).await;
+
     // This flush covers the writer's entry, which may have been visible before its own.
     other.mutex("b").lock().await.unwrap().unlock().await.unwrap();
     reader.unlock().await.unwrap();
     let writer = writer.await.unwrap().unwrap();
+
     server.restart().await;
     let last = "SELECT last FROM lockkeeper.counter WHERE slot = lockkeeper.slot('a')";
-    assert!(server.sql(last).await[0].parse::<u64>().unwrap() >= writer.token().get());
+    let last: u64 = server.sql(last).await[0].parse().unwrap();
+    assert!(last >= writer.token().get());
 }
 
 /// The session lives on, so nothing else would remove them.
@@ -92,6 +99,7 @@ async fn a_keeper_removes_its_entries_that_a_crash_has_restored() {
     for guard in [lock(&keeper, "again").await, lock(&keeper, "never again").await] {
         guard.unlock().await.unwrap();
     }
+
     relay.hold();
     server.restart().await;
     let names = server.sql("SELECT name FROM lockkeeper.holders").await;
@@ -111,12 +119,15 @@ async fn holds_survive_an_outage_only_within_their_session_timeout() {
     let (server, relay, url) = forgetful().await;
     let keeper = quiet(&server.url()).await;
     let other = quiet(&server.url()).await;
+
     let long = lock(&keeper, "long").await;
     let released = lock(&keeper, "released").await;
     let waiter = enqueue(&other, "long").await;
     let short = beating(&url, "short", 4).await;
+
     let queue = "SELECT state, token FROM lockkeeper.holders WHERE name = 'long'";
     let before = server.sql(queue).await;
+
     server.kill();
     // Its keeper must not end the session itself.
     relay.hold();
@@ -141,17 +152,21 @@ async fn tokens_rise_and_holds_stay_when_the_clock_steps_back() {
     let keeper = quiet(&server.url()).await;
     let other = quiet(&server.url()).await;
     let _held = lock(&keeper, "held").await;
+
     let token = async || {
         let guard = lock(&keeper, "a").await;
         let token = guard.token();
         guard.unlock().await.unwrap();
         token
     };
+
     let first = token().await;
     server.set_clock(-3_600_000);
     let second = token().await;
     server.restart().await;
-    assert!(first < second && second < token().await, "a token has fallen");
+
+    assert!(first < second, "a token has fallen");
+    assert!(second < token().await, "a token has fallen");
     assert!(is_busy(&other, "held").await, "two holders");
 }
 
@@ -163,13 +178,16 @@ async fn a_keeper_removes_its_entries_that_a_backup_has_restored() {
     let keeper = lockkeeper::Keeper::connect(&namespace.url()).await.unwrap();
     let _kept = keeper.mutex("kept").lock().await.unwrap();
     let released = keeper.mutex("released").lock().await.unwrap();
+
     namespace
         .sql("CREATE TABLE lockkeeper.backup AS SELECT * FROM lockkeeper.entry WHERE name = 'released'")
         .await;
     released.unlock().await.unwrap();
+
     namespace
         .wait_for_rows("SELECT max(heartbeat) >= 4 FROM lockkeeper.session", &["t"])
         .await;
+
     namespace
         .sql("INSERT INTO lockkeeper.entry TABLE lockkeeper.backup; UPDATE lockkeeper.session SET heartbeat = 0")
         .await;
@@ -185,9 +203,11 @@ async fn an_undone_move_does_not_block_the_name() {
     let keeper = namespace.keeper().await;
     let other = namespace.keeper().await;
     let _keeps_the_session_open = keeper.mutex("b").lock().await.unwrap();
+
     let held = lock(&other, "a").await;
     let waiting = mutex(&keeper, "a");
     let waiter = spawn(async move { waiting.lock().await });
+
     namespace
         .sql("CREATE TABLE lockkeeper.standby (LIKE lockkeeper.entry)")
         .await;
@@ -198,8 +218,10 @@ async fn an_undone_move_does_not_block_the_name() {
         !namespace.sql(copy).await.is_empty()
     })
     .await;
+
     held.unlock().await.unwrap();
     let guard = waiter.await.unwrap().unwrap();
+
     namespace
         .sql("DELETE FROM lockkeeper.entry WHERE name = 'a'; INSERT INTO lockkeeper.entry TABLE lockkeeper.standby")
         .await;

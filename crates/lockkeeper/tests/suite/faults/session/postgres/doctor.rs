@@ -72,6 +72,7 @@ async fn it_reports_a_pooler_and_finds_that_all_objects_work_through_it() {
             namespace.root
         ))
         .await;
+
     let diagnoses = diagnose(&url, Some("order")).await;
     assert_found(&diagnoses, "shared-pool", "the application's pool");
     assert_found(&diagnoses, "pooler", "notifications do not arrive");
@@ -81,20 +82,24 @@ async fn it_reports_a_pooler_and_finds_that_all_objects_work_through_it() {
         .iter()
         .filter(|trial| trial.verdict == Verdict::Works);
     assert!(works.count() > 0, "{diagnoses:#?}");
+
     namespace.postgres().sql(&schema(&namespace.root).unwrap()).await;
     let direct = diagnose(&namespace.url(), None).await;
-    assert_eq!(found(&direct, "pooler").or(found(&direct, "shared-pool")), None);
+    assert_eq!(found(&direct, "pooler"), None);
+    assert_eq!(found(&direct, "shared-pool"), None);
 }
 
 #[test(stores, multi_thread)]
 async fn it_reports_unsafe_settings_and_an_old_snapshot() {
     let server = PostgresServer::builder().setting("autovacuum", "off").start().await;
     server.sql(&schema("lockkeeper").unwrap()).await;
+
     let client = server.client().await;
     let pid = client
         .sql("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT pg_backend_pid()")
         .await;
     assert_eq!(found(&diagnose(&server.url(), None).await, "old-snapshot"), None);
+
     server
         .sql("DO 'BEGIN FOR n IN 1..10001 LOOP PERFORM txid_current(); COMMIT; END LOOP; END'")
         .await;
@@ -119,6 +124,7 @@ async fn it_reports_missing_rights() {
     namespace.sql(&format!("CREATE USER {role}")).await;
     let url = with_parameters(&namespace.url(), &format!("user={role}"));
     assert_found(&diagnose(&url, None).await, "missing-rights", "CREATE");
+
     namespace.postgres().sql(&schema(role).unwrap()).await;
     assert_found(&diagnose(&url, None).await, "missing-rights", "USAGE on the schema");
 
@@ -126,6 +132,7 @@ async fn it_reports_missing_rights() {
     grant("USAGE ON").await;
     grant("SELECT, INSERT, UPDATE ON ALL TABLES IN").await;
     assert_found(&diagnose(&url, None).await, "missing-rights", "DELETE on entry");
+
     grant("DELETE ON ALL TABLES IN").await;
     grant("EXECUTE ON ALL PROCEDURES IN").await;
     let diagnoses = diagnose(&url, None).await;
@@ -141,6 +148,7 @@ async fn it_creates_nothing_and_reports_publications_and_other_schemas() {
         AS $$ BEGIN PERFORM nextval('public.ddl'); END $$;
         CREATE EVENT TRIGGER count_ddl ON ddl_command_start EXECUTE FUNCTION count_ddl()";
     server.sql(count_ddl).await;
+
     let diagnoses = diagnose(&server.url(), Some("order")).await;
     assert_eq!(server.sql("SELECT is_called FROM ddl").await, ["f"]);
     assert_found(&diagnoses, "trials-skipped", "lockkeeper is not installed");
@@ -157,6 +165,7 @@ async fn it_creates_nothing_and_reports_publications_and_other_schemas() {
         .sql("DROP PUBLICATION everything; CREATE PUBLICATION chosen FOR TABLE locks.fence")
         .await;
     assert_eq!(found(&diagnose(&url, None).await, "publication"), None);
+
     server.sql("ALTER PUBLICATION chosen ADD TABLE locks.entry").await;
     assert_found(&diagnose(&url, None).await, "publication", "chosen includes");
     if !diagnoses[0].version.starts_with("PostgreSQL 14") {
@@ -191,6 +200,7 @@ async fn it_skips_the_trials_where_it_can_only_read() {
     namespace
         .sql(&format!("CREATE USER {role} IN ROLE pg_read_all_data"))
         .await;
+
     for (parameter, id, text) in [
         (&*format!("user={role}"), "missing-rights", "INSERT"),
         ("options[default_transaction_read_only]=on", "read-only", "read-only"),
@@ -207,12 +217,14 @@ async fn it_reports_what_an_administrator_should_change() {
     let namespace = namespace().await;
     let role = &namespace.root;
     namespace.postgres().sql(&schema(role).unwrap()).await;
+
     let changes = format!(
         "CREATE USER {role} CONNECTION LIMIT 3; ALTER USER {role} SET log_min_duration_statement = 0;
         GRANT CREATE ON SCHEMA {role} TO PUBLIC; ALTER TABLE lockkeeper.entry ENABLE ROW LEVEL SECURITY;
         CREATE FUNCTION lockkeeper.version_12() RETURNS integer LANGUAGE sql RETURN 12"
     );
     namespace.sql(&changes).await;
+
     let diagnoses = diagnose(&with_parameters(&namespace.url(), &format!("user={role}")), None).await;
     assert_found(&diagnoses, "few-connections", "of the 3 connections");
     assert_found(&diagnoses, "log-volume", "log_min_duration_statement = 0");

@@ -6,7 +6,7 @@ use lockkeeper::{Error, HoldState};
 use lockkeeper_testkit::{wait_until, with_parameters};
 use tokio::time::timeout;
 
-use super::{LONG_TIMEOUT, beating, is_busy, lock, namespace, next_heartbeat, quiet};
+use super::{LONG_TIMEOUT, beating, is_busy, lock, namespace, quiet, wait_for_heartbeat};
 use crate::fixture::{RelayedNamespace, hourly, runs, soon, succeeding};
 
 /// Lets the time run out for the holder of "a".
@@ -23,9 +23,11 @@ async fn die(namespace: &RelayedNamespace) {
 async fn a_late_heartbeat_revives_no_session() {
     let namespace = namespace().await;
     let _guard = lock(&quiet(&namespace.relayed_url()).await, "a").await;
+
     let session = namespace.sql("SELECT id FROM lockkeeper.session").await.remove(0);
     let heartbeat = format!("CALL lockkeeper.perform_v1(NULL, {session}, 'heartbeat', '{{}}', NULL)");
     assert_eq!(namespace.sql(&heartbeat).await, ["[0, []]"]);
+
     die(&namespace).await;
     assert_eq!(namespace.sql(&heartbeat).await, [r#""gone""#]);
     assert_eq!(namespace.sql("TABLE lockkeeper.holders").await, [""; 0]);
@@ -38,15 +40,18 @@ async fn a_lock_stays_while_its_timely_heartbeat_is_committing() {
     let holder = quiet(&namespace.relayed_url()).await;
     let other = quiet(&namespace.url()).await;
     let _guard = lock(&holder, "a").await;
+
     let heartbeat = namespace.postgres().client().await;
     die(&namespace).await;
     let extend = namespace.localized(&RUN_OUT.replace("now()", "now() + '1h'"));
     heartbeat.sql(&format!("BEGIN; {extend}")).await;
-    let attempt = is_busy(&other, "a");
-    let (is_busy, _) = tokio::join!(attempt, async {
-        soon("the attempt to expire it", namespace.has_blocked_backends(1)).await;
+
+    let commit_once_awaited = async {
+        soon("the attempt to expire it", namespace.wait_for_blocked_backends(1)).await;
         heartbeat.sql("COMMIT").await
-    });
+    };
+    let (is_busy, _) = tokio::join!(is_busy(&other, "a"), commit_once_awaited);
+
     assert!(is_busy, "two holders");
     assert_eq!(namespace.sql("SELECT name FROM lockkeeper.holders").await, ["a"]);
 }
@@ -59,6 +64,7 @@ async fn one_attempt_gets_a_dead_holders_lock() {
     let other = quiet(&namespace.url()).await;
     let _others = join_all((0..250).map(async |number| lock(&holder, &format!("b{number}")).await)).await;
     let guard = lock(&holder, "a").await;
+
     die(&namespace).await;
     assert!(other.mutex("a").try_lock().await.unwrap().token() > guard.token());
     namespace.wait_for_cleanup("b").await;
@@ -71,6 +77,7 @@ async fn a_waiter_gets_a_dead_holders_lock() {
     let holder = quiet(&namespace.relayed_url()).await;
     let other = quiet(&namespace.url()).await;
     let _guard = lock(&holder, "a").await;
+
     namespace.relay.hold();
     namespace.sql(&RUN_OUT.replace("now()", "now() + '2s'")).await;
     drop(soon("the waiter", lock(&other, "a")).await);
@@ -81,6 +88,7 @@ async fn a_waiter_gets_a_dead_holders_lock() {
 async fn a_heartbeat_removes_a_dead_session_that_blocks_no_caller() {
     let namespace = namespace().await;
     let _bystander = beating(&namespace.url(), "b", 6).await;
+
     namespace
         .sql("INSERT INTO lockkeeper.session VALUES (7, '1s', now())")
         .await;
@@ -93,6 +101,7 @@ async fn a_heartbeat_removes_a_dead_session_that_blocks_no_caller() {
 async fn a_hold_survives_failed_heartbeats_and_terminated_backends() {
     let namespace = namespace().await;
     let guard = beating(&namespace.url(), "a", 12).await;
+
     // So many heartbeats would take the whole session timeout, unless they are retried sooner.
     namespace
         .sql(
@@ -104,13 +113,12 @@ async fn a_hold_survives_failed_heartbeats_and_terminated_backends() {
         .await;
     let has_failed = "SELECT last_value > 6 FROM lockkeeper.attempts";
     soon("the retries", namespace.wait_for_rows(has_failed, &["t"])).await;
-    assert!(
-        !namespace
-            .sql(&namespace.backends("pg_terminate_backend(pid)", "true"))
-            .await
-            .is_empty()
-    );
-    next_heartbeat(&guard).await;
+
+    let terminate = namespace.backends("pg_terminate_backend(pid)", "true");
+    let terminated = namespace.sql(&terminate).await;
+    assert!(!terminated.is_empty());
+
+    wait_for_heartbeat(&guard).await;
     assert_eq!(guard.state(), HoldState::Held);
     guard.unlock().await.unwrap();
 }
@@ -123,16 +131,16 @@ async fn clients_in_different_time_zones_agree() {
         let options = format!("options=-cTimeZone%3D{zone}%20-cDateStyle%3DGerman");
         quiet(&with_parameters(&namespace.url(), &options)).await
     };
+
     let east = in_zone("EAST-12").await;
     let west = in_zone("WEST12").await;
-    for (one, other, name) in [(&east, &west, "a"), (&west, &east, "b")] {
+    for (runner, other, name) in [(&east, &west, "a"), (&west, &east, "b")] {
         let is_held = async { is_busy(other, name).await && other.inspect(name).await.unwrap().is_held() };
-        assert_eq!(
-            hourly(one, name).run(|_| succeeding(is_held)).await.unwrap(),
-            Some(true)
-        );
+        let was_held = hourly(runner, name).run(|_| succeeding(is_held)).await.unwrap();
+        assert_eq!(was_held, Some(true));
         assert!(!runs(&hourly(other, name)).await.unwrap());
     }
+
     let lasts = "SELECT expires_at - now() BETWEEN '170 min' AND '180 min' FROM lockkeeper.entry WHERE role = 'mark'";
     assert_eq!(namespace.sql(lasts).await, ["t", "t"]);
 }
@@ -145,12 +153,14 @@ async fn holds_are_lost_with_their_rows_and_locking_goes_on() {
         let namespace = namespace().await;
         let keeper = quiet(&namespace.url()).await;
         let guard = lock(&keeper, "a").await;
+
         let drop_schema = format!("DROP SCHEMA {} CASCADE", namespace.root);
         let client = namespace.postgres().client().await;
         let removal = namespace.localized(truncate);
         // The statement may lose a deadlock with the holder's poll.
         let remove = async || client.try_sql(if is_dropped { &drop_schema } else { &removal }).await;
         wait_until("the removal", LONG_TIMEOUT, remove).await;
+
         timeout(LONG_TIMEOUT, guard.lost()).await.unwrap();
         assert!(lock(&keeper, "a").await.token() > guard.token());
         assert!(matches!(guard.unlock().await, Err(Error::Lost { .. })));

@@ -6,7 +6,9 @@ use lockkeeper::{HoldState, Lease, Refusal};
 use lockkeeper_testkit::{PostgresServer, Replication, free_address, wait_until, with_parameters};
 
 use super::fence::{STALE, fenced};
-use super::{HOUR, LONG_TIMEOUT, assert_refused, enqueue, is_busy, lock, mutex, next_heartbeat, quiet, try_connect};
+use super::{
+    HOUR, LONG_TIMEOUT, assert_refused, enqueue, is_busy, lock, mutex, quiet, try_connect, wait_for_heartbeat,
+};
 use crate::fixture::{soon, spawn};
 
 const WAITING: &str = "FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND application_name LIKE 'lockkeeper%'";
@@ -18,7 +20,7 @@ async fn pair(replication: Replication) -> (PostgresServer, PostgresServer) {
 }
 
 /// Waits until a keeper's commit waits for the standby, and cancels that. The server then reports success.
-async fn cancel_wait(primary: &PostgresServer) {
+async fn cancel_next_wait_for_standby(primary: &PostgresServer) {
     let client = primary.client().await;
     let cancel = format!("SELECT pg_cancel_backend(pid) {WAITING}");
     wait_until("a commit", LONG_TIMEOUT, async || !client.sql(&cancel).await.is_empty()).await;
@@ -28,11 +30,13 @@ async fn cancel_wait(primary: &PostgresServer) {
 async fn a_keeper_finds_the_primary_and_follows_a_failover() {
     let (primary, standby) = pair(Replication::Synchronous).await;
     assert_refused(try_connect(&standby.url()).await, Refusal::ReadOnly, "name the primary");
+
     let url = PostgresServer::url_of(&[free_address(), standby.address(), primary.address()]);
     let keeper = quiet(&url).await;
     let other = quiet(&format!("{url}?target_session_attrs=any")).await;
     let guard = lock(&keeper, "a").await;
     let waiter = enqueue(&other, "a").await;
+
     primary.kill();
     standby.promote().await;
 
@@ -49,17 +53,19 @@ async fn a_cancelled_wait_for_the_standby_is_no_grant() {
     let (primary, standby) = pair(Replication::Synchronous).await;
     let hostile = "options=-cclient_min_messages%3Derror%20-csynchronous_commit%3Dlocal";
     let keeper = quiet(&with_parameters(&primary.url(), hostile)).await;
+
     standby.upstream().hold();
     // The keeper's attempts to find out what happened are cancelled too.
     let cancels = async {
         for _ in 0..6 {
-            cancel_wait(&primary).await;
+            cancel_next_wait_for_standby(&primary).await;
         }
     };
     tokio::select! {
         _ = lock(&keeper, "a") => panic!("the standby lacks this lock, so a failover would give two holders"),
         () = cancels => {}
     }
+
     standby.promote().await;
     assert!(!is_busy(&quiet(&standby.url()).await, "a").await);
 }
@@ -72,15 +78,18 @@ async fn a_confirmed_waiter_needs_no_standby_and_stays_the_only_holder() {
     let first = quiet(&url).await;
     let second = quiet(&url).await;
     let late = quiet(&primary.url()).await;
+
     let guard = lock(&first, "a").await;
     let waiter = enqueue(&second, "a").await;
     // Its flush comes after that of the waiter's entry.
     drop(lock(&second, "b").await);
+
     standby.upstream().hold();
     let latecomer = spawn(async move { mutex(&late, "a").lock().await });
     primary
         .wait_for_rows(&format!("SELECT count(*) > 0 {WAITING}"), &["t"])
         .await;
+
     soon("the release", guard.unlock()).await.unwrap();
     let guard = soon("the hand-off", waiter).await.unwrap().unwrap();
     assert!(!latecomer.is_finished());
@@ -102,10 +111,12 @@ async fn a_deposed_primary_expires_no_session() {
     let relay = primary.relay();
     let holder = quiet(&PostgresServer::url_of(&[relay.address(), standby.address()])).await;
     let guard = lock(&holder, "a").await;
+
     let stranded = quiet(&primary.url()).await;
     let reaper = quiet(&primary.url()).await;
     let waiter = enqueue(&stranded, "a").await;
     drop(lock(&stranded, "b").await);
+
     standby.upstream().hold();
     relay.hold();
     standby.promote().await;
@@ -119,7 +130,7 @@ async fn a_deposed_primary_expires_no_session() {
     // The first cancelled commit makes the session appear as expired. That is no reason to delete anything either.
     let cancels = async {
         for _ in 0..6 {
-            cancel_wait(&primary).await;
+            cancel_next_wait_for_standby(&primary).await;
         }
     };
     tokio::select! {
@@ -127,6 +138,7 @@ async fn a_deposed_primary_expires_no_session() {
         () = attempts => panic!("two holders"),
         () = cancels => {}
     }
+
     let holders = "SELECT token FROM lockkeeper.exclusive_holder('a')";
     assert_eq!(primary.sql(holders).await, [guard.token().to_string()]);
     wait_until("a renewal", LONG_TIMEOUT, async || guard.extend(HOUR).await).await;
@@ -140,7 +152,7 @@ async fn heartbeats_leave_a_deposed_primary_on_which_their_session_is_locked() {
     let url = PostgresServer::url_of(&[primary.address(), standby.address()]);
     let keeper = try_connect(&url).await.unwrap();
     let guard = keeper.mutex("a").lock().await.unwrap();
-    next_heartbeat(&guard).await;
+    wait_for_heartbeat(&guard).await;
 
     // A keeper runs this step after it has lost a reply.
     let settle = "SELECT lockkeeper.settle(id, generation) FROM lockkeeper.session";
@@ -155,7 +167,7 @@ async fn heartbeats_leave_a_deposed_primary_on_which_their_session_is_locked() {
     drop(keeper.mutex("b").max_wait(LONG_TIMEOUT).lock().await.unwrap());
 
     tokio::select! {
-        () = next_heartbeat(&guard) => {}
+        () = wait_for_heartbeat(&guard) => {}
         reason = guard.lost() => panic!("the heartbeats have stayed with the old primary: {reason:?}"),
     }
 }
@@ -166,6 +178,7 @@ async fn retries_leave_few_backends_waiting_for_the_standby() {
     let (primary, standby) = pair(Replication::Synchronous).await;
     let keeper = quiet(&primary.url()).await;
     let client = primary.client().await;
+
     standby.upstream().hold();
     let before = keeper.round_trips();
     let locking = lock(&keeper, "a");
@@ -186,6 +199,7 @@ async fn an_asynchronous_failover_gives_a_second_holder_whom_fence_orders() {
     let keeper = quiet(&primary.url()).await;
     primary.sql("CREATE TABLE stock AS SELECT 'nobody' AS buyer").await;
     standby.catch_up_with(&primary).await;
+
     standby.upstream().hold();
     let first = lock(&keeper, "a").await;
     primary.kill();
@@ -199,10 +213,8 @@ async fn an_asynchronous_failover_gives_a_second_holder_whom_fence_orders() {
 
     let client = standby.client().await;
     let buy = |buyer| format!("UPDATE stock SET buyer = '{buyer}'");
-    assert_eq!(
-        fenced(&client, "lockkeeper", second.token(), &buy("second")).await,
-        Ok(())
-    );
+    let current = fenced(&client, "lockkeeper", second.token(), &buy("second")).await;
+    assert_eq!(current, Ok(()));
     let late = fenced(&client, "lockkeeper", first.token(), &buy("first")).await;
     assert_eq!(late, Err(STALE.to_owned()));
     assert_eq!(client.sql("TABLE stock").await, ["second"]);
@@ -212,15 +224,18 @@ async fn an_asynchronous_failover_gives_a_second_holder_whom_fence_orders() {
 async fn the_heartbeats_of_each_session_leave_one_backend_waiting_for_the_standby() {
     let (primary, standby) = pair(Replication::Synchronous).await;
     let keeper = try_connect(&primary.url()).await.unwrap();
+
     let mut guards = Vec::new();
     for seconds in 4..10 {
         let lease = Lease::renewed(Duration::from_secs(seconds));
         guards.push(mutex(&keeper, &seconds.to_string()).lease(lease).lock().await.unwrap());
     }
+
     standby.upstream().hold();
     for guard in &guards {
         guard.lost().await;
     }
+
     let waiting = primary.sql(&format!("SELECT pid {WAITING}")).await;
     // All other calls of the keeper share one more.
     assert!(waiting.len() <= guards.len() + 1, "{waiting:?}");

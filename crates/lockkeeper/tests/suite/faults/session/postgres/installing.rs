@@ -11,8 +11,10 @@ use super::{assert_refused, is_busy, lock};
 async fn the_owner_can_lock_and_fence_after_an_administrator_has_installed() {
     let database = Database::start().await;
     let _first = lock(&database.keeper(SUPERUSER).await, "a").await;
+
     let keeper = database.keeper(OWNER).await;
     assert!(is_busy(&keeper, "a").await, "two holders");
+
     let guard = lock(&keeper, "b").await;
     let fence = format!(
         "SELECT lockkeeper.fence('b', {}); TABLE lockkeeper.holders",
@@ -30,6 +32,7 @@ async fn a_publisher_gets_the_schema_only_after_its_subscriber() {
     let subscriber = PostgresServer::builder().setting("wal_retrieve_retry_interval", "100ms");
     let subscriber = subscriber.start().await;
     let publisher = &database.admin;
+
     publisher
         .sql("CREATE TABLE orders (id integer); CREATE PUBLICATION warehouse FOR ALL TABLES")
         .await;
@@ -43,6 +46,7 @@ async fn a_publisher_gets_the_schema_only_after_its_subscriber() {
         assert_eq!(look_at(&database.url(role)).await.map(Result::unwrap), FREE);
         assert_refused(database.lock_as(role, "a").await, Refusal::Unsupported, "warehouse");
     }
+
     let refusal = database.server.client().await.try_sql(&install).await.unwrap_err();
     assert!(refusal.message.contains("warehouse"), "{refusal:?}");
     assert!(!database.has_schema().await);
@@ -51,6 +55,7 @@ async fn a_publisher_gets_the_schema_only_after_its_subscriber() {
     publisher.sql("SET lockkeeper.subscribers_ready = on").await;
     publisher.sql(&install).await;
     database.lock_as(OWNER, "a").await.unwrap().unlock().await.unwrap();
+
     subscriber
         .wait_for_rows("SELECT srsubstate IN ('s', 'r') FROM pg_subscription_rel", &["t"])
         .await;
@@ -65,6 +70,7 @@ async fn only_a_publication_that_would_include_the_tables_prevents_installing() 
     admin
         .sql("CREATE TABLE orders (); CREATE PUBLICATION harmless FOR TABLE orders")
         .await;
+
     // PostgreSQL 14 cannot publish a schema.
     if admin.sql("SELECT to_regclass('pg_publication_namespace')").await != [""] {
         database.sql_as(OWNER, "CREATE SCHEMA lockkeeper").await;
@@ -76,5 +82,6 @@ async fn only_a_publication_that_would_include_the_tables_prevents_installing() 
             .sql("ALTER PUBLICATION warehouse SET TABLES IN SCHEMA public")
             .await;
     }
+
     drop(database.lock_as(OWNER, "a").await.unwrap());
 }

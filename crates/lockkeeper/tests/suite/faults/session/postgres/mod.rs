@@ -81,7 +81,7 @@ async fn is_busy(keeper: &Keeper, name: &str) -> bool {
     .await
 }
 
-async fn next_heartbeat(guard: &MutexGuard) {
+async fn wait_for_heartbeat(guard: &MutexGuard) {
     let mut least = guard.remaining();
     wait_until("a heartbeat", LONG_TIMEOUT, async || {
         least = least.min(guard.remaining());
@@ -132,7 +132,7 @@ impl RelayedNamespace {
         self.postgres().wait_for_rows(&self.localized(query), expected).await;
     }
 
-    async fn has_blocked_backends(&self, count: usize) {
+    async fn wait_for_blocked_backends(&self, count: usize) {
         let query = self.backends(&format!("count(*) >= {count}"), "wait_event_type = 'Lock'");
         self.wait_for_rows(&query, &["t"]).await;
     }

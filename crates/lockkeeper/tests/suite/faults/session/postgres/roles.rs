@@ -61,7 +61,7 @@ impl Database {
     }
 
     /// Waits until only [`admin`](Self::admin) is connected. The other backends have then reported their statistics.
-    pub(super) async fn has_no_clients(&self) {
+    pub(super) async fn wait_for_no_clients(&self) {
         let others = "SELECT FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()";
         let have_ended = async || self.admin.sql(others).await.is_empty();
         wait_until("the end of all connections", LONG_TIMEOUT, have_ended).await;

@@ -15,11 +15,13 @@ async fn keepers_that_start_at_once_all_succeed() {
         &namespace.url(),
         "options=-cdefault_transaction_isolation%3Dserializable",
     );
+
     // The keepers find no schema, and then wait for this transaction, so that they all go on together.
     let installer = namespace.postgres().client().await;
     installer
         .sql(&format!("BEGIN; {}", schema(&namespace.root).unwrap()))
         .await;
+
     let start = async |_| {
         let is_only_slow = |error: &Error| error.is_unreachable() || error.to_string().contains("lock timeout");
         wait_until("a start", LONG_TIMEOUT, async || match try_start(&url).await {
@@ -28,10 +30,12 @@ async fn keepers_that_start_at_once_all_succeed() {
         })
         .await
     };
-    let (keepers, _) = tokio::join!(join_all((0..4).map(start)), async {
-        namespace.has_blocked_backends(2).await;
+    let roll_back = async {
+        namespace.wait_for_blocked_backends(2).await;
         installer.sql("ROLLBACK").await
-    });
+    };
+    let (keepers, _) = tokio::join!(join_all((0..4).map(start)), roll_back);
+
     let _guard = lock(&keepers[0], "a").await;
     assert!(is_busy(&keepers[3], "a").await, "two holders");
 }
@@ -40,6 +44,7 @@ async fn keepers_that_start_at_once_all_succeed() {
 async fn a_role_without_rights_is_told_the_statements_that_it_needs() {
     let namespace = namespace().await;
     let role = &namespace.root;
+
     namespace.sql(&format!("CREATE ROLE {role} LOGIN")).await;
     let url = namespace.url().replace("postgres@", &format!("{role}@"));
     let command = format!("`lockkeeper schema {role}`");
@@ -51,11 +56,13 @@ async fn a_role_without_rights_is_told_the_statements_that_it_needs() {
         message.contains("its first lines list the GRANTs") && message.len() < 300,
         "{message}"
     );
+
     let sql = schema(role).unwrap();
     let grants = sql.lines().find_map(|line| line.strip_prefix("-- GRANT")).unwrap();
     namespace
         .sql(&format!("GRANT{}", grants.replace("TO app", &format!("TO {role}"))))
         .await;
+
     let keeper = quiet(&url).await;
     let guard = lock(&keeper, "a").await;
     let waiter = enqueue(&quiet(&url).await, "a").await;
@@ -71,6 +78,7 @@ async fn a_schema_that_no_longer_serves_this_version_stays_untouched() {
     namespace
         .sql("ALTER FUNCTION lockkeeper.version_1 RENAME TO version_2")
         .await;
+
     assert_refused(
         Keeper::connect(&namespace.url()).await,
         Refusal::Unsupported,
@@ -82,6 +90,7 @@ async fn a_schema_that_no_longer_serves_this_version_stays_untouched() {
         Refusal::Unsupported,
         "version 2 or later",
     );
+
     namespace.postgres().sql(&schema(&namespace.root).unwrap()).await;
     let state = "SELECT to_regproc('lockkeeper.version_1'), count(*) FROM lockkeeper.session";
     assert_eq!(namespace.sql(state).await, ["|0"]);
@@ -106,6 +115,7 @@ async fn names_with_any_bytes_stay_distinct_in_any_encoding() {
         ))
         .await;
     let url = namespace.url().replace("/postgres?", &format!("/{database}?"));
+
     let keeper = quiet(&url).await;
     let other = quiet(&url).await;
     let longest = "🔒".repeat(128);
@@ -128,17 +138,20 @@ async fn names_with_any_bytes_stay_distinct_in_any_encoding() {
         "\x7f",
         &longest,
     ];
+
     let guards = join_all(names.map(async |name| keeper.mutex(name).try_lock().await.unwrap())).await;
     let mut scan = other.scan("*").unwrap();
     let mut listed = Vec::new();
     while let Some(found) = scan.next().await.unwrap() {
         listed.push(found.name);
     }
+
     let waiters = join_all(names.map(|name| enqueue(&other, name))).await;
     drop(guards);
     for (name, waiter) in names.iter().zip(waiters) {
         assert_eq!(waiter.await.unwrap().unwrap().name(), *name);
     }
+
     names.sort_unstable();
     listed.sort();
     assert_eq!(listed, names);
@@ -150,8 +163,10 @@ async fn names_of_one_slot_stay_distinct() {
     let namespace = namespace().await;
     let keeper = quiet(&namespace.url()).await;
     let other = quiet(&namespace.url()).await;
+
     let neighbour = "SELECT n FROM generate_series(1, 100000) n WHERE lockkeeper.slot(n::text) = lockkeeper.slot('a')";
     let neighbour = namespace.sql(neighbour).await.remove(0);
+
     let _guard = lock(&keeper, "a").await;
     assert!(!is_busy(&other, &neighbour).await);
     assert!(is_busy(&other, "a").await, "two holders");
@@ -163,6 +178,7 @@ async fn the_view_shows_who_holds_and_who_waits() {
     let named = async |name| quiet(&with_parameters(&namespace.url(), &format!("client-name={name}"))).await;
     let shop = named("shop").await;
     let report = named("report").await;
+
     let guard = lock(&shop, "a").await;
     let _waiter = enqueue(&report, "a").await;
     assert!(runs(&hourly(&shop, "job")).await.unwrap());
@@ -171,10 +187,12 @@ async fn the_view_shows_who_holds_and_who_waits() {
         shop.rwlock("rw").read().await.unwrap(),
         shop.rwlock("rw").read().await.unwrap(),
     );
+
     let pool = report.semaphore("pool");
     let rwlock = report.rwlock("rw");
     let _applicant = spawn(async move { pool.acquire().await });
     let _writer = spawn(async move { rwlock.write().await });
+
     let expected = [
         "a|mutex|holding|shop",
         "a|mutex|waiting|report",
@@ -186,6 +204,7 @@ async fn the_view_shows_who_holds_and_who_waits() {
     ];
     let all = "SELECT name, kind, state, program FROM lockkeeper.holders";
     namespace.wait_for_rows(all, &expected).await;
+
     let details = "SELECT host <> '', pid, token, now() BETWEEN since AND expires_at FROM lockkeeper.holders LIMIT 1";
     let expected = format!("t|{}|{}|t", std::process::id(), guard.token());
     assert_eq!(namespace.sql(details).await, [expected]);
@@ -199,12 +218,14 @@ async fn no_step_scans_a_whole_table() {
     namespace
         .sql("ANALYZE lockkeeper.session, lockkeeper.entry, lockkeeper.record, lockkeeper.counter")
         .await;
+
     let keeper = quiet(&namespace.url()).await;
     let other = quiet(&namespace.url()).await;
     let guard = lock(&keeper, "a").await;
     let waiter = enqueue(&other, "a").await;
     guard.unlock().await.unwrap();
     waiter.await.unwrap().unwrap().unlock().await.unwrap();
+
     keeper.latch("l").try_set_count(2).await.unwrap();
     keeper.latch("l").count_down().await.unwrap();
     assert!(runs(&hourly(&keeper, "job")).await.unwrap());
@@ -215,16 +236,16 @@ async fn no_step_scans_a_whole_table() {
     namespace
         .sql(&namespace.backends("pg_terminate_backend(pid, 60000)", "true"))
         .await;
+
     let name = &namespace.root;
     let counts =
         format!("SELECT sum(n_tup_ins) > 0, sum(seq_tup_read) FROM pg_stat_user_tables WHERE schemaname = '{name}'");
-    let reported = async || {
-        namespace.sql(&counts).await[0]
-            .strip_prefix("t|")
-            .map(str::to_owned)
-            .ok_or(())
-    };
-    assert_eq!(wait_until("the counts", LONG_TIMEOUT, reported).await, "0");
+    let rows_scanned = wait_until("the counts", LONG_TIMEOUT, async || {
+        let row = namespace.sql(&counts).await.remove(0);
+        row.strip_prefix("t|").map(str::to_owned).ok_or(())
+    })
+    .await;
+    assert_eq!(rows_scanned, "0");
 }
 
 #[test(wire, multi_thread)]
@@ -239,6 +260,7 @@ async fn a_waiter_reads_neither_its_whole_queue_nor_its_whole_session() {
         SELECT 1, n, n, false, n, 'a', 'mutex' FROM generate_series(1, 1000) n",
         )
         .await;
+
     let read = r#"SELECT lockkeeper.enter(NULL);
         SELECT lockkeeper.snapshots('[{"name": "a", "owners": ["500"]}]', 1);
         SELECT idx_tup_fetch + seq_tup_read FROM pg_stat_xact_user_tables WHERE relid = 'lockkeeper.entry'::regclass"#;
@@ -251,19 +273,19 @@ async fn the_age_of_a_hold_counts_from_its_grant() {
     let namespace = namespace().await;
     let holder = quiet(&namespace.url()).await;
     let other = quiet(&namespace.url()).await;
+
     let guard = lock(&holder, "a").await;
     let waiter = enqueue(&other, "a").await;
     namespace
         .sql("UPDATE lockkeeper.entry SET since = since - interval '1h'")
         .await;
     let hours = async || {
-        holder.inspect("a").await.unwrap().holders[0]
-            .held_for
-            .unwrap()
-            .as_secs()
-            / 3_600
+        let found = holder.inspect("a").await.unwrap();
+        found.holders[0].held_for.unwrap().as_secs() / 3_600
     };
+
     assert_eq!(hours().await, 1);
+
     guard.unlock().await.unwrap();
     let _guard = waiter.await.unwrap().unwrap();
     assert_eq!(hours().await, 0);
@@ -280,15 +302,18 @@ async fn the_permits_of_others_are_counted_until_their_session_is_overdue() {
             .permits(60)
             .lease(lockkeeper::Lease::renewed(HOUR))
     };
+
     let _many = pool(&holder).acquire_many(50).await.unwrap();
     let counts = "SELECT cardinality(entries), older FROM lockkeeper.count_permits('pool', 1, '{}')";
     assert_eq!(namespace.sql(counts).await, ["1|49"]);
+
     let tries = join_all((0..20).map(async |_| pool(&other).try_acquire().await)).await;
     assert_eq!(tries.iter().flatten().count(), 10, "two holders of a permit, or none");
+
+    // The holder falls silent, and its session runs out.
     namespace.relay.hold();
-    namespace.sql(
-        "UPDATE lockkeeper.session SET expires_at = now() WHERE id = (SELECT session FROM lockkeeper.head('pool', true, 1))",
-    )
-    .await;
+    let run_out = "UPDATE lockkeeper.session SET expires_at = now()
+        WHERE id = (SELECT session FROM lockkeeper.head('pool', true, 1))";
+    namespace.sql(run_out).await;
     drop(pool(&other).try_acquire_many(50).await.unwrap());
 }

@@ -19,8 +19,12 @@ async fn warning(url: &str) -> Option<String> {
         .into_vec()
         .remove(0)
         .findings;
-    assert!(findings.iter().all(|one| one.id != "trials-skipped"), "{findings:#?}");
-    let finding = findings.into_iter().find(|one| one.id == "foreign-code")?;
+
+    assert!(
+        findings.iter().all(|finding| finding.id != "trials-skipped"),
+        "{findings:#?}"
+    );
+    let finding = findings.into_iter().find(|finding| finding.id == "foreign-code")?;
     assert_eq!(finding.severity, Severity::Warning);
     Some(finding.found)
 }
@@ -43,6 +47,7 @@ async fn no_grant_ends_the_holds_of_the_schemas_owner() {
     let keeper = database.keeper(OWNER).await;
     let guard = lock(&keeper, "a").await;
     assert_eq!(warning(&database.url(OWNER)).await, None);
+
     for (grant, named) in [
         (format!("ALL TABLES IN SCHEMA lockkeeper TO {TENANT}"), TENANT),
         (format!("SCHEMA lockkeeper TO {TENANT}"), TENANT),
@@ -51,15 +56,18 @@ async fn no_grant_ends_the_holds_of_the_schemas_owner() {
         database.sql_as(OWNER, &format!("GRANT ALL ON {grant}")).await;
         let disconnect = "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename";
         database.admin.sql(&format!("{disconnect} = '{OWNER}'")).await;
+
         let second = database.lock_as(OWNER, "b").await.expect(&grant);
         second.unlock().await.unwrap();
         wait_until("a renewal", LONG_TIMEOUT, async || guard.extend(HOUR).await).await;
         assert!(is_busy(&database.keeper(OWNER).await, "a").await, "two holders");
         assert_eq!(guard.state(), HoldState::Held);
         assert_eq!(look(&keeper).await.map(Result::unwrap), HELD);
+
         let found = warning(&database.url(OWNER)).await;
         assert!(found.as_ref().is_some_and(|found| found.contains(named)), "{found:?}");
     }
+
     guard.unlock().await.unwrap();
 }
 
@@ -68,6 +76,7 @@ async fn an_application_with_special_rights_locks_in_the_schema_of_its_migration
     let database = Database::start().await;
     database.migrate(OWNER).await;
     assert_eq!(warning(&database.url(TENANT)).await, None);
+
     for (role, right) in [
         ("reading", "IN ROLE pg_read_all_data"),
         ("bypassing", "BYPASSRLS"),
@@ -76,10 +85,12 @@ async fn an_application_with_special_rights_locks_in_the_schema_of_its_migration
     ] {
         let create = format!("CREATE USER {role} {right}; GRANT {TENANT} TO {role}");
         database.admin.sql(&create).await;
+
         let keeper = database.keeper(role).await;
         let guard = lock(&keeper, "a").await;
         assert_eq!(look(&keeper).await.map(Result::unwrap), HELD, "{right}");
         guard.unlock().await.unwrap();
+
         let found = warning(&database.url(role)).await;
         assert!(found.as_ref().is_some_and(|found| found.contains(OWNER)), "{found:?}");
     }
@@ -93,6 +104,7 @@ async fn an_application_with_special_rights_locks_behind_a_load_balancer() {
     database.admin.sql(&format!("ALTER ROLE {TENANT} BYPASSRLS")).await;
     let standby = database.server.start_standby(Replication::Asynchronous).await;
     let balancer = Pgpool::start(&database.server, &standby).await;
+
     quiet(&url_for(TENANT, balancer.address())).await;
 }
 
@@ -101,16 +113,15 @@ async fn a_login_installs_and_locks_as_the_role_that_it_takes() {
     let database = Database::start().await;
     let deployer = format!("CREATE USER deployer NOINHERIT CREATEROLE IN ROLE {OWNER}");
     database.admin.sql(&deployer).await;
+
     let url = with_parameters(&database.url("deployer"), &format!("options[role]={OWNER}"));
     let _guard = lock(&quiet(&url).await, "a").await;
     assert!(is_busy(&database.keeper(OWNER).await, "a").await, "two holders");
 
     let by_default = format!("ALTER ROLE deployer SET role = {OWNER}");
     database.admin.sql(&by_default).await;
-    assert!(
-        is_busy(&quiet(&database.url("deployer")).await, "a").await,
-        "two holders"
-    );
+    let keeper = quiet(&database.url("deployer")).await;
+    assert!(is_busy(&keeper, "a").await, "two holders");
 }
 
 #[test(stores, multi_thread)]

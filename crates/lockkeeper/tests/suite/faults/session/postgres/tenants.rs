@@ -84,27 +84,30 @@ impl Plant {
 }
 
 #[test(stores = Plant::ALL.map(|plant| (OWNER, plant)), long = Plant::ALL.map(|plant| (TENANT, plant)), multi_thread)]
-async fn code_in_a_lesser_roles_schema_never_runs(row: (&'static str, Plant)) {
-    let (author, plant) = row;
+async fn code_in_a_lesser_roles_schema_never_runs((author, plant): (&'static str, Plant)) {
     let database = Database::start().await;
     let relay = database.server.relay();
     let _guard = lock(&quiet(&url_for(author, relay.address())).await, "a").await;
     relay.hold();
     relay.cut();
-    database.has_no_clients().await;
+    database.wait_for_no_clients().await;
+
     // This keeper has seen the schema while it was harmless.
     let early = database.keeper(SUPERUSER).await;
     assert_eq!(look(&early).await.map(Result::unwrap), HELD);
+
     database.sql_as(author, ALARM).await;
     database.sql_as(author, &plant.statements()).await;
 
     let manager = format!("CREATE USER {MANAGER} CREATEROLE IN ROLE {author}");
     database.admin.sql(&manager).await;
+
     let mut looks = vec![look(&early).await];
     for role in [SUPERUSER, READER, MANAGER] {
         looks.push(look_at(&database.url(role)).await);
     }
     database.assert_no_alarm("looking");
+
     let may_fail = matches!(plant, Plant::Views | Plant::Policies);
     for seen in looks.as_flattened() {
         assert!(seen.clone().unwrap_or(may_fail), "{looks:?}");
@@ -114,7 +117,8 @@ async fn code_in_a_lesser_roles_schema_never_runs(row: (&'static str, Plant)) {
     let locked = early.mutex("b").try_lock().await;
     database.assert_no_alarm("writing");
     if plant == Plant::Views {
-        assert!(forced.is_err() && locked.is_err(), "{forced:?}, {locked:?}");
+        assert!(forced.is_err(), "{forced:?}");
+        assert!(locked.is_err(), "{locked:?}");
     } else {
         assert_refused(forced, Refusal::Permission, author);
         assert_refused(locked, Refusal::Permission, author);
@@ -129,10 +133,12 @@ async fn a_superuser_trusts_no_schema_that_appears_after_it_has_connected() {
     let database = Database::start().await;
     let keeper = database.keeper(SUPERUSER).await;
     assert_eq!(look(&keeper).await.map(Result::unwrap), FREE);
+
     database.admin.sql("DROP SCHEMA IF EXISTS lockkeeper CASCADE").await;
     for statements in [ALARM, &schema(DEFAULT_SCHEMA).unwrap(), &Plant::Functions.statements()] {
         database.sql_as(TENANT, statements).await;
     }
+
     let seen = look(&keeper).await;
     let locked = keeper.mutex("a").try_lock().await;
     database.assert_no_alarm("looking or locking");
@@ -144,6 +150,7 @@ async fn a_superuser_trusts_no_schema_that_appears_after_it_has_connected() {
 async fn a_superuser_locks_in_no_schema_that_another_role_can_change() {
     let database = Database::start().await;
     let install = schema(DEFAULT_SCHEMA).unwrap();
+
     for (first, change) in [
         ("", "CREATE SCHEMA lockkeeper AUTHORIZATION @"),
         (&install, "ALTER SCHEMA lockkeeper OWNER TO pg_database_owner"),
@@ -160,6 +167,7 @@ async fn a_superuser_locks_in_no_schema_that_another_role_can_change() {
             .admin
             .sql(&(first.to_owned() + &change.replace('@', OWNER)))
             .await;
+
         assert_refused(database.lock_as(SUPERUSER, "a").await, Refusal::Permission, OWNER);
         database.admin.sql("DROP SCHEMA lockkeeper CASCADE").await;
     }
@@ -169,13 +177,16 @@ async fn a_superuser_locks_in_no_schema_that_another_role_can_change() {
 async fn a_superuser_locks_again_after_the_advised_revocation() {
     let database = Database::start().await;
     database.admin.sql(&schema(DEFAULT_SCHEMA).unwrap()).await;
+
     for role in [OWNER, "PUBLIC"] {
         let tables = "ON ALL TABLES IN SCHEMA lockkeeper";
         let schema = "ON SCHEMA lockkeeper";
         let grant = format!("GRANT ALL {tables} TO {role}; GRANT ALL {schema} TO {role}");
         database.admin.sql(&grant).await;
+
         let refused = database.lock_as(SUPERUSER, "a").await;
         assert_refused(refused, Refusal::Permission, "CREATE, TRIGGER and REFERENCES");
+
         let revoke = format!("REVOKE TRIGGER, REFERENCES {tables} FROM {role}; REVOKE CREATE {schema} FROM {role}");
         database.admin.sql(&revoke).await;
         database.lock_as(SUPERUSER, "a").await.unwrap().unlock().await.unwrap();
@@ -186,6 +197,7 @@ async fn a_superuser_locks_again_after_the_advised_revocation() {
 async fn a_superuser_runs_no_code_that_has_outlived_its_grant() {
     let database = Database::start().await;
     database.sql_as(OWNER, ALARM).await;
+
     for plant in [
         "CREATE TRIGGER planted BEFORE INSERT ON lockkeeper.entry EXECUTE FUNCTION public.alarm_trigger()",
         "CREATE TRIGGER planted BEFORE UPDATE ON lockkeeper.counter FOR EACH ROW WHEN (public.alarm())
@@ -199,13 +211,16 @@ async fn a_superuser_runs_no_code_that_has_outlived_its_grant() {
         note!("{plant}");
         let rights = |verb, to| {
             format!(
-                "{verb} ALL ON SCHEMA lockkeeper {to} {OWNER}; {verb} ALL ON ALL TABLES IN SCHEMA lockkeeper {to} {OWNER}"
+                "{verb} ALL ON SCHEMA lockkeeper {to} {OWNER};
+                {verb} ALL ON ALL TABLES IN SCHEMA lockkeeper {to} {OWNER}"
             )
         };
+
         database.admin.sql(&schema(DEFAULT_SCHEMA).unwrap()).await;
         database.admin.sql(&rights("GRANT", "TO")).await;
         database.sql_as(OWNER, plant).await;
         database.admin.sql(&rights("REVOKE", "FROM")).await;
+
         let locked = try_start(&database.url(SUPERUSER)).await;
         database.assert_no_alarm("locking");
         assert_refused(locked, Refusal::Permission, "superuser");
@@ -222,7 +237,8 @@ async fn a_superusers_login_is_refused_whatever_role_it_takes() {
     }
     let member = format!("CREATE USER {MANAGER} NOINHERIT IN ROLE {SUPERUSER}, {OWNER}");
     database.admin.sql(&member).await;
-    let try_with = async |login, parameter: &str| {
+
+    let assert_refused_with = async |login, parameter: &str| {
         let url = with_parameters(&database.url(login), parameter);
         let seen = look_at(&url).await;
         let locked = try_start(&url).await;
@@ -230,13 +246,15 @@ async fn a_superusers_login_is_refused_whatever_role_it_takes() {
         assert_eq!(seen.map(Result::unwrap), FREE, "{url}");
         assert_refused(locked, Refusal::Permission, "superuser");
     };
-    try_with(SUPERUSER, &format!("options[role]={OWNER}")).await;
-    try_with(SUPERUSER, &format!("options[session_authorization]={OWNER}")).await;
-    try_with(MANAGER, &format!("options[role]={OWNER}")).await;
-    try_with(MANAGER, &format!("options[role]={SUPERUSER}")).await;
+
+    assert_refused_with(SUPERUSER, &format!("options[role]={OWNER}")).await;
+    assert_refused_with(SUPERUSER, &format!("options[session_authorization]={OWNER}")).await;
+    assert_refused_with(MANAGER, &format!("options[role]={OWNER}")).await;
+    assert_refused_with(MANAGER, &format!("options[role]={SUPERUSER}")).await;
+
     let by_default = format!("ALTER DATABASE postgres SET role = {OWNER}");
     database.sql_as(OWNER, &by_default).await;
-    try_with(SUPERUSER, "application_name=default").await;
+    assert_refused_with(SUPERUSER, "application_name=default").await;
 }
 
 #[test(stores, multi_thread)]
@@ -258,9 +276,11 @@ async fn no_name_is_resolved_through_the_search_path(user: &'static str) {
     for statements in [ALARM, include_str!("shadows.sql"), search_path] {
         database.sql_as(OWNER, statements).await;
     }
+
     let seen = look_at(&database.url(SUPERUSER)).await;
     database.assert_no_alarm("looking");
     assert_eq!(seen.map(Result::unwrap), FREE);
+
     let installed = database
         .server
         .client()
@@ -275,17 +295,20 @@ async fn no_name_is_resolved_through_the_search_path(user: &'static str) {
     let locked = keeper.mutex("a").lock().await;
     database.assert_no_alarm("locking");
     let guard = locked.unwrap();
+
     let waiter = enqueue(&other, "a").await;
     guard.unlock().await.unwrap();
     let guard = waiter.await.unwrap().unwrap();
     for role in [SUPERUSER, READER] {
         assert_eq!(look_at(&database.url(role)).await.map(Result::unwrap), HELD);
     }
+
     assert!(keeper.force_unlock("a").await.unwrap());
     soon("the loss", guard.lost()).await;
     let _permit = keeper.semaphore("s").permits(2).acquire().await.unwrap();
     let _reader = keeper.rwlock("rw").read().await.unwrap();
     assert!(runs(&hourly(&keeper, "job")).await.unwrap());
+
     let by_hand = "SELECT lockkeeper.fence('a', 1), lockkeeper.prune_fence('30 days'); TABLE lockkeeper.holders";
     database.server.sql(by_hand).await;
     let _reports = tokio::join!(keeper.close(), other.close());
@@ -298,12 +321,14 @@ async fn a_notification_with_all_that_the_table_shows_grants_nothing() {
     let database = Database::on(PostgresServer::builder().setting("log_statement", "all")).await;
     let holder = database.keeper(OWNER).await;
     let other = database.keeper(OWNER).await;
+
     let guard = lock(&holder, "a").await;
     let waiter = enqueue(&other, "a").await;
     wait_until("a listener", LONG_TIMEOUT, async || {
         database.server.log().contains("LISTEN ")
     })
     .await;
+
     for _ in 0..10 {
         for rest in database.server.log().split("LISTEN ").skip(1) {
             let channel = rest.split([';', ' ', '\n']).next().unwrap().trim_matches('"');
@@ -313,9 +338,11 @@ async fn a_notification_with_all_that_the_table_shows_grants_nothing() {
             );
             database.sql_as(READER, &forge).await;
         }
+
         sleep(Duration::from_millis(100)).await;
         assert!(!waiter.is_finished(), "two holders");
     }
+
     assert_eq!(guard.state(), HoldState::Held);
     guard.unlock().await.unwrap();
     drop(soon("the waiter", waiter).await.unwrap().unwrap());

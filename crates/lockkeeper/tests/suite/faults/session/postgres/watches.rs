@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use lockkeeper::Keeper;
 use lockkeeper_testkit::wait_until;
 
-use super::{LONG_TIMEOUT, enqueue, lock, mutex, namespace, next_heartbeat, quiet};
+use super::{LONG_TIMEOUT, enqueue, lock, mutex, namespace, quiet, wait_for_heartbeat};
 use crate::fixture::{soon, spawn};
 
 #[test(stores, multi_thread)]
@@ -13,12 +13,15 @@ async fn polling_finds_a_release_that_sent_no_notification() {
     namespace.spy_on_listeners().await;
     let holder = quiet(&namespace.url()).await;
     let other = quiet(&namespace.url()).await;
+
     let guard = lock(&holder, "a").await;
     let waiter = enqueue(&other, "a").await;
     namespace.wait_for_rows(&namespace.listeners(), &["1"]).await;
+
     namespace
         .sql(&format!("DELETE FROM lockkeeper.entry WHERE token = {}", guard.token()))
         .await;
+
     drop(soon("the waiter", waiter).await.unwrap().unwrap());
     soon("the loss", guard.lost()).await;
 }
@@ -30,6 +33,7 @@ async fn only_the_next_waiter_is_notified_and_never_in_a_flushed_commit() {
     namespace.spy_on_listeners().await;
     let spy = &namespace.root;
     let url = namespace.url();
+
     // The keepers find this function before the built-in one.
     namespace
         .sql(&format!(
@@ -41,6 +45,7 @@ async fn only_the_next_waiter_is_notified_and_never_in_a_flushed_commit() {
         ALTER FUNCTION {spy}.send SET search_path = {spy}, pg_catalog"
         ))
         .await;
+
     let operator = quiet(&url).await;
     let next = quiet(&url).await;
     let last = quiet(&url).await;
@@ -52,10 +57,12 @@ async fn only_the_next_waiter_is_notified_and_never_in_a_flushed_commit() {
     let _guard = lock(&operator, "a").await;
     let first = enqueue(&next, "a").await;
     let _second = enqueue(&last, "a").await;
+
     // This removal is flushed before anyone sees it.
     let holder = operator.inspect("a").await.unwrap().holders.remove(0).owner;
     assert!(last.force_unlock_holder("a", &holder).await.unwrap());
     let _granted = first.await.unwrap().unwrap();
+
     let sent = format!(
         "SELECT channel = 'lockkeeper_' || (session >> 32), flush FROM {spy}.sent, lockkeeper.exclusive_holder('a')"
     );
@@ -69,9 +76,11 @@ async fn a_keeper_listens_only_while_callers_wait() {
     namespace.spy_on_listeners().await;
     let holder = quiet(&namespace.url()).await;
     let other = quiet(&namespace.url()).await;
+
     let guard = lock(&holder, "a").await;
     let waiter = enqueue(&other, "a").await;
     namespace.wait_for_rows(&namespace.listeners(), &["1"]).await;
+
     guard.unlock().await.unwrap();
     let _held = waiter.await.unwrap().unwrap();
     namespace.wait_for_rows(&namespace.listeners(), &["0"]).await;
@@ -82,21 +91,26 @@ async fn a_keeper_listens_only_while_callers_wait() {
 async fn a_thousand_holds_and_a_thousand_waiters_use_four_connections() {
     let namespace = namespace().await;
     namespace.spy_on_listeners().await;
+
     let lock_all = async |keeper: &Keeper, start| {
         join_all((0..1_000).map(async |number| lock(keeper, &format!("{start}{number}")).await)).await
     };
     let other = quiet(&namespace.url().replace("application_name=", "application_name=other_")).await;
     let keeper = quiet(&namespace.url()).await;
+
     let _held = lock_all(&keeper, "held").await;
     let wanted = lock_all(&other, "wanted").await;
-    let waiters = Vec::from_iter(wanted.iter().map(|guard| {
+    let mut waiters = Vec::new();
+    for guard in &wanted {
         let mutex = mutex(&keeper, guard.name());
-        spawn(async move { mutex.lock().await })
-    }));
+        waiters.push(spawn(async move { mutex.lock().await }));
+    }
+
     let waiting = "SELECT count(*) FROM lockkeeper.entry WHERE name LIKE 'wanted%'";
     namespace.wait_for_rows(waiting, &["2000"]).await;
     namespace.wait_for_rows(&namespace.listeners(), &["1"]).await;
-    next_heartbeat(&keeper.mutex("beating").lock().await.unwrap()).await;
+
+    wait_for_heartbeat(&keeper.mutex("beating").lock().await.unwrap()).await;
     // A connection that a slow server has made the keeper replace takes a moment to end.
     let connections = async || namespace.sql(&namespace.backends("pid", "true")).await.len();
     wait_until("four connections", LONG_TIMEOUT / 2, async || connections().await <= 4).await;

@@ -32,6 +32,7 @@ async fn a_new_root_belongs_to_the_user_who_created_it() {
     let (namespace, client) = eager_namespace().await;
     let keeper = connect(&url_with(&namespace, "shop:sesame@")).await;
     let _guard = keeper.mutex("a").lock().await.unwrap();
+
     assert_eq!(
         client.list_children(&namespace.path("a")).await,
         Err(DriverError::NoAuth)
@@ -39,6 +40,7 @@ async fn a_new_root_belongs_to_the_user_who_created_it() {
     for login in ["", "shop:sesame2@"] {
         assert_forbidden(&Keeper::connect(&url_with(&namespace, login)).await.unwrap_err());
     }
+
     let builder = Keeper::builder().credentials(async |_| Ok(Credentials::password("sesame")));
     let other = builder.connect(&url_with(&namespace, "shop@")).await.unwrap();
     assert!(matches!(other.mutex("a").try_lock().await, Err(Error::Busy { .. })));
@@ -50,6 +52,7 @@ async fn new_nodes_get_the_acl_of_the_root() {
     for login in ["shop:sesame", "office:sesame"] {
         client.auth("digest", login.as_bytes()).await.unwrap();
     }
+
     let acl = [
         Acl::new(Permission::ALL, AuthId::authed()),
         Acl::new(Permission::READ, AuthId::anyone()),
@@ -58,6 +61,7 @@ async fn new_nodes_get_the_acl_of_the_root() {
         .mkdir(&namespace.root, &CreateMode::Persistent.with_acls(Acls::new(&acl)))
         .await
         .unwrap();
+
     let shop = connect(&url_with(&namespace, "shop:sesame@")).await;
     let office = connect(&url_with(&namespace, "office:sesame@")).await;
     assert!(runs(&hourly(&shop, "a")).await.unwrap());
@@ -80,6 +84,7 @@ async fn an_operator_inspects_and_unlocks_beyond_the_quota() {
     let keeper = connect(&namespace.url()).await;
     let _guard = keeper.mutex("a").lock().await.unwrap();
     assert!(runs(&hourly(&keeper, "b")).await.unwrap());
+
     // These are the nodes that `setquota -N 1` creates.
     let quota = format!("/zookeeper/quota{}", namespace.root);
     let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
@@ -95,6 +100,7 @@ async fn an_operator_inspects_and_unlocks_beyond_the_quota() {
     let operator = Keeper::connect(&namespace.url()).await.unwrap();
     let error = operator.mutex("c").try_lock().await.unwrap_err();
     assert!(error.to_string().contains("quota"), "{error}");
+
     for name in ["a", "b"] {
         let found = operator.scan(name).unwrap().next().await.unwrap().unwrap();
         assert_eq!(found.name, name);
@@ -114,12 +120,14 @@ async fn tls_checks_both_certificates() {
         .client_certificates()
         .start()
         .await;
+
     let url = |ca: &Authority| format!("{}?connect-timeout=20s&tls-ca={}", ensemble.url(), ca.file().display());
     let identity = format!(
         "&tls-cert={}&tls-key={}",
         client.certificate().display(),
         client.key().display()
     );
+
     let good = url(&authority) + &identity;
     let keeper = connect(&good).await;
     keeper.mutex("a").lock().await.unwrap().unlock().await.unwrap();
@@ -135,6 +143,7 @@ async fn tls_checks_both_certificates() {
             "{error:?}"
         );
     }
+
     let plain = eager_namespace().await.0.ensemble().address(0).to_string();
     for (url, advice) in [
         (ensemble.url(), "tls-ca"),

@@ -33,12 +33,15 @@ async fn enqueue_waiters() {
     let keeper = connect(&url).await;
     let client = Client::connector().with_session_timeout(LONG_TIMEOUT);
     let client = client.connect(url.trim_start_matches("zookeeper://")).await.unwrap();
+
     let name = long_name();
     let path = format!("/{}", long_name());
     let _guard = keeper.fair_mutex(&name).lock().await.unwrap();
+
     let children = async || client.check_stat(&path).await.unwrap().unwrap().num_children;
     let first = children().await;
     let before = heap_kib();
+
     for count in 1..=WAITERS {
         let mutex = keeper.fair_mutex(&name);
         spawn(async move { mutex.lock().await });
@@ -47,6 +50,7 @@ async fn enqueue_waiters() {
         })
         .await;
     }
+
     println!("{}", (heap_kib() - before) / WAITERS);
 }
 

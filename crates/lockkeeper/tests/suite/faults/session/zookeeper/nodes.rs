@@ -14,13 +14,8 @@ async fn wait_for_no_nodes(namespace: &RelayedNamespace, client: &Client) {
 
 async fn wait_for_watches(namespace: &RelayedNamespace, count: usize) {
     let agrees = async || {
-        namespace
-            .ensemble()
-            .ask(0, "wchp")
-            .await
-            .matches(&namespace.root)
-            .count()
-            == count
+        let watches = namespace.ensemble().ask(0, "wchp").await;
+        watches.matches(&namespace.root).count() == count
     };
     wait_until("the server has the expected watches", LONG_TIMEOUT, agrees).await;
 }
@@ -29,6 +24,7 @@ async fn wait_for_watches(namespace: &RelayedNamespace, count: usize) {
 async fn tokens_rise_although_a_deleted_container_restarts_its_numbers() {
     let (namespace, client) = eager_namespace().await;
     let keeper = connect(&namespace.url()).await;
+
     let mut last = None;
     for _ in 0..3 {
         let guard = keeper.mutex("a").try_lock().await.unwrap();
@@ -37,7 +33,10 @@ async fn tokens_rise_although_a_deleted_container_restarts_its_numbers() {
             matches!(&children[..], [only] if only.ends_with("-lock-0000000000")),
             "{children:?}"
         );
-        assert!(last.replace(guard.token()) < Some(guard.token()));
+
+        assert!(last < Some(guard.token()));
+        last = Some(guard.token());
+
         guard.unlock().await.unwrap();
         wait_for_no_nodes(&namespace, &client).await;
     }
@@ -48,8 +47,10 @@ async fn the_next_number_under_a_new_container_does_not_grant_the_lock() {
     let (namespace, client) = eager_namespace().await;
     let keeper = connect(&namespace.url()).await;
     let other = connect(&namespace.url()).await;
+
     keeper.mutex("a").try_lock().await.unwrap().unlock().await.unwrap();
     wait_for_no_nodes(&namespace, &client).await;
+
     let _guard = other.mutex("a").try_lock().await.unwrap();
     assert!(matches!(keeper.mutex("a").try_lock().await, Err(Error::Busy { .. })));
 }
@@ -70,16 +71,19 @@ async fn odd_names_are_separate_locks() {
         "\0\n",
         "ä \u{1f512}\u{e000}",
     ];
+
     let mut guards = Vec::new();
     for name in names {
         guards.push(keeper.mutex(name).try_lock().await.unwrap());
         assert!(matches!(other.mutex(name).try_lock().await, Err(Error::Busy { .. })));
     }
+
     let mut scan = other.scan("*").unwrap();
     let mut found = Vec::new();
     while let Some(inspection) = scan.next().await.unwrap() {
         found.push(inspection.name);
     }
+
     found.sort();
     names.sort_unstable();
     assert_eq!(found, names);
@@ -91,12 +95,15 @@ async fn waiters_and_observers_leave_no_watch_and_no_node() {
     let keeper = connect(&namespace.url()).await;
     let other = connect(&namespace.url()).await;
     let guard = keeper.mutex("a").lock().await.unwrap();
+
     let third = connect(&namespace.url()).await;
     let cancelled = spawn_waiter(&third, "a");
     let granted = spawn_waiter(&other, "a");
     wait_for_watches(&namespace, 3).await;
+
     cancelled.abort();
     wait_for_watches(&namespace, 2).await;
+
     guard.unlock().await.unwrap();
     granted.await.unwrap().unlock().await.unwrap();
     wait_for_watches(&namespace, 0).await;
@@ -115,10 +122,12 @@ async fn a_node_of_another_program_keeps_its_data_and_children() {
     let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
     client.mkdir(&namespace.path("a/settings"), &options).await.unwrap();
     client.set_data(&namespace.path("a"), b"data", None).await.unwrap();
+
     let keeper = connect(&namespace.url()).await;
     keeper.mutex("a").try_lock().await.unwrap().unlock().await.unwrap();
+
     let (data, stat) = client.get_data(&namespace.path("a")).await.unwrap();
-    assert_eq!(&data[..], &b"data"[..]);
+    assert_eq!(data, b"data");
     assert_eq!(stat.version, 1);
     assert_eq!(stat.num_children, 1);
 }
@@ -139,9 +148,8 @@ async fn nodes_past_the_last_sequence_number_are_ordered_by_creation() {
             .await
             .unwrap();
     }
+
     let found = connect(&namespace.url()).await.inspect("a").await.unwrap();
-    assert_eq!(
-        found.waiting.iter().map(|waiter| &*waiter.owner).collect::<Vec<_>>(),
-        children[1..]
-    );
+    let waiting: Vec<_> = found.waiting.iter().map(|waiter| &*waiter.owner).collect();
+    assert_eq!(waiting, children[1..]);
 }

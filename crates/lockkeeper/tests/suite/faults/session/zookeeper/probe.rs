@@ -26,11 +26,14 @@ async fn connect_after(expiries: &[Expiry]) -> (Result<Keeper, Error>, usize) {
     let namespace = RelayedNamespace::on(Store::ZooKeeper).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let connections = Cell::new(0);
+
     let serve = async |mut client: TcpStream| {
-        let Some(expiry) = expiries.get(connections.replace(connections.get() + 1)) else {
+        let number = connections.replace(connections.get() + 1);
+        let Some(expiry) = expiries.get(number) else {
             let mut server = TcpStream::connect(namespace.ensemble().address(0)).await.unwrap();
             return drop(copy_bidirectional(&mut client, &mut server).await);
         };
+
         // Closing with unread bytes would reset the connection.
         let mut request = vec![0; client.read_u32().await.unwrap().try_into().unwrap()];
         client.read_exact(&mut request).await.unwrap();
@@ -41,6 +44,7 @@ async fn connect_after(expiries: &[Expiry]) -> (Result<Keeper, Error>, usize) {
                 .unwrap();
         }
     };
+
     let clients = stream::repeat(()).then(async |()| listener.accept().await.unwrap().0);
     let url = with_parameters(&namespace.url_of(&[listener.local_addr().unwrap()]), LASTING);
     tokio::select! {
@@ -55,7 +59,8 @@ async fn connect_after(expiries: &[Expiry]) -> (Result<Keeper, Error>, usize) {
     &[Expiry::Reported, Expiry::Closed, Expiry::Reported][..],
 ])]
 async fn a_probe_that_expires_is_retried(expiries: &'static [Expiry]) {
-    connect_after(expiries).await.0.unwrap();
+    let (connected, _) = connect_after(expiries).await;
+    connected.unwrap();
 }
 
 /// A member without a quorum closes every connection.
@@ -73,8 +78,10 @@ async fn each_unusable_member_is_named_with_its_reason() {
     let dead = free_address();
     let silent = namespace.ensemble().relay(0);
     silent.hold();
+
     let members = [dead, silent.address(), namespace.ensemble().address(0)];
     connect(&namespace.ensemble().url_of(&members)).await;
+
     let url = namespace.ensemble().url_of(&members[..2]);
     let text = Keeper::connect(&url).await.unwrap_err().to_string();
     assert!(text.contains(&format!("{dead}: Connection refused")), "{text}");

@@ -16,6 +16,7 @@ async fn a_session_survives_its_connection_and_is_replaced_once_it_expires() {
     relays[1].hold();
     let members = namespace.ensemble().url_of(&[relays[0].address(), relays[1].address()]);
     let url = format!("{members}{}", namespace.root);
+
     let keeper = Keeper::connect(&url).await.unwrap();
     let guard = keeper
         .mutex("a")
@@ -26,14 +27,18 @@ async fn a_session_survives_its_connection_and_is_replaced_once_it_expires() {
     let other = connect(&namespace.url()).await;
     let waiter = spawn_waiter(&other, "a");
 
+    // The first member falls silent, and the session moves to the second.
     relays[1].release();
     relays[0].hold();
     assert!(timeout(Duration::from_millis(4_500), guard.lost()).await.is_err());
-    assert!(relays[0].held_bytes() > 0 && !waiter.is_finished());
+    assert!(relays[0].held_bytes() > 0);
+    assert!(!waiter.is_finished());
 
+    // Both are silent, so the session expires.
     relays[1].hold();
     let successor = waiter.await.unwrap();
     assert!(matches!(guard.state(), HoldState::Lost(_)), "two holders");
+
     relays[0].release();
     assert!(spawn_waiter(&keeper, "b").await.unwrap().token() > successor.token());
 }
@@ -44,8 +49,8 @@ async fn a_short_session_timeout_is_raised_to_six_ticks() {
     let keeper = Keeper::connect(&(namespace.url() + "?tick=500s")).await;
     let guard = keeper.unwrap().mutex("a").lock().await.unwrap();
     guard.extend(Duration::from_secs(7_200)).await.unwrap();
-    let left = guard.remaining();
-    assert_eq!(left.as_secs().div_ceil(500), 6, "{left:?}");
+    let remaining = guard.remaining();
+    assert_eq!(remaining.as_secs().div_ceil(500), 6, "{remaining:?}");
 
     let error = Keeper::connect(&(namespace.url() + "?tick=1800s")).await.unwrap_err();
     assert!(error.to_string().contains("maxSessionTimeout"), "{error}");
@@ -58,6 +63,7 @@ async fn the_tick_is_found_and_the_shortest_session_holds_steadily() {
         .start()
         .await;
     let keeper = Keeper::connect(&ensemble.url()).await.unwrap();
+
     let guard = keeper
         .mutex("a")
         .lease(Lease::fixed(Duration::from_secs(2)))
@@ -65,6 +71,7 @@ async fn the_tick_is_found_and_the_shortest_session_holds_steadily() {
         .await
         .unwrap();
     guard.extend(Duration::from_secs(60)).await.unwrap();
+
     for round in 0..100 {
         sleep(Duration::from_millis(100)).await;
         // The latest heartbeat, which is less than a tick old, must not count.
