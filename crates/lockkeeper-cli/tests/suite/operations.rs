@@ -33,8 +33,10 @@ fn text(output: &Output) -> String {
 #[test(timed)]
 fn doctor_reports_guarantee_findings_and_exit_code() {
     let weak = RedisServer::start();
+
     let output = run(&weak.url(), &["doctor"]);
     assert_eq!(code(&output), 80, "{output:?}");
+
     let printed = text(&output);
     assert!(printed.contains("one server, nothing on disk (P1)"), "{printed}");
     assert!(
@@ -48,8 +50,10 @@ fn doctor_reports_guarantee_findings_and_exit_code() {
         .max_memory(100_000_000)
         .config("maxmemory-policy", "allkeys-lru")
         .start();
+
     let output = run(&broken.url(), &["doctor", "--json"]);
     assert_eq!(code(&output), 81, "{output:?}");
+
     let json: Value = serde_json::from_slice(&output.stdout).unwrap();
     let server = &json["servers"][0];
     assert_eq!(server["guarantee"]["id"], "P1");
@@ -66,9 +70,11 @@ fn doctor_checks_a_quorum_and_each_of_its_nodes() {
     let servers: Vec<_> = (0..3).map(|_| RedisServer::start()).collect();
     let hosts: Vec<_> = servers.iter().map(|server| server.address().to_string()).collect();
     let url = format!("quorum://{}", hosts.join(","));
+
     // The nodes have just started, so they may have lost earlier grants.
     let output = run(&url, &["doctor", "--json"]);
     assert_eq!(code(&output), 81, "{output:?}");
+
     let json: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(json["servers"].as_array().unwrap().len(), 4);
     assert_eq!(json["servers"][0]["guarantee"]["id"], "P7");
@@ -82,6 +88,7 @@ fn doctor_checks_a_quorum_and_each_of_its_nodes() {
     let has_aged = async || uptime(&servers[1]).await.unwrap() > 31;
     let aged = lockkeeper_testkit::wait_until("the nodes count", std::time::Duration::from_secs(60), has_aged);
     tokio::runtime::Runtime::new().unwrap().block_on(aged);
+
     let output = run(&url, &["doctor"]);
     assert_eq!(code(&output), 80, "{output:?}");
     let printed = text(&output);
@@ -101,11 +108,13 @@ fn each_node_of_a_quorum_may_have_its_own_password() {
             .start();
         (user, server)
     });
+
     let hosts = users
         .iter()
         .map(|(user, server)| format!("{user}:{user}-hunter2@{}", server.address()));
     let hosts: Vec<_> = hosts.collect();
     let url = format!("quorum://{}?durable=true", hosts.join(","));
+
     for words in [&["run", "job", "--", "true"][..], &["show", "job"], &["ls"]] {
         let output = run(&url, words);
         assert_eq!(code(&output), 0, "{output:?}");
@@ -115,6 +124,7 @@ fn each_node_of_a_quorum_may_have_its_own_password() {
         );
         assert_eq!(code(&output), 0, "typed: {output:?}");
     }
+
     let output = run(&url, &["doctor", "--json"]);
     assert!(!text(&output).contains("node-unreachable"), "{output:?}");
     assert!(!text(&output).contains("hunter2"), "{output:?}");
@@ -126,17 +136,18 @@ fn an_administrator_loads_the_scripts_for_a_user_who_may_not() {
         .user("app", "on >hunter2 ~* &* +@all -eval -script")
         .start();
     let app = format!("redis://app:hunter2@{}", server.address());
+
     let output = run(&app, &["run", "job", "--", "true"]);
     assert_eq!(code(&output), 1, "{output:?}");
     let printed = text(&output);
-    assert!(
-        printed.contains("lockkeeper scripts load") && !printed.contains("hunter2"),
-        "{printed}"
-    );
+    assert!(printed.contains("lockkeeper scripts load"), "{printed}");
+    assert!(!printed.contains("hunter2"), "{printed}");
+
     assert_ne!(code(&run(&app, &["scripts", "load"])), 0);
 
     let output = run(&server.url(), &["scripts", "load"]);
     assert_eq!(code(&output), 0, "{output:?}");
+
     let listed = text(&run("redis://nowhere", &["scripts", "list"]));
     assert!(
         text(&output).starts_with(&format!("loaded {} scripts on 1 server", listed.lines().count())),
@@ -157,14 +168,17 @@ fn a_command_runs_under_a_lock_over_tls() {
     if !builder.can_speak_tls() {
         return;
     }
+
     let authority = Authority::new();
     let server = builder
         .tls(&authority.issue(&["localhost"]), &authority)
         .config("tls-auth-clients", "no")
         .start();
+
     let address = format!("rediss://localhost:{}", server.tls_address().port());
     let trusted = format!("{address}?tls-ca={}", authority.file().display());
     assert_eq!(code(&run(&trusted, &["run", "job", "--", "true"])), 0);
+
     let output = run(&address, &["run", "job", "--", "true"]);
     assert_eq!(code(&output), 69, "{output:?}");
     assert!(text(&output).contains("tls-ca=FILE"), "{output:?}");

@@ -33,7 +33,8 @@ fn bad_usage_is_64_on_standard_error() {
     ] {
         let output = lockkeeper(words);
         assert_eq!(output.status.code(), Some(64), "{words:?}");
-        assert!(output.stdout.is_empty() && !output.stderr.is_empty(), "{words:?}");
+        assert!(output.stdout.is_empty(), "{words:?}");
+        assert!(!output.stderr.is_empty(), "{words:?}");
     }
 }
 
@@ -69,7 +70,8 @@ fn help_and_version_are_0_on_standard_output() {
     for words in [&["--help"][..], &["run", "--help"], &["--version"]] {
         let output = lockkeeper(words);
         assert_eq!(output.status.code(), Some(0), "{words:?}");
-        assert!(output.stderr.is_empty() && !output.stdout.is_empty(), "{words:?}");
+        assert!(output.stderr.is_empty(), "{words:?}");
+        assert!(!output.stdout.is_empty(), "{words:?}");
     }
 }
 
@@ -123,12 +125,12 @@ fn a_misplaced_url_is_not_quoted() {
     ("postgres://u:canary@127.0.0.1:1?ssl-mode=", "sslmode is empty"),
     ("postgres://u:canary@127.0.0.1:1?channel_binding=", "channel_binding is empty"),
 ])]
-fn a_url_that_would_expose_its_password_is_rejected(case: (&'static str, &'static str)) {
-    let (url, advice) = case;
+fn a_url_that_would_expose_its_password_is_rejected((url, advice): (&str, &str)) {
     let output = lockkeeper(&["ls", "--url", url]);
     let message = text(&output.stderr);
     assert_eq!(output.status.code(), Some(64), "{message}");
-    assert!(message.contains(advice) && !message.contains("canary"), "{message}");
+    assert!(message.contains(advice), "{message}");
+    assert!(!message.contains("canary"), "{message}");
 }
 
 #[test]
@@ -149,6 +151,7 @@ fn the_manual_page_has_every_command() {
     assert_eq!(output.status.code(), Some(0));
     let page = text(&output.stdout);
     assert!(page.contains(".TH lockkeeper 1"), "{page}");
+
     for part in [
         "LOCKKEEPER RUN",
         "LOCKKEEPER SHOW",
@@ -169,11 +172,13 @@ fn the_schema_is_printed_without_a_server() {
         assert_eq!(output.status.code(), Some(0), "{output:?}");
         assert_eq!(text(&output.stdout), lockkeeper::postgres::schema(name).unwrap());
     }
+
     let output = lockkeeper(&["schema", "postgres://u:canary@host"]);
     let message = text(&output.stderr);
     assert_eq!(output.status.code(), Some(64));
     assert_eq!(output.stdout.len(), 0);
-    assert!(message.contains("a-z") && !message.contains("canary"), "{message}");
+    assert!(message.contains("a-z"), "{message}");
+    assert!(!message.contains("canary"), "{message}");
 }
 
 #[test]
@@ -186,7 +191,8 @@ fn commands_that_need_redis_say_so() {
         let output = lockkeeper(&["scripts", "load", "--url", url]);
         let message = text(&output.stderr);
         assert_eq!(output.status.code(), Some(64), "{message}");
-        assert!(message.contains("Redis") && !message.contains("canary"), "{message}");
+        assert!(message.contains("Redis"), "{message}");
+        assert!(!message.contains("canary"), "{message}");
     }
 }
 
@@ -200,7 +206,8 @@ fn a_store_is_either_unreachable_or_its_feature_is_named() {
         for command in ["ls", "doctor"] {
             let output = lockkeeper(&[command, "--url", &format!("{store}://u:canary@127.0.0.1:1")]);
             let message = text(&output.stderr);
-            assert_eq!(output.status.code(), Some(if is_built { 69 } else { 64 }), "{message}");
+            let expected_code = if is_built { 69 } else { 64 };
+            assert_eq!(output.status.code(), Some(expected_code), "{message}");
             assert_eq!(
                 message.contains(&format!("feature \"{store}\"")),
                 !is_built,
@@ -251,13 +258,11 @@ fn a_common_mistake_gets_a_tip() {
         ("ls --url postgres://host?colour=red", "sslkey, channel_binding\n"),
         ("ls --url dbname=shop", "postgres://"),
     ] {
-        let output = lockkeeper(&Vec::from_iter(line.split(' ')));
+        let output = lockkeeper(&line.split(' ').collect::<Vec<_>>());
         let message = text(&output.stderr);
         assert_eq!(output.status.code(), Some(64), "{line}");
-        assert!(
-            message.contains(tip) && !message.contains("unlock"),
-            "{line}: {message}"
-        );
+        assert!(message.contains(tip), "{line}, {message}");
+        assert!(!message.contains("unlock"), "{line}, {message}");
     }
 }
 
@@ -271,5 +276,6 @@ fn the_help_fits_one_or_two_screens((subcommand, flag, lines, option): (&str, &s
     let mut cli = Command::new(env!("CARGO_BIN_EXE_lockkeeper"));
     let output = cli.args([subcommand, flag]).env("COLUMNS", "80").output();
     let help = text(&output.expect("the CLI").stdout);
-    assert!(help.lines().count() <= lines && help.contains(option), "{help}");
+    assert!(help.lines().count() <= lines, "{help}");
+    assert!(help.contains(option), "{help}");
 }

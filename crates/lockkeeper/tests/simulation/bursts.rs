@@ -85,7 +85,7 @@ fn tries(keeper: &Keeper, prefix: &str, count: usize) -> Vec<JoinHandle<(Result<
 
 /// The waiters use a hundred names, because the models copy a whole queue for each request.
 #[test(paused, model = bursts_of(BURST), long = bursts_of(LARGE_BURST))]
-async fn fair_waiters_queue_and_an_unrelated_hold_assert_stays_held((family, count): (Family, usize)) {
+async fn fair_waiters_queue_and_an_unrelated_hold_stays_held((family, count): (Family, usize)) {
     let _seeded = seed(1);
     let network = Network::new();
     let [keeper, other] = keepers(&network, family).await;

@@ -15,20 +15,21 @@ fn start(server: &RedisServer, options: &str, command: &[&str]) -> (Program, Pip
     fcntl_setfl(&writer, OFlags::NONBLOCK).unwrap();
     while writer.write(&[0; 4_096]).is_ok() {}
     fcntl_setfl(&writer, OFlags::empty()).unwrap();
+
     let mut program = lockkeeper(server);
     program.args(options.split(' ')).arg("--").args(command);
     program.current_dir(server.folder()).stderr(writer);
     (Program(program.spawn().unwrap()), reader)
 }
 
-fn exit_code(mut program: Program) -> Option<i32> {
+fn wait_for_exit_code(mut program: Program) -> Option<i32> {
     wait_for("the exit", || program.0.try_wait().unwrap().is_some());
     program.0.wait().unwrap().code()
 }
 
 fn terminate(program: Program) -> Option<i32> {
     kill(Pid::from_raw(program.0.id().try_into().unwrap()), Signal::SIGTERM).unwrap();
-    exit_code(program)
+    wait_for_exit_code(program)
 }
 
 #[test(wire)]
@@ -37,7 +38,9 @@ fn a_leader_resigns_and_obeys_sigterm() {
     // The first term fails, which is reported.
     let script = "mkdir first 2>&- && exit 3; touch second; exec sleep 300";
     let (program, _log) = start(&server, "elect job", &["sh", "-c", script]);
+
     wait_for("the second term", || server.folder().join("second").exists());
+
     assert_eq!(terminate(program), Some(143));
     assert_eq!(show(&server, "job")["state"], "free");
 }
@@ -47,7 +50,7 @@ fn a_run_releases_and_exits() {
     let server = RedisServer::start();
     for (options, command, code) in [("run job", "no-such-command", 127), ("run --verbose job", "false", 1)] {
         let (program, _log) = start(&server, options, &[command]);
-        assert_eq!(exit_code(program), Some(code));
+        assert_eq!(wait_for_exit_code(program), Some(code));
         assert_eq!(show(&server, "job")["state"], "free");
     }
 }
@@ -55,7 +58,7 @@ fn a_run_releases_and_exits() {
 #[test(wire)]
 fn a_run_that_finds_the_lock_busy_exits() {
     let server = RedisServer::start();
-    let _holder = Background::start(&server, &[], "job").started();
+    let _holder = Background::start(&server, &[], "job").wait_for_start();
     let (program, _log) = start(&server, "run --wait 0 job", &["true"]);
-    assert_eq!(exit_code(program), Some(75));
+    assert_eq!(wait_for_exit_code(program), Some(75));
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use lockkeeper_testkit::RedisServer;
 use nix::sys::signal::Signal;
 
-use super::fixture::{Background, Program, code, lockkeeper, run, show, wait_for};
+use super::fixture::{Background, Program, code, lockkeeper, run, show, wait_for, wait_for_subscriber};
 
 fn candidate(server: &RedisServer, options: &[&str], name: &str) -> Background {
     let options = [options, &["--candidate", name]].concat();
@@ -15,27 +15,29 @@ fn candidate(server: &RedisServer, options: &[&str], name: &str) -> Background {
 #[test(wire)]
 fn the_command_runs_while_leading_and_the_next_one_takes_over() {
     let server = RedisServer::start();
-    let first = candidate(&server, &[], "one").started();
+    let first = candidate(&server, &[], "one").wait_for_start();
+
     let found = show(&server, "jobs");
     assert_eq!(found["kind"], "election");
     assert_eq!(found["state"], "held");
     assert_eq!(found["holders"][0]["candidate"], "one");
     let term = found["token"].as_u64().unwrap();
+
     let second = candidate(&server, &[], "two");
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    wait_for("the second campaigns", || {
-        !runtime.block_on(server.pubsub_channels()).is_empty()
-    });
+    wait_for_subscriber(&server);
     assert!(!second.has_started(), "two holders");
+
     // The signal is forwarded to the command, and the CLI exits with the command.
     first.signal(Signal::SIGTERM);
-    assert_eq!(first.ended().0.code(), Some(143));
-    let second = second.started();
+    assert_eq!(first.wait_for_exit_code(), Some(143));
+    let second = second.wait_for_start();
+
     let found = show(&server, "jobs");
     assert_eq!(found["holders"][0]["candidate"], "two");
     assert!(found["token"].as_u64().unwrap() > term, "the token fell: {found}");
+
     second.signal(Signal::SIGTERM);
-    assert_eq!(second.ended().0.code(), Some(143));
+    assert_eq!(second.wait_for_exit_code(), Some(143));
     assert_eq!(show(&server, "jobs")["state"], "free");
 }
 
@@ -45,6 +47,7 @@ fn the_command_runs_again_at_the_next_term() {
     let folder = tempfile::tempdir().unwrap();
     let [terms, messages] = ["terms", "messages"].map(|name| folder.path().join(name));
     let script = format!("echo $LOCKKEEPER_TOKEN >> {}; exit 3", terms.display());
+
     let mut program = Program(
         lockkeeper(&server)
             .args(["elect", "jobs", "--", "sh", "-c", &script])
@@ -52,16 +55,14 @@ fn the_command_runs_again_at_the_next_term() {
             .spawn()
             .unwrap(),
     );
-    let lines = || {
-        std::fs::read_to_string(&terms)
-            .unwrap_or_default()
-            .lines()
-            .map(str::to_owned)
-            .collect::<Vec<_>>()
-    };
-    wait_for("three terms", || lines().len() >= 3);
+
+    let logged_terms = || std::fs::read_to_string(&terms).unwrap_or_default();
+
+    wait_for("three terms", || logged_terms().lines().count() >= 3);
     let messages = std::fs::read_to_string(messages).unwrap();
-    assert!(messages.contains("code 3") && messages.contains("--once"), "{messages}");
+    assert!(messages.contains("code 3"), "{messages}");
+    assert!(messages.contains("--once"), "{messages}");
+
     let pid = nix::unistd::Pid::from_raw(i32::try_from(program.0.id()).unwrap());
     nix::sys::signal::kill(pid, Signal::SIGTERM).unwrap();
     let mut status = None;
@@ -69,10 +70,12 @@ fn the_command_runs_again_at_the_next_term() {
         status = program.0.try_wait().unwrap();
         status.is_some()
     });
+
     // Between terms the signal ends the CLI. During a term it goes to the command.
     let ended = status.unwrap().code();
     assert!(ended == Some(143) || ended == Some(3), "{status:?}");
-    let terms: Vec<u64> = lines().iter().map(|line| line.parse().unwrap()).collect();
+
+    let terms: Vec<u64> = logged_terms().lines().map(|line| line.parse().unwrap()).collect();
     assert!(terms.is_sorted_by(|one, next| one < next), "a token fell: {terms:?}");
     wait_for("nobody leads", || show(&server, "jobs")["state"] == "free");
 }
@@ -80,13 +83,15 @@ fn the_command_runs_again_at_the_next_term() {
 #[test(wire)]
 fn a_reload_ends_neither_the_leader_nor_a_standby() {
     let server = RedisServer::start();
-    let leader = candidate(&server, &[], "one").started();
+    let leader = candidate(&server, &[], "one").wait_for_start();
     let standby = candidate(&server, &["--verbose"], "two");
     wait_for("the standby's start", || standby.errors().contains("connecting"));
+
     for signal in [Signal::SIGHUP, Signal::SIGUSR1, Signal::SIGUSR2, Signal::SIGTERM] {
         standby.signal(signal);
     }
-    assert_eq!(standby.ended().0.code(), Some(143));
+    assert_eq!(standby.wait_for_exit_code(), Some(143));
+
     leader.signal(Signal::SIGHUP);
     leader.finish_command();
     wait_for("another term", || {
@@ -98,6 +103,7 @@ fn a_reload_ends_neither_the_leader_nor_a_standby() {
 fn a_deposed_leader_is_stopped_and_campaigns_again() {
     let server = RedisServer::start();
     let folder = tempfile::tempdir().unwrap();
+
     let script = format!(
         "echo $$ $LOCKKEEPER_TOKEN >> {}/terms; while :; do sleep 0.02; done",
         folder.path().display()
@@ -108,6 +114,7 @@ fn a_deposed_leader_is_stopped_and_campaigns_again() {
             .spawn()
             .unwrap(),
     );
+
     let terms = || -> Vec<(String, u64)> {
         let text = std::fs::read_to_string(folder.path().join("terms")).unwrap_or_default();
         let lines = text.lines().filter_map(|line| line.split_once(' '));
@@ -115,14 +122,20 @@ fn a_deposed_leader_is_stopped_and_campaigns_again() {
             .map(|(pid, term)| (pid.to_owned(), term.parse().unwrap()))
             .collect()
     };
+
     wait_for("the first term", || terms().len() == 1);
+
     let output = run(&server, &["unlock", "--force", "--json", "jobs"]);
     assert_eq!(code(&output), 0, "{output:?}");
     wait_for("another term", || terms().len() == 2);
+
     let terms = terms();
-    assert!(terms[0].1 < terms[1].1, "the token fell: {terms:?}");
+    let (first_pid, first_token) = &terms[0];
+    let (_, second_token) = &terms[1];
+    assert!(first_token < second_token, "the token fell: {terms:?}");
+    let first_command = format!("/proc/{first_pid}");
     assert!(
-        !std::path::Path::new(&format!("/proc/{}", terms[0].0)).exists(),
+        !std::path::Path::new(&first_command).exists(),
         "the first command is gone"
     );
 }
@@ -130,9 +143,10 @@ fn a_deposed_leader_is_stopped_and_campaigns_again() {
 #[test(timed)]
 fn once_ends_with_79_if_the_leader_is_deposed() {
     let server = RedisServer::start();
-    let deposed = candidate(&server, &["--once", "--lease", "1500ms"], "one").started();
+    let deposed = candidate(&server, &["--once", "--lease", "1500ms"], "one").wait_for_start();
+
     assert_eq!(code(&run(&server, &["unlock", "--force", "jobs"])), 0);
-    let (status, text) = deposed.ended();
+    let (status, text) = deposed.wait_for_exit();
     assert_eq!(status.code(), Some(79), "{text}");
     assert!(text.contains("the leadership of \"jobs\" was lost"), "{text}");
 }
@@ -142,8 +156,10 @@ fn once_ends_with_the_commands_code() {
     let server = RedisServer::start();
     let output = run(&server, &["elect", "--once", "jobs", "--", "sh", "-c", "exit 7"]);
     assert_eq!(code(&output), 7, "{output:?}");
+
     let output = run(&server, &["elect", "jobs", "--", "no-such-command-anywhere"]);
     assert_eq!(code(&output), 127, "a missing command is not retried: {output:?}");
+
     let output = run(
         &server,
         &["elect", "--candidate", &"x".repeat(2_000), "jobs", "--", "true"],
@@ -155,36 +171,38 @@ fn once_ends_with_the_commands_code() {
 fn a_killed_leader_takes_its_command_along_and_costs_its_lease() {
     let server = RedisServer::start();
     let lease = ["--lease", "2s"];
-    let first = candidate(&server, &lease, "one").started();
+    let first = candidate(&server, &lease, "one").wait_for_start();
     let second = candidate(&server, &lease, "two");
+
     let killed = Instant::now();
     first.signal(Signal::SIGKILL);
-    let second = second.started();
+    let second = second.wait_for_start();
     assert_in_time!(killed.elapsed() < Duration::from_secs(10), "{:?}", killed.elapsed());
+
     assert_eq!(show(&server, "jobs")["holders"][0]["candidate"], "two");
     second.signal(Signal::SIGTERM);
-    assert_eq!(second.ended().0.code(), Some(143));
+    assert_eq!(second.wait_for_exit_code(), Some(143));
 }
 
 #[test(long)]
 fn a_standby_outlives_an_outage_of_the_server() {
     let server = RedisServer::builder().append_only().start();
-    let leader = candidate(&server, &["--once", "--lease", "2s"], "one").started();
+    let leader = candidate(&server, &["--once", "--lease", "2s"], "one").wait_for_start();
     let standby = candidate(&server, &[], "two");
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    wait_for("the standby campaigns", || {
-        !runtime.block_on(server.pubsub_channels()).is_empty()
-    });
+    wait_for_subscriber(&server);
+
     // The outage outlasts the ten seconds for which a waiting call tolerates an unreachable server.
     server.freeze();
-    let (status, text) = leader.ended();
+    let (status, text) = leader.wait_for_exit();
     assert_eq!(status.code(), Some(79), "{text}");
     wait_for("the standby reports the error and retries", || {
         standby.errors().contains("retrying")
     });
+
     server.thaw();
-    let standby = standby.started();
+    let standby = standby.wait_for_start();
     assert_eq!(show(&server, "jobs")["holders"][0]["candidate"], "two");
+
     standby.signal(Signal::SIGTERM);
-    assert_eq!(standby.ended().0.code(), Some(143));
+    assert_eq!(standby.wait_for_exit_code(), Some(143));
 }

@@ -20,6 +20,14 @@ pub(crate) fn run(server: &RedisServer, words: &[&str]) -> Output {
     lockkeeper(server).args(words).output().unwrap()
 }
 
+pub(crate) fn stdout(output: &Output) -> String {
+    String::from_utf8(output.stdout.clone()).unwrap()
+}
+
+pub(crate) fn stderr(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
 pub(crate) fn code(output: &Output) -> i32 {
     output
         .status
@@ -45,7 +53,7 @@ pub(crate) fn assert_ran(output: &Output) {
 pub(crate) fn assert_busy(output: &Output) -> String {
     assert_ne!(code(output), 0, "two holders: {output:?}");
     assert_eq!(code(output), 75, "{output:?}");
-    String::from_utf8_lossy(&output.stderr).into_owned()
+    stderr(output)
 }
 
 pub(crate) fn show(server: &RedisServer, name: &str) -> Value {
@@ -70,6 +78,15 @@ pub(crate) fn preloadable(server: &RedisServer, name: &str) -> PathBuf {
 #[track_caller]
 pub(crate) fn wait_for(what: &str, condition: impl FnMut() -> bool) {
     block_until(what, Duration::from_secs(20), condition);
+}
+
+/// Waits until any channel has a subscriber. A waiter subscribes after its first busy reply.
+#[track_caller]
+pub(crate) fn wait_for_subscriber(server: &RedisServer) {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    wait_for("a subscriber", || {
+        !runtime.block_on(server.pubsub_channels()).is_empty()
+    });
 }
 
 /// Runs cases that mostly wait, each on its own thread.
@@ -110,6 +127,7 @@ impl Background {
             "touch {0}/started; while [ ! -e {0}/go ]; do sleep 0.02; done",
             folder.path().display()
         );
+
         let child = lockkeeper(server)
             .arg(command)
             .args(options)
@@ -122,7 +140,7 @@ impl Background {
         Self { child, folder }
     }
 
-    pub(crate) fn started(self) -> Self {
+    pub(crate) fn wait_for_start(self) -> Self {
         wait_for("the command started", || self.has_started());
         self
     }
@@ -151,9 +169,22 @@ impl Background {
         std::fs::read_to_string(self.folder.path().join("errors")).unwrap()
     }
 
-    pub(crate) fn ended(mut self) -> (ExitStatus, String) {
+    /// Returns the exit status and the standard error.
+    pub(crate) fn wait_for_exit(mut self) -> (ExitStatus, String) {
         wait_for("the CLI ended", || self.child.try_wait().unwrap().is_some());
         (self.child.wait().unwrap(), self.errors())
+    }
+
+    pub(crate) fn wait_for_exit_code(self) -> Option<i32> {
+        let (status, _) = self.wait_for_exit();
+        status.code()
+    }
+
+    /// Lets the command finish, and asserts that the CLI then exits with 0.
+    #[track_caller]
+    pub(crate) fn assert_finishes(self) {
+        self.finish_command();
+        assert_eq!(self.wait_for_exit_code(), Some(0));
     }
 }
 

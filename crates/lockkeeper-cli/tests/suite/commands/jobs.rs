@@ -21,87 +21,114 @@ fn call(server: &RedisServer, options: &[&str], script: &str) -> Output {
     )
 }
 
-/// The exit code, and all that was printed.
-fn result(output: &Output) -> (i32, String) {
+#[derive(Debug, PartialEq)]
+struct Outcome {
+    code: i32,
+    /// The standard output, followed by the standard error.
+    printed: String,
+}
+
+fn outcome(output: &Output) -> Outcome {
     let printed = [&output.stdout[..], &output.stderr].concat();
-    (code(output), String::from_utf8(printed).unwrap())
+    Outcome {
+        code: code(output),
+        printed: String::from_utf8(printed).unwrap(),
+    }
+}
+
+fn success(printed: &str) -> Outcome {
+    Outcome {
+        code: 0,
+        printed: printed.to_owned(),
+    }
 }
 
 #[test(wire = ["redisson", "plain"])]
 fn a_job_is_retried_until_it_succeeds_and_then_skipped_in_silence(layout: &str) {
     let server = RedisServer::start();
-    let call = |script| result(&call(&server, &["--layout", layout], script));
-    assert_eq!(call("exit 3"), (3, String::new()));
-    assert_eq!(call("kill -9 $$").0, 137);
+    let call = |script| outcome(&call(&server, &["--layout", layout], script));
+
+    let failed = call("exit 3");
+    assert_eq!(failed.code, 3);
+    assert_eq!(failed.printed, "");
+    assert_eq!(call("kill -9 $$").code, 137);
     let unknown = run(&server, &["run", ONCE, "job", "--", "no-such-command-anywhere"]);
     assert_eq!(code(&unknown), 127, "{unknown:?}");
+
     let variables = "test -n \"$LOCKKEEPER_TOKEN\" -a -n \"$LOCKKEEPER_OWNER\" && echo ran";
-    assert_eq!(call(variables), (0, "ran\n".to_owned()));
-    assert_eq!(call("echo ran"), (0, String::new()));
+    assert_eq!(call(variables), success("ran\n"));
+    assert_eq!(call("echo ran"), success(""));
 }
 
 #[test(wire)]
 fn the_mark_is_shown_and_only_unlock_mark_clears_it() {
     let server = RedisServer::start();
     assert_ran(&call(&server, &[], "true"));
+
     let found = show(&server, "job");
     assert_eq!(found["kind"], "job");
     assert_eq!(found["state"], "free");
     let mark = found["mark"].as_str().unwrap();
     assert!(mark.ends_with("T00:00:00Z"), "{mark}");
-    let unlock = |option| result(&run(&server, &["unlock", option, "job"]));
-    assert_eq!(unlock("--force"), (0, "job was already free\n".to_owned()));
+
+    let unlock = |option| outcome(&run(&server, &["unlock", option, "job"]));
+    assert_eq!(unlock("--force"), success("job was already free\n"));
     for words in [&["show", "job"], &["ls", "j*"]] {
-        let (code, printed) = result(&run(&server, words));
-        assert!(code == 0 && printed.contains(mark), "{words:?}: {printed}");
+        let Outcome { code, printed } = outcome(&run(&server, words));
+        assert_eq!(code, 0, "{words:?}");
+        assert!(printed.contains(mark), "{words:?}, {printed}");
     }
-    assert_eq!(unlock("--mark"), (0, "the mark of job is cleared\n".to_owned()));
-    assert_eq!(result(&call(&server, &[], "echo ran")), (0, "ran\n".to_owned()));
+
+    assert_eq!(unlock("--mark"), success("the mark of job is cleared\n"));
+    assert_eq!(outcome(&call(&server, &[], "echo ran")), success("ran\n"));
 }
 
 #[test(wire)]
 async fn a_cron_job_needs_its_zone_and_reports_a_mark_in_the_future() {
     let server = RedisServer::start();
     let call = |options: &[&str]| {
-        result(&run(
+        outcome(&run(
             &server,
             &[&["run", "--once-per"], options, &["job", "--", "echo", "ran"]].concat(),
         ))
     };
+
     for mistake in [
         &["0 3 29 2 *"][..],
         &["0 3 30 2 *", "--time-zone=UTC"],
         &["0 3 29 2 *", "--time-zone=Berlin"],
         &["1h", "--time-zone=UTC"],
     ] {
-        assert_eq!(call(mistake).0, 64, "{mistake:?}");
+        assert_eq!(call(mistake).code, 64, "{mistake:?}");
     }
-    let leap_days = ["0 3 29 2 *", "--time-zone=Europe/Berlin"];
-    assert_eq!(call(&leap_days), (0, "ran\n".to_owned()));
-    assert_eq!(call(&leap_days), (0, String::new()));
-    assert!(
-        show(&server, "job")["mark"]
-            .as_str()
-            .unwrap()
-            .ends_with("-02-29T02:00:00Z")
-    );
 
+    let leap_days = ["0 3 29 2 *", "--time-zone=Europe/Berlin"];
+    assert_eq!(call(&leap_days), success("ran\n"));
+    assert_eq!(call(&leap_days), success(""));
+    let found = show(&server, "job");
+    assert!(found["mark"].as_str().unwrap().ends_with("-02-29T02:00:00Z"));
+
+    // This mark lies in the year 2255.
     server
         .query::<()>(cmd("SET").arg("lockkeeper_mark:{job}").arg(9_000_000_000_000_u64))
         .await;
-    let (code, printed) = call(&leap_days);
-    assert!(code == 1 && printed.contains("unlock --mark"), "{code}: {printed}");
+
+    let Outcome { code, printed } = call(&leap_days);
+    assert_eq!(code, 1, "{code}");
+    assert!(printed.contains("unlock --mark"), "{printed}");
+
     assert_ran(&run(&server, &["unlock", "--mark", "job"]));
-    assert_eq!(call(&leap_days), (0, "ran\n".to_owned()));
+    assert_eq!(call(&leap_days), success("ran\n"));
 }
 
 #[test(wire)]
 async fn a_forced_unlock_keeps_the_mark_of_a_holder_that_has_just_finished() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
-    let job = Background::start(&server, &[ONCE], "job").started();
+    let job = Background::start(&server, &[ONCE], "job").wait_for_start();
     // This also loads the script.
     assert_eq!(show(&server, "job")["state"], "held");
+
     let inspection = proxy
         .on(Matcher::scripts().containing("lockkeeper_mark"))
         .nth(1)
@@ -110,9 +137,11 @@ async fn a_forced_unlock_keeps_the_mark_of_a_holder_that_has_just_finished() {
     unlock.args(["unlock", "--url", &proxy.url(), "--force", "job"]);
     let mut unlock = unlock.stdout(Stdio::null()).spawn().unwrap();
     inspection.fired().await;
+
     job.finish_command();
-    assert!(job.ended().0.success());
+    assert!(job.wait_for_exit().0.success());
     inspection.release();
+
     assert!(unlock.wait().unwrap().success());
     assert_eq!(show(&server, "job")["kind"], "job");
 }
@@ -121,10 +150,7 @@ async fn a_forced_unlock_keeps_the_mark_of_a_holder_that_has_just_finished() {
 fn at_most_once_does_not_retry_a_failed_run() {
     let server = RedisServer::start();
     assert_eq!(code(&call(&server, &["--at-most-once"], "exit 3")), 3);
-    assert_eq!(
-        result(&call(&server, &["--at-most-once"], "echo ran")),
-        (0, String::new())
-    );
+    assert_eq!(outcome(&call(&server, &["--at-most-once"], "echo ran")), success(""));
 }
 
 #[test(wire)]
@@ -132,18 +158,21 @@ fn a_command_that_exits_with_0_after_a_stop_signal_has_not_succeeded() {
     let server = RedisServer::start();
     // The CLI is the command's grandparent.
     let stopped = "trap 'exit 0' TERM; kill -TERM $(cut -d ' ' -f 4 /proc/$PPID/stat); while :; do sleep 0.02; done";
-    let (code, printed) = result(&call(&server, &[], stopped));
-    assert!(code == 1 && printed.contains("does not count"), "{code}: {printed}");
-    assert_eq!(result(&call(&server, &[], "echo ran")), (0, "ran\n".to_owned()));
+    let Outcome { code, printed } = outcome(&call(&server, &[], stopped));
+    assert_eq!(code, 1, "{code}");
+    assert!(printed.contains("does not count"), "{printed}");
+    assert_eq!(outcome(&call(&server, &[], "echo ran")), success("ran\n"));
 }
 
 #[test(wire)]
 async fn a_success_that_is_not_recorded_is_reported() {
     let server = RedisServer::start();
-    let job = Background::start(&server, &[ONCE], "job").started();
+    let job = Background::start(&server, &[ONCE], "job").wait_for_start();
+
     let () = server.query(cmd("ACL").arg(("SETUSER", "default", "-set"))).await;
     job.finish_command();
-    let (status, printed) = job.ended();
+
+    let (status, printed) = job.wait_for_exit();
     assert_eq!(status.code(), Some(74), "{printed}");
     assert!(printed.contains("has finished, but may run again"), "{printed}");
 }
@@ -152,22 +181,21 @@ async fn a_success_that_is_not_recorded_is_reported() {
 #[test(long)]
 async fn a_stop_signal_ends_the_wait_for_the_record() {
     let server = RedisServer::start();
-    let job = Background::start(&server, &[ONCE, "--lease", "1h"], "job").started();
+    let job = Background::start(&server, &[ONCE, "--lease", "1h"], "job").wait_for_start();
+
     let () = server.query(cmd("CONFIG").arg(("SET", "maxmemory", 1))).await;
     job.finish_command();
+
     let is_refused = async || {
-        server
-            .query::<String>(cmd("INFO").arg("errorstats"))
-            .await
-            .contains("OOM")
+        let errors: String = server.query(cmd("INFO").arg("errorstats")).await;
+        errors.contains("OOM")
     };
     lockkeeper_testkit::wait_until("a refused write", Duration::from_secs(20), is_refused).await;
+
     job.signal(Signal::SIGTERM);
-    let (status, printed) = job.ended();
-    assert!(
-        status.code() == Some(74) && printed.contains("may run again"),
-        "{status}: {printed}"
-    );
+    let (status, printed) = job.wait_for_exit();
+    assert_eq!(status.code(), Some(74), "{status}");
+    assert!(printed.contains("may run again"), "{printed}");
 }
 
 /// Cron would mail any output. The library's simulation checks how long the retries go on.
@@ -175,14 +203,17 @@ async fn a_stop_signal_ends_the_wait_for_the_record() {
 fn a_job_outlasts_a_short_outage_in_silence() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
+
     server.kill();
     let job = Background::start(&server, &["--url", &proxy.url(), ONCE], "job");
     wait_for("a failed attempt", || {
         proxy.connections() > 0 && proxy.open_connections() == 0
     });
+
     server.restart_empty();
     job.finish_command();
-    let (status, printed) = job.started().ended();
+    let (status, printed) = job.wait_for_start().wait_for_exit();
+
     assert_eq!(status.code(), Some(0));
     assert_eq!(&*printed, "");
     assert_eq!(show(&server, "job")["kind"], "job");
@@ -203,14 +234,17 @@ async fn assert_one_run(url: &str, machines: usize, outage: impl Future<Output =
             .spawn()
             .unwrap()
     };
-    let machines = Vec::from_iter((0..machines).map(start));
+
+    let machines: Vec<_> = (0..machines).map(start).collect();
     outage.await;
-    let outputs = Vec::from_iter(machines.into_iter().map(|machine| machine.wait_with_output().unwrap()));
+    let outputs: Vec<_> = machines
+        .into_iter()
+        .map(|machine| machine.wait_with_output().unwrap())
+        .collect();
+
     let runs = outputs.iter().filter(|output| !output.stdout.is_empty()).count();
-    assert!(
-        runs == 1 && outputs.iter().all(|output| code(output) == 0),
-        "{outputs:?}"
-    );
+    assert_eq!(runs, 1, "{outputs:?}");
+    assert!(outputs.iter().all(|output| code(output) == 0), "{outputs:?}");
     assert!(outputs.iter().all(|output| output.stderr.is_empty()), "{outputs:?}");
 }
 
@@ -219,6 +253,7 @@ async fn one_machine_runs_the_job_after_a_master_was_frozen() {
     let cluster = RedisCluster::start(3, false).await;
     let master = cluster.master(cluster.first_master_of(cluster.slot("job").await));
     master.freeze();
+
     let outage = async {
         tokio::time::sleep(OUTAGE).await;
         master.thaw();

@@ -2,37 +2,37 @@
 
 use lockkeeper_testkit::RedisServer;
 
-use super::fixture::{Background, assert_busy, assert_ran, code, run, show, side_by_side, try_run, wait_for};
+use super::fixture::{
+    Background, assert_busy, assert_ran, code, run, show, side_by_side, stderr, stdout, try_run, wait_for,
+};
 
 #[test(wire)]
 fn a_fair_lock_is_taken_in_order_and_shows_who_waits() {
     let server = RedisServer::start();
     let fair = ["--as", "fair"];
-    let holder = Background::start(&server, &fair, "line").started();
+    let waiters = || show(&server, "line")["waiters"].as_array().map_or(0, Vec::len);
+
+    let holder = Background::start(&server, &fair, "line").wait_for_start();
     assert_busy(&try_run(&server, &fair, &["line"]));
+
     let second = Background::start(&server, &fair, "line");
-    wait_for("the second waits", || {
-        show(&server, "line")["waiters"]
-            .as_array()
-            .is_some_and(|line| line.len() == 1)
-    });
+    wait_for("the second waits", || waiters() == 1);
     let third = Background::start(&server, &fair, "line");
-    wait_for("the third waits", || {
-        show(&server, "line")["waiters"]
-            .as_array()
-            .is_some_and(|line| line.len() == 2)
-    });
+    wait_for("the third waits", || waiters() == 2);
+
     let found = show(&server, "line");
     assert_eq!(found["kind"], "fair mutex");
     assert_eq!(found["state"], "held");
+
     holder.finish_command();
-    let second = second.started();
+    let second = second.wait_for_start();
     assert!(!third.has_started(), "two holders: the third is out of its turn");
     second.finish_command();
-    let third = third.started();
+    let third = third.wait_for_start();
+
     third.finish_command();
     for ended in [holder, second, third] {
-        assert_eq!(ended.ended().0.code(), Some(0));
+        assert_eq!(ended.wait_for_exit_code(), Some(0));
     }
 }
 
@@ -41,27 +41,30 @@ fn readers_run_together_and_a_writer_alone() {
     let server = RedisServer::start();
     let read = ["--as", "read"];
     let write = ["--as", "write"];
-    let one = Background::start(&server, &read, "prices").started();
-    let two = Background::start(&server, &read, "prices").started();
+
+    let one = Background::start(&server, &read, "prices").wait_for_start();
+    let two = Background::start(&server, &read, "prices").wait_for_start();
     assert_busy(&try_run(&server, &write, &["prices"]));
+
     let found = show(&server, "prices");
     assert_eq!(found["kind"], "read-write lock");
     assert_eq!(found["state"], "held");
     let holders = found["holders"].as_array().unwrap();
     assert_eq!(holders.len(), 2);
-    assert!(
-        holders
-            .iter()
-            .all(|holder| holder["mode"] == "read" && holder["ttl_ms"].as_u64() > Some(20_000))
-    );
-    for reader in [one, two] {
-        reader.finish_command();
-        assert_eq!(reader.ended().0.code(), Some(0));
+    for holder in holders {
+        assert_eq!(holder["mode"], "read");
+        assert!(holder["ttl_ms"].as_u64() > Some(20_000));
     }
-    let writer = Background::start(&server, &write, "prices").started();
+
+    for reader in [one, two] {
+        reader.assert_finishes();
+    }
+
+    let writer = Background::start(&server, &write, "prices").wait_for_start();
     assert_busy(&try_run(&server, &read, &["prices"]));
     assert_busy(&try_run(&server, &write, &["prices"]));
     assert_eq!(show(&server, "prices")["holders"][0]["mode"], "write");
+
     let output = run(&server, &["unlock", "--force", "prices"]);
     assert_eq!(code(&output), 0, "{output:?}");
     assert_ran(&try_run(&server, &read, &["prices"]));
@@ -72,24 +75,27 @@ fn readers_run_together_and_a_writer_alone() {
 fn permits_limit_concurrent_commands() {
     let server = RedisServer::start();
     let permit = ["--as", "permit", "--permits", "2"];
-    let one = Background::start(&server, &permit, "workers").started();
-    let two = Background::start(&server, &permit, "workers").started();
+
+    let one = Background::start(&server, &permit, "workers").wait_for_start();
+    let two = Background::start(&server, &permit, "workers").wait_for_start();
     assert_busy(&try_run(&server, &permit, &["workers"]));
     // Without `--permits`, the existing number applies.
     assert_busy(&try_run(&server, &["--as", "permit"], &["workers"]));
+
     let found = show(&server, "workers");
     assert_eq!(found["kind"], "semaphore");
     assert_eq!(found["state"], "held");
     assert_eq!(found["holders"].as_array().unwrap().len(), 2);
     assert_eq!(found["counts"]["available"], 0);
     assert_eq!(found["counts"]["acquired"], 2);
+
     let three = Background::start(&server, &permit, "workers");
     one.finish_command();
-    let three = three.started();
+    let three = three.wait_for_start();
     for ended in [one, two, three] {
-        ended.finish_command();
-        assert_eq!(ended.ended().0.code(), Some(0));
+        ended.assert_finishes();
     }
+
     let found = show(&server, "workers");
     assert_eq!(found["counts"]["available"], 2);
     assert_eq!(found["state"], "free");
@@ -99,7 +105,7 @@ fn permits_limit_concurrent_commands() {
 fn a_new_number_of_permits_replaces_the_old_one() {
     let server = RedisServer::start();
     let permits = |total| ["--as", "permit", "--permits", total];
-    let _holder = Background::start(&server, &permits("1"), "workers").started();
+    let _holder = Background::start(&server, &permits("1"), "workers").wait_for_start();
     assert_ran(&try_run(&server, &permits("2"), &["workers"]));
     assert_busy(&try_run(&server, &permits("1"), &["workers"]));
 }
@@ -108,26 +114,29 @@ fn a_new_number_of_permits_replaces_the_old_one() {
 fn unset_permits_are_reported_at_once() {
     let server = RedisServer::start();
     let unset = "no permits are set; --permits N sets them";
+
     let waiting = Background::start(&server, &["--as", "permit"], "workers");
     wait_for("the warning", || waiting.errors().contains(unset));
+
     let output = run(
         &server,
         &["run", "--as", "permit", "--wait", "0", "workers", "--", "true"],
     );
-    let printed = String::from_utf8_lossy(&output.stderr).into_owned();
+    let printed = stderr(&output);
     assert_eq!(code(&output), 75, "{printed}");
     assert_eq!(printed.matches(unset).count(), 1, "{printed}");
+
     // Setting the permits unblocks the waiter. There are enough for both processes, in either order.
     assert_ran(&try_run(&server, &["--as", "permit", "--permits", "2"], &["workers"]));
-    waiting.finish_command();
-    assert_eq!(waiting.ended().0.code(), Some(0));
+    waiting.assert_finishes();
 }
 
 /// The server has only the last moments of a wait to confirm that it is still there.
 #[test(wire = ["0"], timed = ["2s"])]
 fn each_kind_explains_why_it_is_busy(wait: &str) {
     let server = RedisServer::start();
-    let by_one: [(&[&str], &[&str], &str); 6] = [
+    // The options of the holder, those of the waiter, and a part of its error.
+    let cases: [(&[&str], &[&str], &str); 6] = [
         (&["--as", "mutex"], &["--as", "mutex"], "held by sh on"),
         (&["--as", "fair"], &["--as", "fair"], "held by sh on"),
         (
@@ -147,11 +156,14 @@ fn each_kind_explains_why_it_is_busy(wait: &str) {
         ),
         (&["--once-per", "400d"], &["--once-per", "400d"], "held by"),
     ];
-    side_by_side(by_one.into_iter().enumerate(), |(place, (held, asked, printed))| {
+
+    side_by_side(cases.into_iter().enumerate(), |(place, (held, asked, printed))| {
         let name = format!("name-{place}");
-        let holder = Background::start(&server, held, &name).started();
+        let holder = Background::start(&server, held, &name).wait_for_start();
+
         let words = [&["run", "--wait", wait], asked, &[&name, "--", "true"]].concat();
         let text = assert_busy(&run(&server, &words));
+
         let errors: Vec<_> = text
             .lines()
             .filter(|line| !line.starts_with("lockkeeper: waiting for"))
@@ -160,8 +172,8 @@ fn each_kind_explains_why_it_is_busy(wait: &str) {
             matches!(*errors, [error] if error.contains(printed)),
             "{asked:?}: {text}"
         );
-        holder.finish_command();
-        assert_eq!(holder.ended().0.code(), Some(0));
+
+        holder.assert_finishes();
     });
 }
 
@@ -172,7 +184,7 @@ fn a_name_may_begin_with_a_dash() {
         &server,
         &["run", "--name=-x", "--", "sh", "-c", "echo $LOCKKEEPER_NAME"],
     );
-    assert_eq!(String::from_utf8_lossy(&output.stdout), "-x\n", "{output:?}");
+    assert_eq!(stdout(&output), "-x\n", "{output:?}");
     assert_eq!(code(&run(&server, &["show", "--", "-x"])), 0);
 }
 
@@ -180,6 +192,7 @@ fn a_name_may_begin_with_a_dash() {
 fn only_exclusive_locks_have_a_token() {
     let server = RedisServer::start();
     let script = "echo ${LOCKKEEPER_TOKEN-none}";
+
     for (kind, has_token) in [
         ("mutex", true),
         ("fair", true),
@@ -187,14 +200,13 @@ fn only_exclusive_locks_have_a_token() {
         ("read", false),
         ("permit", false),
     ] {
-        let words = ["run", "--as", kind, "--permits", "1", kind, "--", "sh", "-c", script];
-        let words: Vec<_> = words
-            .into_iter()
-            .filter(|word| kind == "permit" || !["--permits", "1"].contains(word))
-            .collect();
+        let permits: &[&str] = if kind == "permit" { &["--permits", "1"] } else { &[] };
+        let words = [&["run", "--as", kind], permits, &[kind, "--", "sh", "-c", script]].concat();
+
         let output = run(&server, &words);
+
         assert_eq!(code(&output), 0, "{output:?}");
-        let token = String::from_utf8(output.stdout).unwrap();
+        let token = stdout(&output);
         assert_eq!(token.trim().parse::<u64>().is_ok(), has_token, "{kind}: {token}");
     }
 }
@@ -202,15 +214,16 @@ fn only_exclusive_locks_have_a_token() {
 #[test(wire)]
 fn a_name_of_another_kind_is_reported() {
     let server = RedisServer::start();
-    let holder = Background::start(&server, &[], "mine").started();
+    let holder = Background::start(&server, &[], "mine").wait_for_start();
+
     for kind in ["read", "write", "permit"] {
         let output = run(&server, &["run", "--as", kind, "mine", "--", "true"]);
         assert_eq!(code(&output), 1, "{output:?}");
-        let text = String::from_utf8_lossy(&output.stderr).into_owned();
+        let text = stderr(&output);
         assert!(text.contains("must use the same kind"), "{text}");
     }
-    holder.finish_command();
-    assert_eq!(holder.ended().0.code(), Some(0));
+
+    holder.assert_finishes();
 }
 
 #[test(wire, multi_thread)]
@@ -219,18 +232,13 @@ async fn beside_a_key_of_set_nx_the_plain_layout_is_advised_and_shares_it() {
     server
         .query::<()>(redis::cmd("SET").arg(&["old", "1", "NX", "PX", "3600000"]))
         .await;
+
     for options in [&[][..], &["--any"], &["--once-per", "1h"]] {
-        let attempt = |layout: &[&str]| {
-            run(
-                &server,
-                &[&["run", "--wait", "0"], options, layout, &["old", "--", "true"]].concat(),
-            )
-        };
+        let attempt = |layout: &[&str]| try_run(&server, &[options, layout].concat(), &["old"]);
+
         let output = attempt(&[]);
-        assert!(
-            String::from_utf8_lossy(&output.stderr).contains("--layout plain"),
-            "{output:?}"
-        );
+        assert!(stderr(&output).contains("--layout plain"), "{output:?}");
+
         let output = attempt(&["--layout", "plain"]);
         assert!(!output.status.success(), "two holders");
         assert_eq!(code(&output), 75, "{output:?}");

@@ -9,8 +9,9 @@ use super::fixture::{Background, code, run, show, wait_for};
 #[test(timed)]
 fn a_waiter_names_the_holder_and_verbose_reports_each_stage() {
     let server = RedisServer::start();
-    let holder = Background::start(&server, &[], "job").started();
+    let holder = Background::start(&server, &[], "job").wait_for_start();
     let pid = format!("(pid {})", show(&server, "job")["holders"][0]["process"]["pid"]);
+
     let quiet = Background::start(&server, &["--quiet"], "job");
     let several = Background::start_as(&server, "run", &[], &["free", "job"]);
     let verbose = Background::start(&server, &["--verbose"], "job");
@@ -18,12 +19,16 @@ fn a_waiter_names_the_holder_and_verbose_reports_each_stage() {
         wait_for("the holder is named", || waiter.errors().contains(&pid));
         assert!(waiter.errors().contains("waiting for \"job\": held by "));
     }
+
     for program in [&quiet, &several, &verbose, &holder] {
         program.finish_command();
     }
-    assert_eq!(quiet.ended().1, "");
-    assert_eq!(several.ended().1.lines().count(), 1);
-    let printed = verbose.ended().1;
+
+    let (_, printed) = quiet.wait_for_exit();
+    assert_eq!(printed, "");
+    let (_, printed) = several.wait_for_exit();
+    assert_eq!(printed.lines().count(), 1);
+    let (_, printed) = verbose.wait_for_exit();
     let verbs: Vec<_> = printed.lines().filter_map(|line| line.split(' ').nth(1)).collect();
     assert_eq!(
         verbs,
@@ -36,6 +41,7 @@ fn a_waiter_names_the_holder_and_verbose_reports_each_stage() {
 fn the_first_report_gives_the_error_of_a_server_that_grants_nothing() {
     RedisFeature::MinReplicasInScripts.require();
     let server = RedisServer::builder().config("min-replicas-to-write", "1").start();
+
     let waiters = [
         ("run", &["--as", "mutex"][..]),
         ("run", &["--as", "read"]),
@@ -44,12 +50,14 @@ fn the_first_report_gives_the_error_of_a_server_that_grants_nothing() {
         ("elect", &[]),
     ]
     .map(|(subcommand, options)| Background::start_as(&server, subcommand, options, &["job"]));
+
     for waiter in waiters {
         let first_report = || {
             let printed = waiter.errors();
             let mut lines = printed.lines().filter(|line| !line.contains("connecting to"));
             lines.next().map(str::to_owned)
         };
+
         wait_for("the wait is reported", || first_report().is_some());
         assert!(first_report().unwrap().contains("NOREPLICAS"), "{}", waiter.errors());
     }
@@ -58,7 +66,8 @@ fn the_first_report_gives_the_error_of_a_server_that_grants_nothing() {
 #[test(wire)]
 fn the_busy_code_applies_only_if_another_client_came_first() {
     let server = RedisServer::start();
-    let _holder = Background::start(&server, &[], "held").started();
+    let _holder = Background::start(&server, &[], "held").wait_for_start();
+
     for (options, expected, is_silent) in [
         ("--busy-code 3 --wait 0 held", 3, false),
         ("--busy-code 0 --quiet --wait 0 held", 0, true),
@@ -71,11 +80,9 @@ fn the_busy_code_applies_only_if_another_client_came_first() {
             false,
         ),
     ] {
-        let words: Vec<_> = ["run", "--shell"]
-            .into_iter()
-            .chain(options.split(' '))
-            .chain(["--", "exit 75"])
-            .collect();
+        let split: Vec<_> = options.split(' ').collect();
+        let words = [&["run", "--shell"], &split[..], &["--", "exit 75"]].concat();
+
         let output = run(&server, &words);
         assert_eq!(code(&output), expected, "{options}: {output:?}");
         assert_eq!(output.stderr.is_empty(), is_silent, "{options}: {output:?}");
@@ -85,18 +92,21 @@ fn the_busy_code_applies_only_if_another_client_came_first() {
 #[test(timed)]
 fn a_server_that_freezes_late_in_the_wait_is_not_busy() {
     let server = RedisServer::start();
-    let _holder = Background::start(&server, &[], "job").started();
+    let _holder = Background::start(&server, &[], "job").wait_for_start();
+
     let started = Instant::now();
     let waiters = [&[][..], &["--once-per", "5m", "--verbose"]]
         .map(|kind| Background::start(&server, &[&["--wait", "2s", "--busy-code", "0"], kind].concat(), "job"));
     wait_for("the waits are reported", || {
         waiters.iter().all(|waiter| waiter.errors().contains("waiting for"))
     });
+
     server.freeze();
     // On a slow machine, the server may already have confirmed the holder at the end of the wait.
     let is_late = started.elapsed() > Duration::from_millis(1_550);
-    for (status, printed) in waiters.map(Background::ended) {
+    for (status, printed) in waiters.map(Background::wait_for_exit) {
         assert!(status.code() == Some(69) || is_late, "{status:?}: {printed}");
     }
+
     server.thaw();
 }

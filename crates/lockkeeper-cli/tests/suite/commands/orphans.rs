@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use lockkeeper_testkit::RedisServer;
 
-use super::fixture::{Program, lockkeeper, wait_for};
+use super::fixture::{Program, lockkeeper, stdout, wait_for};
 
 #[test(wire)]
 fn orphans_are_reaped_and_the_command_keeps_its_exit_code() {
@@ -14,13 +14,16 @@ fn orphans_are_reaped_and_the_command_keeps_its_exit_code() {
     const SCRIPT: &str = "for n in $(seq 25); do (sh -c 'echo $$' &); (sh -c 'echo $$; kill -40 $$' &); done; \
                           read line; exit 7";
     let server = RedisServer::start();
+
     for words in [&["run", "job"][..], &["elect", "--once", "--quiet", "chief"]] {
         let mut command = lockkeeper(&server);
         command.args(words).args(["--", "sh", "-c", SCRIPT]);
         let mut program = Program(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
+
         let orphans = BufReader::new(program.0.stdout.take().unwrap()).lines().take(50);
         let orphans: Vec<_> = orphans.map(|id| format!("/proc/{}", id.unwrap())).collect();
         assert_eq!(orphans.len(), 50);
+
         wait_for("no zombie is left", || {
             !orphans.iter().any(|orphan| Path::new(orphan).exists())
         });
@@ -33,6 +36,7 @@ fn only_a_successful_run_leaves_a_daemon() {
     let server = RedisServer::start();
     // The daemon exits when the server's folder is removed.
     let daemon = "while [ -e \"$1\" ]; do sleep 0.05; done";
+
     for (words, code, survives) in [
         ("run job", 0, true),
         ("run job", 3, false),
@@ -42,8 +46,9 @@ fn only_a_successful_run_leaves_a_daemon() {
         let script = format!("({daemon}) >&- 2>&- & echo $!; exit {code}");
         command.args(words.split(' ')).args(["--shell", "--", &script]);
         let output = command.arg(server.folder()).output().unwrap();
+
         assert_eq!(output.status.code(), Some(code), "{output:?}");
-        let daemon = format!("/proc/{}", String::from_utf8_lossy(&output.stdout).trim());
+        let daemon = format!("/proc/{}", stdout(&output).trim());
         assert_eq!(Path::new(&daemon).exists(), survives, "{words}, exit code {code}");
     }
 }

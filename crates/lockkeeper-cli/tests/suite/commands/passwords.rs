@@ -48,7 +48,7 @@ impl Login {
 }
 
 #[track_caller]
-fn await_retries(program: &Background) {
+fn wait_for_retries(program: &Background) {
     wait_for("the refusal", || program.errors().contains("password"));
     wait_for("a retry", || program.errors().contains("password; retrying"));
 }
@@ -56,23 +56,27 @@ fn await_retries(program: &Background) {
 #[test(wire = ["run", "elect"])]
 async fn a_waiter_retries_until_the_file_has_the_new_password(subcommand: &str) {
     let login = Login::new("~* &* +@all");
-    let holder = Background::start_as(&login.server, subcommand, &[], &["job"]).started();
+    let holder = Background::start_as(&login.server, subcommand, &[], &["job"]).wait_for_start();
     let waiter = login.start(subcommand);
     wait_for("the wait", || waiter.errors().contains("waiting for"));
+
     login.change_on_the_server().await;
-    await_retries(&waiter);
+    wait_for_retries(&waiter);
+
     login.change_in_the_file();
     holder.signal(nix::sys::signal::Signal::SIGTERM);
-    waiter.started();
+    waiter.wait_for_start();
 }
 
 #[test(stores)]
 async fn a_former_leader_retries_too() {
     let login = Login::new("~* &* +@all");
-    let leader = login.start("elect").started();
+    let leader = login.start("elect").wait_for_start();
+
     login.change_on_the_server().await;
     leader.finish_command();
-    await_retries(&leader);
+
+    wait_for_retries(&leader);
     assert!(leader.errors().ends_with("retrying\n"), "{}", leader.errors());
 }
 
@@ -81,7 +85,9 @@ fn a_wrong_password_at_the_start_and_a_missing_permission_are_errors(subcommand:
     let login = Login::new("~other:* &* +@all");
     let [url, file] = login.options();
     let words = [subcommand, &url, &file, "job", "--", "true"];
+
     assert_eq!(code(&run(&login.server, &words)), 1);
+
     login.change_in_the_file();
     assert_eq!(code(&run(&login.server, &words)), 1);
 }

@@ -8,7 +8,8 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use super::fixture::{
-    Background, assert_busy, assert_ran, code, lockkeeper, run, show, side_by_side, try_run, wait_for,
+    Background, assert_busy, assert_ran, code, lockkeeper, run, show, side_by_side, stderr, stdout, try_run, wait_for,
+    wait_for_subscriber,
 };
 
 #[test(wire)]
@@ -17,18 +18,22 @@ fn the_command_runs_under_the_lock_and_its_code_comes_back() {
     let program = env!("CARGO_BIN_EXE_lockkeeper");
     let script =
         format!("{program} show --json job; echo \"$LOCKKEEPER_NAME $LOCKKEEPER_TOKEN $LOCKKEEPER_OWNER\"; exit 7");
+
     let output = run(&server, &["run", "job", "--", "sh", "-c", &script]);
     assert_eq!(code(&output), 7, "{output:?}");
-    let text = String::from_utf8(output.stdout).unwrap();
+
+    let text = stdout(&output);
     let mut lines = text.lines();
     let held: Value = serde_json::from_str(lines.next().unwrap()).unwrap();
     assert_eq!(held["name"], "job");
     assert_eq!(held["kind"], "mutex");
     assert_eq!(held["layout"], "redisson");
     assert_eq!(held["state"], "held");
+
     let holder = &held["holders"][0];
     assert_eq!(holder["holds"], 1);
     assert!(holder["ttl_ms"].as_u64().unwrap() > 25_000);
+
     let printed = format!("job {} {}", held["token"], holder["owner"].as_str().unwrap());
     assert_eq!(lines.next().unwrap(), printed);
     assert_eq!(show(&server, "job")["state"], "free");
@@ -42,6 +47,7 @@ fn a_command_that_cannot_run_frees_the_lock() {
         assert_eq!(code(&output), expected, "{output:?}");
         assert_eq!(show(&server, "job")["state"], "free");
     }
+
     let output = run(&server, &["run", "job", "--", "sh", "-c", "kill -TERM $$"]);
     assert_eq!(code(&output), 143);
 }
@@ -50,14 +56,15 @@ fn a_command_that_cannot_run_frees_the_lock() {
 fn a_held_lock_is_not_acquired_in_time(seconds: u64) {
     let server = RedisServer::start();
     side_by_side(["redisson", "plain"], |layout| {
-        let holder = Background::start(&server, &["--layout", layout], layout).started();
+        let holder = Background::start(&server, &["--layout", layout], layout).wait_for_start();
+
         let wait = format!("--wait={seconds}s");
         let started = Instant::now();
         assert_busy(&run(&server, &["run", &wait, "--layout", layout, layout, "--", "true"]));
         assert!(started.elapsed() >= Duration::from_secs(seconds));
+
         assert_eq!(show(&server, layout)["layout"], layout);
-        holder.finish_command();
-        assert_eq!(holder.ended().0.code(), Some(0));
+        holder.assert_finishes();
         assert_ran(&try_run(&server, &["--layout", layout], &[layout]));
     });
 }
@@ -65,55 +72,57 @@ fn a_held_lock_is_not_acquired_in_time(seconds: u64) {
 #[test(wire)]
 fn a_waiting_command_starts_when_the_lock_is_freed() {
     let server = RedisServer::start();
-    let holder = Background::start(&server, &[], "job").started();
+    let holder = Background::start(&server, &[], "job").wait_for_start();
     let waiting = Background::start(&server, &[], "job");
-    holder.finish_command();
-    assert_eq!(holder.ended().0.code(), Some(0));
-    let second = waiting.started();
-    second.finish_command();
-    assert_eq!(second.ended().0.code(), Some(0));
+
+    holder.assert_finishes();
+
+    let second = waiting.wait_for_start();
+    second.assert_finishes();
 }
 
 #[test(wire)]
 fn a_signal_while_waiting_leaves_nothing() {
     let server = RedisServer::start();
-    let holder = Background::start(&server, &[], "job").started();
+    let holder = Background::start(&server, &[], "job").wait_for_start();
     let waiting = Background::start(&server, &[], "job");
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    wait_for("the waiter is subscribed", || {
-        !runtime.block_on(server.pubsub_channels()).is_empty()
-    });
+    wait_for_subscriber(&server);
+
     waiting.signal(Signal::SIGTERM);
-    assert_eq!(waiting.ended().0.code(), Some(143));
-    holder.finish_command();
-    assert_eq!(holder.ended().0.code(), Some(0));
+    assert_eq!(waiting.wait_for_exit_code(), Some(143));
+
+    holder.assert_finishes();
     assert_eq!(show(&server, "job")["state"], "free");
+    let runtime = tokio::runtime::Runtime::new().unwrap();
     assert!(runtime.block_on(server.pubsub_channels()).is_empty());
 }
 
 #[test(wire)]
 fn a_signal_is_forwarded_and_the_lock_released() {
     let server = RedisServer::start();
-    let holder = Background::start(&server, &[], "job").started();
+    let holder = Background::start(&server, &[], "job").wait_for_start();
     holder.signal(Signal::SIGTERM);
-    assert_eq!(holder.ended().0.code(), Some(143));
+    assert_eq!(holder.wait_for_exit_code(), Some(143));
     assert_eq!(show(&server, "job")["state"], "free");
 }
 
 #[test(wire)]
 fn a_force_unlock_is_reported_to_the_operator_and_to_the_holder() {
     let server = RedisServer::start();
-    let holder = Background::start(&server, &[], "job").started();
+    let holder = Background::start(&server, &[], "job").wait_for_start();
+
     let output = run(&server, &["unlock", "--force", "--json", "--reason", "test", "job"]);
     assert_eq!(code(&output), 0, "{output:?}");
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(report["freed"], true);
     assert_eq!(report["state"], "free");
     assert_eq!(report["holders"].as_array().unwrap().len(), 1);
+
     holder.finish_command();
-    let (status, text) = holder.ended();
+    let (status, text) = holder.wait_for_exit();
     assert_eq!(status.code(), Some(79), "{text}");
     assert!(text.contains("on \"job\" was lost"), "{text}");
+
     let again = run(&server, &["unlock", "--force", "--json", "job"]);
     let report: Value = serde_json::from_slice(&again.stdout).unwrap();
     assert_eq!(report["freed"], false);
@@ -123,10 +132,12 @@ fn a_force_unlock_is_reported_to_the_operator_and_to_the_holder() {
 #[test(timed = [&["job"][..], &["other", "job"]])]
 fn a_force_unlock_stops_the_holder(names: &[&str]) {
     let server = RedisServer::start();
-    let holder = Background::start_as(&server, "run", &["--lease", "3s"], names).started();
+    let holder = Background::start_as(&server, "run", &["--lease", "3s"], names).wait_for_start();
+
     assert_ran(&run(&server, &["unlock", "--force", "job"]));
+
     // The test never lets the command finish. The next renewal detects the loss and stops it.
-    let (status, text) = holder.ended();
+    let (status, text) = holder.wait_for_exit();
     assert_eq!(status.code(), Some(79), "{text}");
     assert!(text.contains("\"job\" was lost while the command ran"), "{text}");
     assert_eq!(
@@ -139,14 +150,24 @@ fn a_force_unlock_stops_the_holder(names: &[&str]) {
 #[test(timed)]
 fn a_frozen_server_ends_the_command_before_its_key_can_expire() {
     let server = RedisServer::start();
-    let holder = Background::start(&server, &["--lease", "1200ms"], "job").started();
+    let holder = Background::start(&server, &["--lease", "1200ms"], "job").wait_for_start();
+
     let frozen = Instant::now();
     server.freeze();
-    let (status, text) = holder.ended();
+    let (status, text) = holder.wait_for_exit();
     server.thaw();
+
     assert_eq!(status.code(), Some(79), "{text}");
     // The CLI does not spend its five-second release timeout on a lock that has expired.
     assert_in_time!(frozen.elapsed() < Duration::from_secs(5), "{:?}", frozen.elapsed());
+}
+
+/// Whether a process is gone, or is a zombie.
+fn has_ended(pid: &str) -> bool {
+    match std::fs::read_to_string(format!("/proc/{pid}/stat")) {
+        Ok(stat) => stat.rsplit(')').next().unwrap_or("").trim_start().starts_with('Z'),
+        Err(_) => true,
+    }
 }
 
 #[test(wire)]
@@ -157,20 +178,19 @@ fn a_killed_cli_leaves_neither_child_nor_grandchild() {
         "sleep 300 & echo $! > {0}/grandchild; echo $$ > {0}/child; touch {0}/ready; wait",
         folder.path().display()
     );
+
     let mut program = lockkeeper(&server)
         .args(["run", "job", "--", "sh", "-c", &script])
         .spawn()
         .unwrap();
     wait_for("the command started", || folder.path().join("ready").exists());
+
     program.kill().unwrap();
     program.wait().unwrap();
+
     for whose in ["child", "grandchild"] {
         let pid = std::fs::read_to_string(folder.path().join(whose)).unwrap();
-        let stat = format!("/proc/{}/stat", pid.trim());
-        wait_for("the process is gone", || match std::fs::read_to_string(&stat) {
-            Ok(text) => text.rsplit(')').next().unwrap_or("").trim_start().starts_with('Z'),
-            Err(_) => true,
-        });
+        wait_for("the process is gone", || has_ended(pid.trim()));
     }
 }
 
@@ -178,31 +198,36 @@ fn a_killed_cli_leaves_neither_child_nor_grandchild() {
 fn a_server_that_is_down_at_the_start_is_waited_for() {
     let server = RedisServer::start();
     server.stop();
+
     let started = Instant::now();
     let given_up = run(&server, &["run", "--wait", "1200ms", "job", "--", "true"]);
     assert_eq!(code(&given_up), 69, "{given_up:?}");
     assert!(started.elapsed() >= Duration::from_millis(1_200), "{given_up:?}");
+
     for (command, options) in [("run", &[][..]), ("run", &["--wait", "20s"]), ("elect", &[])] {
         let waiter = Background::start_as(&server, command, options, &["job"]);
         wait_for("a first failure", || waiter.errors().contains("retrying"));
+
         server.restart_empty();
-        let waiter = waiter.started();
+        let waiter = waiter.wait_for_start();
         let printed = waiter.errors();
         assert_eq!(printed.matches("retrying").count(), 1, "printed once: {printed}");
+
         waiter.finish_command();
         if command == "elect" {
             waiter.signal(Signal::SIGTERM);
-            waiter.ended();
+            waiter.wait_for_exit();
         } else {
-            assert_eq!(waiter.ended().0.code(), Some(0));
+            assert_eq!(waiter.wait_for_exit_code(), Some(0));
         }
         server.stop();
     }
+
     // Only a signal ends a candidate's wait.
     let standby = Background::start_as(&server, "elect", &[], &["job"]);
     wait_for("a first failure", || standby.errors().contains("retrying"));
     standby.signal(Signal::SIGTERM);
-    assert_eq!(standby.ended().0.code(), Some(143));
+    assert_eq!(standby.wait_for_exit_code(), Some(143));
 }
 
 #[test(wire)]
@@ -210,25 +235,25 @@ fn passwords_are_taken_and_never_shown() {
     const CANARY: &str = "canary-7f3a";
     let server = RedisServer::builder().password(CANARY).start();
     let address = format!("redis://{}", server.address());
-    let mut command = lockkeeper(&server);
-    let right = command
+
+    let right = lockkeeper(&server)
         .env("LOCKKEEPER_URL", &address)
         .env("LOCKKEEPER_PASSWORD", CANARY)
         .args(["run", "job", "--", "true"])
         .output()
         .unwrap();
     assert_eq!(code(&right), 0, "{right:?}");
+
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), format!("{CANARY}\n")).unwrap();
-    let mut command = lockkeeper(&server);
-    let from_file = command
+    let from_file = lockkeeper(&server)
         .env("LOCKKEEPER_URL", &address)
         .args(["show", "--password-file", file.path().to_str().unwrap(), "job"])
         .output()
         .unwrap();
     assert_eq!(code(&from_file), 0, "{from_file:?}");
-    let mut command = lockkeeper(&server);
-    let wrong = command
+
+    let wrong = lockkeeper(&server)
         .env("LOCKKEEPER_URL", &address)
         .env("LOCKKEEPER_PASSWORD", format!("{CANARY}-wrong"))
         .env("RUST_LOG", "trace")
@@ -236,12 +261,9 @@ fn passwords_are_taken_and_never_shown() {
         .output()
         .unwrap();
     assert_ne!(code(&wrong), 0);
+
     for output in [&right, &from_file, &wrong] {
-        let text = format!(
-            "{}{}",
-            String::from_utf8_lossy(&output.stdout),
-            String::from_utf8_lossy(&output.stderr)
-        );
+        let text = stdout(output) + &stderr(output);
         assert!(!text.contains(CANARY), "{text}");
     }
 }
@@ -253,16 +275,19 @@ async fn the_password_file_is_read_for_each_connection() {
     std::fs::write(file.path(), "first").unwrap();
     let url = format!("redis://job@{}", server.address());
     let options = ["--url", &url, "--password-file", file.path().to_str().unwrap()];
+
     // The second run finds the file empty, and keeps its password.
     for contents in ["second", ""] {
-        let holder = Background::start(&server, &options, "job").started();
+        let holder = Background::start(&server, &options, "job").wait_for_start();
+
         std::fs::write(file.path(), contents).unwrap();
         let _: () = server
             .query(redis::cmd("ACL").arg(&["SETUSER", "job", "resetpass", ">second"]))
             .await;
         let _: u64 = server.query(redis::cmd("CLIENT").arg(&["KILL", "USER", "job"])).await;
+
         holder.finish_command();
-        let (status, errors) = holder.ended();
+        let (status, errors) = holder.wait_for_exit();
         assert!(status.success(), "{errors}");
         assert_eq!(show(&server, "job")["state"], "free");
     }
@@ -275,6 +300,7 @@ fn the_command_does_not_inherit_the_servers_password() {
     let plain = format!("redis://{}/", server.address());
     let secret = format!("redis://:{CANARY}@{}/", server.address());
     let in_url = format!("--url={secret}");
+
     for command in [&["run"][..], &["elect", "--once"]] {
         for (options, url, password) in [
             (&[][..], &plain, CANARY),
@@ -288,13 +314,12 @@ fn the_command_does_not_inherit_the_servers_password() {
                 .args([command, options, &["job", "--", "sh", "-c", "env | grep LOCKKEEPER"]].concat())
                 .output()
                 .unwrap();
+
             assert_eq!(code(&output), 0, "{output:?}");
-            let printed = String::from_utf8(output.stdout).unwrap();
+            let printed = stdout(&output);
             assert!(printed.contains(&format!("LOCKKEEPER_URL={plain}\n")), "{printed}");
-            assert!(
-                !printed.contains(CANARY) && !printed.contains("LOCKKEEPER_PASSWORD"),
-                "{printed}"
-            );
+            assert!(!printed.contains(CANARY), "{printed}");
+            assert!(!printed.contains("LOCKKEEPER_PASSWORD"), "{printed}");
         }
     }
 }
@@ -303,48 +328,61 @@ fn the_command_does_not_inherit_the_servers_password() {
 fn a_login_without_a_colon_is_inherited_but_not_printed() {
     let server = RedisServer::builder().user("canary", "on >first ~* &* +@all").start();
     let url = format!("redis://canary@{}", server.address());
+
     let output = lockkeeper(&server)
         .env("LOCKKEEPER_URL", &url)
         .env("LOCKKEEPER_PASSWORD", "first")
         .args(["run", "-v", "job", "--", "printenv", "LOCKKEEPER_URL"])
         .output()
         .unwrap();
-    assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), url, "{output:?}");
-    assert!(
-        !String::from_utf8_lossy(&output.stderr).contains("canary"),
-        "{output:?}"
-    );
+
+    assert_eq!(stdout(&output).trim(), url, "{output:?}");
+    assert!(!stderr(&output).contains("canary"), "{output:?}");
 }
 
-/// Text from the server is escaped, because a terminal would interpret control and bidirectional characters.
-#[test(wire)]
-fn server_data_cannot_control_the_terminal() {
-    const STRANGE: &str = "\u{1b}[2J\u{9b}2J\u{202e}gnp.exe\u{7f}";
+/// Control and bidirectional characters, which a terminal would interpret.
+const STRANGE: &str = "\u{1b}[2J\u{9b}2J\u{202e}gnp.exe\u{7f}";
+
+/// Starts a server that answers each request with an error that contains [`STRANGE`]. Returns its URL.
+fn start_hostile_server() -> String {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("redis://{}/", listener.local_addr().unwrap());
+
     std::thread::spawn(move || {
         for stream in listener.incoming().map_while(Result::ok) {
-            std::thread::spawn(move || {
-                let response = format!("-ERR {STRANGE}\r\n");
-                let mut lines = BufReader::new(stream.try_clone().unwrap())
-                    .split(b'\n')
-                    .map_while(Result::ok);
-                // Each request begins with the number of its parts.
-                while lines.any(|line| line.starts_with(b"*")) {
-                    if (&stream).write_all(response.as_bytes()).is_err() {
-                        break;
-                    }
-                }
-            });
+            std::thread::spawn(move || answer_with_errors(&stream));
         }
     });
-    let is_clean = |bytes: &[u8]| {
-        let text = String::from_utf8(bytes.to_vec()).unwrap();
-        let hidden = ['\u{1b}', '\u{7f}', '\u{9b}', '\u{202e}'];
-        assert!(!text.contains(hidden), "{text:?}");
-        text
-    };
+    url
+}
+
+fn answer_with_errors(mut stream: &std::net::TcpStream) {
+    let response = format!("-ERR {STRANGE}\r\n");
+    let mut lines = BufReader::new(stream).split(b'\n').map_while(Result::ok);
+
+    // Each request begins with the number of its parts.
+    while lines.any(|line| line.starts_with(b"*")) {
+        if stream.write_all(response.as_bytes()).is_err() {
+            break;
+        }
+    }
+}
+
+/// Asserts that the output has none of the special characters of [`STRANGE`], and returns it as text.
+#[track_caller]
+fn assert_escaped(bytes: &[u8]) -> String {
+    let text = String::from_utf8(bytes.to_vec()).unwrap();
+    let hidden = ['\u{1b}', '\u{7f}', '\u{9b}', '\u{202e}'];
+    assert!(!text.contains(hidden), "{text:?}");
+    text
+}
+
+#[test(wire)]
+fn server_data_cannot_control_the_terminal() {
+    let url = start_hostile_server();
+
     let server = RedisServer::start();
+
     for words in [
         &["show", "x"][..],
         &["ls"],
@@ -357,10 +395,11 @@ fn server_data_cannot_control_the_terminal() {
             .args(words)
             .output()
             .unwrap();
-        assert!(is_clean(&output.stderr).contains("gnp.exe"), "{output:?}");
+        assert!(assert_escaped(&output.stderr).contains("gnp.exe"), "{output:?}");
     }
+
     // Names are escaped too, in text and in JSON. The parsed JSON value is unchanged.
-    let _holder = Background::start(&server, &[], STRANGE).started();
+    let _holder = Background::start(&server, &[], STRANGE).wait_for_start();
     for words in [
         &["show", "--json", STRANGE][..],
         &["show", STRANGE],
@@ -368,14 +407,15 @@ fn server_data_cannot_control_the_terminal() {
         &["ls", "--json"],
     ] {
         let output = run(&server, words);
-        let text = is_clean(&output.stdout);
+        let text = assert_escaped(&output.stdout);
         assert!(text.contains("gnp.exe"), "{text}");
         if words.contains(&"--json") {
             let printed: Value = serde_json::from_str(text.trim()).unwrap();
             assert_eq!(printed["name"], STRANGE);
         }
     }
+
     let usage = run(&server, &["run", "--wait", STRANGE, "x", "--", "true"]);
     assert_eq!(code(&usage), 64);
-    is_clean(&usage.stderr);
+    assert_escaped(&usage.stderr);
 }

@@ -2,7 +2,7 @@
 
 use lockkeeper_testkit::RedisServer;
 
-use super::fixture::{Background, assert_busy, assert_ran, code, run, show, side_by_side, try_run, wait_for};
+use super::fixture::{Background, assert_busy, assert_ran, code, run, show, side_by_side, stdout, try_run, wait_for};
 
 const KINDS: [&[&str]; 6] = [
     &["--as", "mutex"],
@@ -32,7 +32,8 @@ fn against<'a>(kind: &'a [&'a str]) -> &'a [&'a str] {
 #[test(wire)]
 fn several_names_are_taken_together() {
     let server = RedisServer::start();
-    let holder = Background::start_as(&server, "run", &[], &["b", "a"]).started();
+    let holder = Background::start_as(&server, "run", &[], &["b", "a"]).wait_for_start();
+
     let processes = ["a", "b"].map(|name| {
         let found = show(&server, name);
         assert_eq!(found["kind"], "mutex");
@@ -41,19 +42,20 @@ fn several_names_are_taken_together() {
         owner.split_once(':').unwrap().0.to_owned()
     });
     assert_eq!(processes[0], processes[1]);
+
     assert_busy(&try_run(&server, &[], &["a"]));
     assert_busy(&try_run(&server, &[], &["c", "b"]));
     assert_eq!(show(&server, "c")["state"], "free");
+
     let next = Background::start_as(&server, "run", &[], &["a", "c"]);
-    holder.finish_command();
-    assert_eq!(holder.ended().0.code(), Some(0));
-    let next = next.started();
+    holder.assert_finishes();
+    let next = next.wait_for_start();
     assert_eq!(show(&server, "b")["state"], "free");
 
     // If one lock is force-unlocked, all count as lost.
     assert_eq!(code(&run(&server, &["unlock", "--force", "c"])), 0);
     next.finish_command();
-    assert_eq!(next.ended().0.code(), Some(79));
+    assert_eq!(next.wait_for_exit_code(), Some(79));
     wait_for("the other name to be free", || show(&server, "a")["state"] == "free");
 }
 
@@ -61,28 +63,32 @@ fn several_names_are_taken_together() {
 fn of_every_kind_all_are_held_or_none(kind: &[&str]) {
     let server = RedisServer::start();
     let all = ["x", "y", "z"];
+
     // If any one name is busy, the others are released before the CLI exits.
     for busy in all {
-        let holder = Background::start(&server, against(kind), busy).started();
+        let holder = Background::start(&server, against(kind), busy).wait_for_start();
         assert_busy(&try_run(&server, kind, &all));
+
         for name in all {
             let is_held = show(&server, name)["state"] == "held";
             assert_eq!(is_held, name == busy, "{name}, with {busy} busy");
         }
-        holder.finish_command();
-        assert_eq!(holder.ended().0.code(), Some(0));
+        holder.assert_finishes();
     }
-    let holder = Background::start_as(&server, "run", kind, &all).started();
+
+    // While all are held, each is busy. A name that the next caller does not want becomes free.
+    let holder = Background::start_as(&server, "run", kind, &all).wait_for_start();
     for name in all {
         assert_busy(&try_run(&server, against(kind), &[name]));
     }
+
     let waiting = Background::start_as(&server, "run", against(kind), &["z", "x"]);
-    holder.finish_command();
-    assert_eq!(holder.ended().0.code(), Some(0));
-    let waiting = waiting.started();
+    holder.assert_finishes();
+
+    let waiting = waiting.wait_for_start();
     assert_ran(&try_run(&server, kind, &["y"]));
-    waiting.finish_command();
-    assert_eq!(waiting.ended().0.code(), Some(0));
+    waiting.assert_finishes();
+
     for name in all {
         assert_ne!(show(&server, name)["state"], "held");
     }
@@ -92,41 +98,45 @@ fn of_every_kind_all_are_held_or_none(kind: &[&str]) {
 fn a_wait_that_ends_holds_none() {
     side_by_side(KINDS, |kind| {
         let server = RedisServer::start();
-        let holder = Background::start(&server, against(kind), "y").started();
+        let holder = Background::start(&server, against(kind), "y").wait_for_start();
+
         let words = [&["run", "--wait", "2s"], kind, &["x", "y", "--", "true"]].concat();
         assert_busy(&run(&server, &words));
         assert_ne!(show(&server, "x")["state"], "held", "{kind:?}");
-        holder.finish_command();
-        assert_eq!(holder.ended().0.code(), Some(0));
+
+        holder.assert_finishes();
     });
 }
 
 #[test(wire = KINDS)]
 fn a_wait_that_a_signal_ends_holds_none(kind: &[&str]) {
     let server = RedisServer::start();
-    let holder = Background::start(&server, against(kind), "y").started();
+    let holder = Background::start(&server, against(kind), "y").wait_for_start();
+
     let waiting = Background::start_as(&server, "run", kind, &["x", "y"]);
     wait_for("the wait", || is_awaited(&server, "y"));
+
     waiting.signal(nix::sys::signal::Signal::SIGTERM);
-    assert!(!waiting.ended().0.success());
+    assert!(!waiting.wait_for_exit().0.success());
     wait_for("its release", || show(&server, "x")["state"] != "held");
-    holder.finish_command();
-    assert_eq!(holder.ended().0.code(), Some(0));
+
+    holder.assert_finishes();
 }
 
 #[test(stores = KINDS)]
 fn callers_in_any_order_never_deadlock(kind: &[&str]) {
     let server = RedisServer::start();
     let sets = [["a", "b"], ["b", "c"], ["c", "a"]];
-    let callers: Vec<_> = (0..9)
-        .map(|number| {
-            let caller = Background::start_as(&server, "run", kind, &sets[number % 3]);
-            caller.finish_command();
-            caller
-        })
-        .collect();
+
+    let mut callers = Vec::new();
+    for names in sets.iter().cycle().take(9) {
+        let caller = Background::start_as(&server, "run", kind, names);
+        caller.finish_command();
+        callers.push(caller);
+    }
+
     for caller in callers {
-        assert_eq!(caller.ended().0.code(), Some(0));
+        assert_eq!(caller.wait_for_exit_code(), Some(0));
     }
 }
 
@@ -138,16 +148,20 @@ fn each_name_has_its_own_variables() {
         ("redisson_lock_token:{one}", 1_u64 << 51),
         ("redisson_lock_token:{two}", 1 << 52),
     ];
+
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let () = runtime.block_on(server.query(redis::cmd("MSET").arg(&floors)));
+
     let script = "echo $LOCKKEEPER_NAME_1,$LOCKKEEPER_NAME_2,${LOCKKEEPER_NAME-none} \
                   ${LOCKKEEPER_TOKEN_1-none} ${LOCKKEEPER_TOKEN_2-none}";
     for (kind, has_tokens) in [("mutex", true), ("fair", true), ("read", false)] {
         let output = run(&server, &["run", "--as", kind, "two", "one", "--", "sh", "-c", script]);
         assert_eq!(code(&output), 0, "{output:?}");
-        let text = String::from_utf8(output.stdout).unwrap();
+
+        let text = stdout(&output);
         let words: Vec<_> = text.split_whitespace().collect();
         assert_eq!(words[0], "two,one,none");
+
         let tokens: Vec<Option<u64>> = words[1..].iter().map(|token| token.parse().ok()).collect();
         for (name, token) in ["two", "one"].into_iter().zip(&tokens) {
             assert_eq!(token.is_some(), has_tokens, "{kind}: {text}");
@@ -162,6 +176,7 @@ fn each_name_has_its_own_variables() {
 fn any_takes_the_name_that_is_free_or_waits_for_one() {
     let server = RedisServer::start();
     let names = ["gpu:0", "gpu:1"];
+
     let any = |wait| {
         let script = ["--", "sh", "-c", "echo $LOCKKEEPER_NAME ${LOCKKEEPER_TOKEN:+token}"];
         run(
@@ -169,9 +184,11 @@ fn any_takes_the_name_that_is_free_or_waits_for_one() {
             &[&["run", "--any", "--wait", wait][..], &names, &script].concat(),
         )
     };
-    let first = Background::start(&server, &[], "gpu:0").started();
+
+    let first = Background::start(&server, &[], "gpu:0").wait_for_start();
     assert_eq!(any("0").stdout, b"gpu:1 token\n");
-    let second = Background::start_as(&server, "run", &["--any"], &names).started();
+
+    let second = Background::start_as(&server, "run", &["--any"], &names).wait_for_start();
     assert_eq!(show(&server, "gpu:1")["state"], "held");
 
     let message = assert_busy(&any("0"));
@@ -186,6 +203,9 @@ fn any_takes_the_name_that_is_free_or_waits_for_one() {
         first.finish_command();
         assert_eq!(waiting.join().unwrap().stdout, b"gpu:0 token\n");
     });
+
     second.finish_command();
-    assert_eq!([first, second].map(|holder| holder.ended().0.code()), [Some(0); 2]);
+    for holder in [first, second] {
+        assert_eq!(holder.wait_for_exit_code(), Some(0));
+    }
 }

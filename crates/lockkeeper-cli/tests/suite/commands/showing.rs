@@ -2,7 +2,7 @@
 
 use lockkeeper_testkit::RedisServer;
 
-use super::fixture::{Background, assert_ran, code, run, show, try_run, wait_for};
+use super::fixture::{Background, assert_ran, code, run, show, stderr, stdout, try_run, wait_for};
 
 #[test(wire)]
 fn show_lists_the_participants_of_a_barrier() {
@@ -18,16 +18,17 @@ fn show_lists_the_participants_of_a_barrier() {
     wait_for("a waiting participant", || {
         show(&server, "step")["counts"]["waiting"] == 1
     });
+
     let found = show(&server, "step");
     assert_eq!(found["kind"], "barrier");
     assert_eq!(found["state"], "set");
     let waiters = found["waiters"].as_array().unwrap();
-    assert!(
-        waiters.len() == 1 && waiters[0]["ttl_ms"].as_u64() > Some(10_000),
-        "{found}"
-    );
+    assert_eq!(waiters.len(), 1, "{found}");
+    assert!(waiters[0]["ttl_ms"].as_u64() > Some(10_000), "{found}");
+
     // A barrier cannot be force-unlocked.
     assert_eq!(code(&run(&server, &["unlock", "--force", "step"])), 1);
+
     waiting.abort();
     wait_for("a broken barrier", || show(&server, "step")["counts"]["broken"] == 1);
     assert!(show(&server, "step")["waiters"].is_null());
@@ -48,6 +49,7 @@ fn show_reports_objects_without_holders() {
         keeper.barrier("barrier", 5).reset().await.unwrap();
         let _: () = server.query(redis::cmd("RPUSH").arg("list").arg("x")).await;
     });
+
     for (kind, state, count) in [
         ("latch", "set", Some(("count", 3))),
         ("counting semaphore", "set", Some(("available", 4))),
@@ -60,10 +62,12 @@ fn show_reports_objects_without_holders() {
         if let Some((word, number)) = count {
             assert_eq!(found["counts"][word], number, "{found}");
         }
+
         let output = run(&server, &["show", kind]);
-        let text = String::from_utf8(output.stdout).unwrap();
+        let text = stdout(&output);
         assert!(text.contains(&format!("kind    {kind}")), "{text}");
     }
+
     assert_eq!(show(&server, "nothing")["state"], "free");
 }
 
@@ -71,12 +75,14 @@ fn show_reports_objects_without_holders() {
 fn force_unlock_releases_permits_and_rejects_objects_without_holders() {
     let server = RedisServer::start();
     let permit = ["--as", "permit", "--permits", "2"];
-    let holders = [(); 2].map(|()| Background::start(&server, &permit, "workers").started());
+    let holders = [(); 2].map(|()| Background::start(&server, &permit, "workers").wait_for_start());
+
     let output = run(&server, &["unlock", "--force", "--json", "workers"]);
     assert_eq!(code(&output), 0, "{output:?}");
     let printed: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(printed["freed"], true);
     assert_eq!(printed["holders"].as_array().unwrap().len(), 2);
+
     assert_eq!(show(&server, "workers")["counts"]["available"], 2);
     assert_ran(&try_run(&server, &permit, &["workers"]));
     drop(holders);
@@ -88,6 +94,7 @@ fn force_unlock_releases_permits_and_rejects_objects_without_holders() {
         keeper.latch("latch").try_set_count(1).await.unwrap();
         let _: () = server.query(redis::cmd("SET").arg("number").arg("5")).await;
     });
+
     for (name, way) in [
         ("plain", "add_permits"),
         ("latch", "count_down"),
@@ -96,9 +103,17 @@ fn force_unlock_releases_permits_and_rejects_objects_without_holders() {
         let before = show(&server, name);
         let output = run(&server, &["unlock", "--force", name]);
         assert_eq!(code(&output), 1, "{output:?}");
-        let text = String::from_utf8_lossy(&output.stderr).into_owned();
+        let text = stderr(&output);
         assert!(text.contains(way), "{text}");
         assert_eq!(show(&server, name), before);
+    }
+}
+
+fn unlock_latch(name: &str, number: usize) -> String {
+    if name.contains('{') {
+        format!("redisson_unlock_latch:{name}:{number:032x}")
+    } else {
+        format!("redisson_unlock_latch:{{{name}}}:{number:032x}")
     }
 }
 
@@ -107,14 +122,12 @@ fn force_unlock_releases_permits_and_rejects_objects_without_holders() {
 fn show_skips_the_unlock_latches_of_redisson() {
     let server = RedisServer::start();
     let kinds = ["mutex", "fair", "read", "write", "permit"];
-    let latch = |name: &str, number: usize| match name.contains('{') {
-        true => format!("redisson_unlock_latch:{name}:{number:032x}"),
-        false => format!("redisson_unlock_latch:{{{name}}}:{number:032x}"),
-    };
+
     let names: Vec<String> = kinds
         .iter()
         .flat_map(|kind| [(*kind).to_owned(), format!("{{{kind}}}:2")])
         .collect();
+
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         let mut all = redis::pipe();
@@ -122,7 +135,7 @@ fn show_skips_the_unlock_latches_of_redisson() {
             for number in 0..1_000 {
                 let is_last = usize::from(number % 3 > 0);
                 all.cmd("SET")
-                    .arg(latch(name, number))
+                    .arg(unlock_latch(name, number))
                     .arg(is_last)
                     .arg("PX")
                     .arg(600_000)
@@ -131,6 +144,7 @@ fn show_skips_the_unlock_latches_of_redisson() {
         }
         let _: () = all.query_async(&mut server.connection().await).await.unwrap();
     });
+
     assert_eq!(show(&server, "free")["state"], "free");
     for name in &names {
         let kind = kinds.iter().find(|kind| name.contains(**kind)).unwrap();
@@ -138,17 +152,22 @@ fn show_skips_the_unlock_latches_of_redisson() {
             "permit" => &["--as", "permit", "--permits", "2"],
             _ => &["--as", kind],
         };
-        let holder = Background::start(&server, options, name).started();
+
+        let holder = Background::start(&server, options, name).wait_for_start();
         let found = show(&server, name);
         assert_eq!(found["state"], "held", "{found}");
         assert_eq!(found["holders"].as_array().unwrap().len(), 1, "{found}");
         assert!(found["waiters"].is_null(), "{found}");
-        holder.finish_command();
-        assert_eq!(holder.ended().0.code(), Some(0));
+
+        holder.assert_finishes();
         assert_eq!(show(&server, name)["state"], "free");
     }
+
     // Such a key is no name.
-    assert_eq!(code(&run(&server, &["unlock", "--force", &latch("mutex", 0)])), 64);
+    assert_eq!(
+        code(&run(&server, &["unlock", "--force", &unlock_latch("mutex", 0)])),
+        64
+    );
     let left = runtime.block_on(server.keys());
     let latches = left.iter().filter(|key| key.starts_with("redisson_unlock_latch:"));
     assert_eq!(latches.count(), (names.len() + 1) * 1_000, "none was touched");

@@ -15,6 +15,7 @@ fn a_server_that_freezes_meanwhile_does_not_outlast_the_wait() {
     // Long enough for each waiter to start, notice the freeze, and send a request that stays unanswered.
     const WAIT: Duration = Duration::from_secs(6);
     let server = RedisServer::start();
+
     // The options and the names to acquire. Another process holds the last name.
     let cases: [(&[&str], &[&str]); 7] = [
         (&[], &["mutex"]),
@@ -25,29 +26,35 @@ fn a_server_that_freezes_meanwhile_does_not_outlast_the_wait() {
         (&["--layout", "plain"], &["a-free-plain", "several-plain"]),
         (&["--as", "fair"], &["a-free-fair", "several-fair"]),
     ];
+
     let holders = cases.map(|(options, names)| Background::start(&server, options, names[names.len() - 1]));
-    let _holders = holders.map(Background::started);
+    let _holders = holders.map(Background::wait_for_start);
+
     let started = Instant::now();
     let waiters = cases.map(|(options, names)| {
         let options = [&["--wait", "6s"], options].concat();
         Background::start_as(&server, "run", &options, names)
     });
+
     let runtime = tokio::runtime::Runtime::new().unwrap();
     wait_for("each waiter has subscribed", || {
         let channels = runtime.block_on(server.pubsub_channels()).join(" ");
         let mut held = cases.iter().filter_map(|(_, names)| names.last());
         held.all(|name| channels.contains(&format!("{{{name}}}")))
     });
+
     server.freeze();
     for (waiter, (options, names)) in waiters.into_iter().zip(cases) {
-        let (status, printed) = waiter.ended();
+        let (status, printed) = waiter.wait_for_exit();
         let took = started.elapsed();
         assert_in_time!(took < WAIT + LEEWAY, "{options:?} {names:?} took {took:?}: {printed}");
         assert!(matches!(status.code(), Some(69 | 75)), "{status:?}: {printed}");
+
         // At most three lines: the report of the wait, the error, and the warning about the incomplete clean-up.
         assert!(printed.contains("expires"), "{options:?} {names:?}: {printed}");
         assert!(printed.lines().count() <= 3, "{printed}");
     }
+
     server.thaw();
 }
 
@@ -55,38 +62,47 @@ fn a_server_that_freezes_meanwhile_does_not_outlast_the_wait() {
 fn a_frozen_server_adds_nothing_to_the_wait() {
     const WAIT: Duration = Duration::from_secs(2);
     let server = RedisServer::start();
-    let _holder = Background::start(&server, &[], "job").started();
+    let _holder = Background::start(&server, &[], "job").wait_for_start();
+
     // A busy machine delays some runs, but a timeout longer than `--wait` delays all of them.
     let is_on_time = |_| {
         let waiter = Background::start(&server, &["--wait", "2s", "--verbose"], "job");
         wait_for("the start of the wait", || waiter.errors().contains("connecting"));
         let started = Instant::now();
         wait_for("its report", || waiter.errors().lines().count() > 1);
+
         server.freeze();
-        let (status, printed) = waiter.ended();
+        let (status, printed) = waiter.wait_for_exit();
         let took = started.elapsed();
         server.thaw();
+
         note!("{status} after {took:?}: {printed}");
         status.code() == Some(69) && took < WAIT + Duration::from_millis(200)
     };
+
     assert!((0..5).any(is_on_time));
 }
 
-#[test(timed = [true, false])]
-fn a_failed_node_of_a_quorum_does_not_delay_the_exit(is_frozen: bool) {
+#[derive(Clone, Copy, Debug)]
+enum Failure {
+    Frozen,
+    Killed,
+}
+
+#[test(timed = [Failure::Frozen, Failure::Killed])]
+fn a_failed_node_of_a_quorum_does_not_delay_the_exit(failure: Failure) {
     let nodes = [(); 3].map(|()| RedisServer::start());
     let hosts = nodes.each_ref().map(|node| node.address().to_string());
     let url = format!("quorum://{}?durable=true", hosts.join(","));
-    let holder = Background::start(&nodes[0], &["--url", &url], "job").started();
+    let holder = Background::start(&nodes[0], &["--url", &url], "job").wait_for_start();
 
-    if is_frozen {
-        nodes[0].freeze();
-    } else {
-        nodes[0].kill();
+    match failure {
+        Failure::Frozen => nodes[0].freeze(),
+        Failure::Killed => nodes[0].kill(),
     }
     let finished = Instant::now();
     holder.finish_command();
-    let (status, errors) = holder.ended();
+    let (status, errors) = holder.wait_for_exit();
     let took = finished.elapsed();
 
     assert!(status.success(), "{errors}");
@@ -98,6 +114,7 @@ fn a_server_that_answers_nothing_does_not_outlast_the_wait() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
     let url = proxy.url();
+
     let try_run = |wait: &str, options: &[&str]| {
         let started = Instant::now();
         let words = [&["run", "--wait", wait], options, &["job", "--", "true"]].concat();
@@ -106,6 +123,7 @@ fn a_server_that_answers_nothing_does_not_outlast_the_wait() {
         assert_eq!(code(&output), 69, "{output:?}");
         (started.elapsed(), output)
     };
+
     // Swallow traffic from the first script on, so that connecting still works.
     let hole = proxy.on(Matcher::scripts()).black_hole();
     side_by_side(
@@ -117,11 +135,14 @@ fn a_server_that_answers_nothing_does_not_outlast_the_wait() {
             }
         },
     );
+
+    // Now even connecting gets no answer.
     drop(hole);
     proxy.clear();
     let _hole = proxy.on(Matcher::any()).black_hole();
     let (took, output) = try_run("3s", &[]);
     assert_in_time!(took < Duration::from_millis(4_500), "{took:?}: {output:?}");
+
     let (took, output) = try_run("100ms", &[]);
     assert_in_time!(took < Duration::from_millis(1_500), "{took:?}: {output:?}");
 }
@@ -131,8 +152,10 @@ fn a_name_lookup_that_hangs_does_not_outlast_the_wait() {
     needs!(Need::CCompiler);
     let server = RedisServer::start();
     let library = preloadable(&server, "hanging_lookup");
+
     let url = format!("redis://localhost:{}", server.address().port());
     let words = ["run", "--url", &url, "--wait", "500ms", "job", "--", "true"];
+
     let started = Instant::now();
     let output = lockkeeper(&server).env("LD_PRELOAD", library).args(words).output();
     // The first connection may still acquire the lock. Its release then has five seconds.
@@ -143,16 +166,18 @@ fn a_name_lookup_that_hangs_does_not_outlast_the_wait() {
 #[test(wire)]
 fn a_guardian_that_is_killed_during_the_wait_is_replaced() {
     let server = RedisServer::start();
-    let holder = Background::start(&server, &[], "job").started();
+    let holder = Background::start(&server, &[], "job").wait_for_start();
     let waiter = Background::start(&server, &["--quiet"], "job");
+
     wait_for("the guardian", || waiter.children().len() == 1);
     for pid in waiter.children() {
         nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), Signal::SIGKILL).unwrap();
         let state = || std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
         wait_for("the helper's end", || state().contains(") Z "));
     }
+
     holder.finish_command();
     waiter.finish_command();
-    let (status, errors) = waiter.ended();
+    let (status, errors) = waiter.wait_for_exit();
     assert!(status.success(), "{errors}");
 }

@@ -22,7 +22,8 @@ async fn wait_for_report(url: &str, parts: &[&str]) -> String {
 #[test(multi_thread, long = Store::ALL)]
 async fn a_single_member_is_a_warning(store: Store) {
     let url = fresh_url(SessionStore::Consensus(store)).await;
-    let report = expect(80, &url, "doctor");
+
+    let report = assert_exit(80, &url, "doctor");
     for part in [
         "1 voting member, session timeout 30s",
         "[too-few-members]",
@@ -31,6 +32,7 @@ async fn a_single_member_is_a_warning(store: Store) {
         assert_contains(&report.to_lowercase(), part);
     }
     assert!(!report.contains("note: "), "{report}");
+
     if store == Store::ZooKeeper {
         wait_for_report(&format!("{url}?tick=10s"), &["a session of 60s [session-limits]"]).await;
     }
@@ -40,13 +42,17 @@ async fn a_single_member_is_a_warning(store: Store) {
 async fn a_lock_is_tried_and_nothing_is_left(store: Store) {
     let ensemble = Ensemble::shared(store).await;
     let root = ensemble.fresh_root();
-    let report: Value = serde_json::from_str(&expect(80, &(ensemble.url() + &root), "doctor --json")).unwrap();
+
+    let report: Value = serde_json::from_str(&assert_exit(80, &(ensemble.url() + &root), "doctor --json")).unwrap();
     let trials = report["servers"][0]["trials"].as_array().unwrap();
-    let verdicts = Vec::from_iter(trials.iter().map(|trial| &trial["verdict"]));
+    let verdicts: Vec<_> = trials.iter().map(|trial| &trial["verdict"]).collect();
     assert_eq!(verdicts, ["works"; 2], "{report:#}");
+
     if store == Store::Etcd {
-        return assert_eq!(etcdctl(ensemble, &format!("get --prefix --keys-only {root}/")), "");
+        assert_eq!(etcdctl(ensemble, &format!("get --prefix --keys-only {root}/")), "");
+        return;
     }
+
     // Only containers have no owner, and no data but Lockkeeper's signature. The server removes them once they are
     // empty.
     let client = zookeeper_client(ensemble).await;
@@ -55,10 +61,8 @@ async fn a_lock_is_tried_and_nothing_is_left(store: Store) {
         if let Ok((data, stat)) = client.get_data(&path).await
             && let Ok(children) = client.list_children(&path).await
         {
-            assert!(
-                matches!(&data[..], b"" | b"lockkeeper") && stat.ephemeral_owner == 0,
-                "{path}"
-            );
+            assert!(matches!(&data[..], b"" | b"lockkeeper"), "{path}");
+            assert_eq!(stat.ephemeral_owner, 0, "{path}");
             paths.extend(children.iter().map(|child| format!("{path}/{child}")));
         }
     }
@@ -68,28 +72,29 @@ async fn a_lock_is_tried_and_nothing_is_left(store: Store) {
 async fn failed_members_are_counted(store: Store) {
     let ensemble = Ensemble::start(store, 3).await;
     let url = ensemble.url();
+
     let report = wait_for_report(&url, &["3 voting members", ", leader", ", follower"]).await;
-    assert!(
-        !report.contains("[too-few-members]") && !report.contains("[separate-"),
-        "{report}"
-    );
+    assert!(!report.contains("[too-few-members]"), "{report}");
+    assert!(!report.contains("[separate-"), "{report}");
+
     let mixed = [ensemble.addresses(), Ensemble::shared(store).await.addresses()].concat();
     wait_for_report(&ensemble.url_of(&mixed), &["[separate-ensembles]"]).await;
 
     let leader = ensemble.leader().await;
     ensemble.kill((leader + 1) % 3);
     wait_for_report(&url, &["[no-member-to-spare]", "[member-unavailable]"]).await;
+
     ensemble.kill(leader);
-    assert_contains(&expect(81, &url, "doctor"), "[no-quorum]");
+    assert_contains(&assert_exit(81, &url, "doctor"), "[no-quorum]");
     let report = wait_for_report(&url, &["[no-quorum]", "[no-leader]"]).await;
     assert_eq!(report.matches("[member-unavailable]").count(), 2, "{report}");
     assert!(!report.contains("Restart"), "{report}");
 }
 
-async fn the_console_is_healthy(url: &str) {
+async fn wait_for_healthy_console(url: &str) {
     let console = Console::at(url, &[], &[]).await;
     wait_until("the probe succeeds", TIMEOUT, async || {
-        console.request("GET", "/health", &[], None).status == 200
+        console.get("/health").status == 200
     })
     .await;
 }
@@ -108,28 +113,32 @@ async fn a_restricted_user_of_etcd_is_tested_with_a_lock() {
     ] {
         etcdctl(&ensemble, line);
     }
+
     let url = ensemble.url().replace("://", "://app:canary@");
-    assert!(!expect(80, &url, "doctor --name order:1").contains("forbidden"));
-    assert_contains(&expect(81, &url, "doctor --name invoice:1"), "[permissions]");
-    assert_contains(&expect(1, &url.replace("canary", "wrong"), "doctor"), "password");
-    expect(0, &url, "ls order:*");
-    the_console_is_healthy(&url).await;
+    assert!(!assert_exit(80, &url, "doctor --name order:1").contains("forbidden"));
+    assert_contains(&assert_exit(81, &url, "doctor --name invoice:1"), "[permissions]");
+    assert_contains(&assert_exit(1, &url.replace("canary", "wrong"), "doctor"), "password");
+
+    assert_exit(0, &url, "ls order:*");
+    wait_for_healthy_console(&url).await;
 }
 
 #[test(long, multi_thread)]
 async fn a_restricted_user_of_zookeeper_is_tested_with_a_lock() {
     let ensemble = Ensemble::shared(Store::ZooKeeper).await;
     let root = ensemble.fresh_root();
+
     let client = zookeeper_client(ensemble).await;
     client.auth("digest", b"app:canary").await.unwrap();
     let private = CreateMode::Persistent.with_acls(Acls::creator_all());
     client.mkdir(&format!("{root}/lockkeeper"), &private).await.unwrap();
     let readable = [&*Acls::creator_all(), &*Acls::anyone_read()].concat();
     client.set_acl(&root, &readable, None).await.unwrap();
+
     let url = ensemble.url() + &root;
-    expect(80, &url.replace("://", "://app:canary@"), "doctor");
-    assert_contains(&expect(81, &url, "doctor"), "[permissions]");
-    the_console_is_healthy(&url).await;
+    assert_exit(80, &url.replace("://", "://app:canary@"), "doctor");
+    assert_contains(&assert_exit(81, &url, "doctor"), "[permissions]");
+    wait_for_healthy_console(&url).await;
 }
 
 #[test(long, multi_thread)]
@@ -138,10 +147,12 @@ async fn an_alarm_of_etcd_is_serious() {
         .option("quota-backend-bytes", 100_000)
         .start()
         .await;
+
     ensemble
         .etcdctl()
         .args(["put", "large", &"x".repeat(100_000)])
         .output()
         .unwrap();
+
     wait_for_report(&ensemble.url(), &["serious: an alarm", "NOSPACE", "[cannot-lock]"]).await;
 }

@@ -6,8 +6,8 @@ use zookeeper_client::{Acls, CreateMode};
 
 use super::*;
 use crate::console::fixture::{Console, TIMEOUT};
-use crate::console::unlock::{send, unlock_request};
-use crate::console::watching::{next, watching};
+use crate::console::unlock::{send_unlock, unlock_request};
+use crate::console::watching::{next_change, start_watch};
 
 #[test(multi_thread, wire = SessionStore::ALL)]
 async fn a_lock_is_watched_and_unlocked_in_the_console(store: SessionStore) {
@@ -15,18 +15,17 @@ async fn a_lock_is_watched_and_unlocked_in_the_console(store: SessionStore) {
         SessionStore::Consensus(_) => fresh_url(store).await.replace("://", "://app:canary@"),
         SessionStore::Postgres => fresh_url(store).await.replace('@', ":canary@") + "&password=canary",
     };
-    let mut watch = watching(&url, &["--json"]);
+
+    let mut watch = start_watch(&url, &["--json"]);
     let console = Console::at(&url, &[], &[]).await;
-    let mut holder = holding(&url, "run job").await;
-    let (change, lock) = next(&mut watch).await;
-    assert!(
-        change == "added" && lock["holders"][0]["process"]["pid"] == holder.pid(),
-        "{lock}"
-    );
-    assert_contains(
-        &console.request("GET", "/metrics", &[], None).body,
-        "held_locks{pattern=\"*\"} 1",
-    );
+
+    let mut holder = start_holding(&url, "run job").await;
+    let (change, lock) = next_change(&mut watch).await;
+    assert_eq!(change, "added", "{lock}");
+    assert_eq!(lock["holders"][0]["process"]["pid"], holder.pid(), "{lock}");
+
+    assert_contains(&console.get("/metrics").body, "held_locks{pattern=\"*\"} 1");
+
     let settings = console.request("GET", "/api/session", &[("sec-fetch-site", "same-origin")], None);
     assert_eq!(
         settings.json()["server"],
@@ -34,22 +33,25 @@ async fn a_lock_is_watched_and_unlocked_in_the_console(store: SessionStore) {
     );
 
     let request = unlock_request(&console, "job").await;
-    assert_eq!(send(&console, &console.open(), &request, |_| {}).json()["freed"], true);
-    let mut change = next(&mut watch).await.0;
+    assert_eq!(send_unlock(&console, &console.open(), &request).json()["freed"], true);
+
+    let mut change = next_change(&mut watch).await.0;
     // A poll may read the holder just before the unlock, and check its connection after it has ended.
     if change == "changed" {
-        change = next(&mut watch).await.0;
+        change = next_change(&mut watch).await.0;
     }
     assert_eq!(change, "removed");
+
     holder.close_input();
-    assert_eq!(exit_code(holder).await, Some(79));
+    assert_eq!(wait_for_exit_code(holder).await, Some(79));
 }
 
 #[test(multi_thread, stores = SessionStore::ALL)]
 async fn the_health_probe_follows_the_server(store: SessionStore) {
     let (url, relay) = relayed_url(store).await;
     let console = Console::at(&url, &[], &[]).await;
-    let status = || console.request("GET", "/health", &[], None).status;
+    let status = || console.get("/health").status;
+
     wait_until("the probe succeeds", TIMEOUT, async || status() == 200).await;
     relay.hold();
     wait_until("the probe fails", TIMEOUT, async || status() == 503).await;
@@ -58,25 +60,26 @@ async fn the_health_probe_follows_the_server(store: SessionStore) {
 }
 
 /// Checks the tools on the name `job`, which has a holder and a waiter of another library.
-async fn is_shown_and_unlocked(url: &str, holder: &str) {
+async fn assert_shown_and_unlocked(url: &str, holder: &str) {
     wait_until("the second client waits", TIMEOUT, async || {
         show(url, "job")["waiters"].is_array()
     })
     .await;
+
     for (code, line) in [(0, "show job"), (0, "ls"), (75, "run --wait 0 job -- true")] {
-        let printed = expect(code, url, line);
-        assert!(printed.contains(holder) && !printed.contains("no expiry"), "{printed}");
+        let printed = assert_exit(code, url, line);
+        assert!(printed.contains(holder), "{printed}");
+        assert!(!printed.contains("no expiry"), "{printed}");
     }
+
     let console = Console::at(url, &[], &[]).await;
     let page = console.open();
     let request = unlock_request(&console, "job").await;
-    assert_eq!(send(&console, &page, &request, |_| {}).status, 200);
-    assert_eq!(
-        send(&console, &page, &request, |_| {}).status,
-        409,
-        "the next holder looks different"
-    );
-    assert_contains(&expect(0, url, "unlock --force job"), "freed");
+    assert_eq!(send_unlock(&console, &page, &request).status, 200);
+    let repeated = send_unlock(&console, &page, &request);
+    assert_eq!(repeated.status, 409, "the next holder looks different");
+
+    assert_contains(&assert_exit(0, url, "unlock --force job"), "freed");
     assert_eq!(show(url, "job")["state"], "free");
 }
 
@@ -84,18 +87,20 @@ async fn is_shown_and_unlocked(url: &str, holder: &str) {
 async fn etcdctl_is_shown_with_its_lease() {
     let ensemble = Ensemble::shared(Store::Etcd).await;
     let root = ensemble.fresh_root();
+
     let lock = || {
         let mut command = ensemble.etcdctl();
         command.args(["lock", &format!("{root}/job")]);
         Process::from_command(command).unwrap()
     };
+
     let mut holder = lock();
     let lease = holder
         .line_starting_with(&format!("{root}/job/"), TIMEOUT)
         .await
         .unwrap();
     let _waiter = lock();
-    is_shown_and_unlocked(&(ensemble.url() + &root), &format!("(lease {lease:0>16})")).await;
+    assert_shown_and_unlocked(&(ensemble.url() + &root), &format!("(lease {lease:0>16})")).await;
 }
 
 #[test(stores, multi_thread)]
@@ -103,6 +108,7 @@ async fn the_nodes_of_curator_are_shown_with_session_and_address() {
     let ensemble = Ensemble::shared(Store::ZooKeeper).await;
     let root = ensemble.fresh_root();
     let client = zookeeper_client(ensemble).await;
+
     for (parent, label) in [("job", "lock"), ("job", "lock"), ("pool/leases", "lease")] {
         let parent = format!("{root}/{parent}");
         let options = |mode: CreateMode| mode.with_acls(Acls::anyone_all());
@@ -113,9 +119,10 @@ async fn the_nodes_of_curator_are_shown_with_session_and_address() {
             .await
             .unwrap();
     }
+
     let url = ensemble.url() + &root;
     let holder = format!("a client at 192.0.2.7 (session {:#x})", client.session_id().0);
-    assert_contains(&expect(0, &url, "unlock --force pool"), &holder);
+    assert_contains(&assert_exit(0, &url, "unlock --force pool"), &holder);
     assert_eq!(show(&url, "pool")["state"], "free");
-    is_shown_and_unlocked(&url, &holder).await;
+    assert_shown_and_unlocked(&url, &holder).await;
 }

@@ -57,6 +57,7 @@ impl Backend {
             let servers = Ensemble::shared(store).await;
             (servers.fresh_url(), servers.address(0))
         };
+
         let mut redis = None;
         let (url, address) = match self {
             Self::Redis => {
@@ -74,6 +75,7 @@ impl Backend {
                 (pooler.fresh_url(), pooler.address())
             }
         };
+
         Deployment {
             url,
             address,
@@ -116,6 +118,7 @@ impl Job {
         let mut command = lockkeeper(&self.url);
         let errors = File::options().create(true).append(true).open(self.file("errors"));
         command.current_dir(&self.folder).stderr(errors.unwrap());
+
         command.arg("run").args(options.split(' ')).arg(self.folder.path());
         let script = "echo start >>log; while [ ! -e go ]; do sleep 0.02; done; echo end >>log";
         command.args(["--", "sh", "-c", script]);
@@ -123,7 +126,7 @@ impl Job {
     }
 
     /// Calls the job, and waits until its command has started.
-    async fn running(&self, options: &str) -> Process {
+    async fn call_and_wait_for_start(&self, options: &str) -> Process {
         let process = self.call(options);
         wait_until("the start", CALL_TIMEOUT, async || self.log() == "start").await;
         process
@@ -155,7 +158,8 @@ impl Job {
 async fn in_rounds(backend: Backend, round: impl AsyncFn(&Deployment)) {
     needs!(backend);
     let deployment = backend.deploy().await;
-    for rounds in Vec::from_iter(0..run_length("LOCKKEEPER_ROUNDS", 1)).chunks(10) {
+    let all_rounds: Vec<_> = (0..run_length("LOCKKEEPER_ROUNDS", 1)).collect();
+    for rounds in all_rounds.chunks(10) {
         join_all(rounds.iter().map(|_| round(&deployment))).await;
     }
 }
@@ -164,11 +168,13 @@ async fn in_rounds(backend: Backend, round: impl AsyncFn(&Deployment)) {
 async fn another_replica_finishes_the_job_after_sigterm_and_a_late_one_skips(backend: Backend) {
     in_rounds(backend, async |deployment| {
         let job = Job::new(&deployment.url);
-        let stopped = job.running(ONCE).await;
+        let stopped = job.call_and_wait_for_start(ONCE).await;
         let others = [job.call(ONCE), job.call(ONCE)];
+
         stopped.terminate();
-        assert_eq!(exit_code(stopped).await, Some(143));
+        assert_eq!(wait_for_exit_code(stopped).await, Some(143));
         job.let_finish();
+
         job.assert_done(others, "start start end").await;
         job.assert_done([job.call(ONCE)], "start start end").await;
         assert_eq!(job.read("errors"), "");
@@ -180,10 +186,12 @@ async fn another_replica_finishes_the_job_after_sigterm_and_a_late_one_skips(bac
 async fn another_replica_finishes_the_job_after_a_kill(backend: Backend) {
     in_rounds(backend, async |deployment| {
         let job = Job::new(&deployment.url);
-        let mut killed = job.running(&format!("{ONCE} --lease 8s")).await;
+        let mut killed = job.call_and_wait_for_start(&format!("{ONCE} --lease 8s")).await;
         let others = [job.call(ONCE), job.call(ONCE)];
+
         killed.kill().unwrap();
         wait_until("the next run", CALL_TIMEOUT, async || job.log() == "start start").await;
+
         job.let_finish();
         job.assert_done(others, "start start end").await;
     })
@@ -197,20 +205,20 @@ async fn the_job_gets_done_if_a_replica_is_stopped_during_an_outage(backend: Bac
         let relay = Relay::start(deployment.address);
         let job = Job::new(&deployment.url_through(relay.address()));
         let [stopped, others @ ..] = [(); 3].map(|()| job.call(ONCE));
+
         sleep(Duration::from_millis(fastrand::u64(..100))).await;
         relay.hold();
         sleep(Duration::from_secs(2)).await;
         stopped.terminate();
         sleep(Duration::from_secs(2)).await;
         relay.release();
-        exit_code(stopped).await;
+
+        wait_for_exit_code(stopped).await;
         job.let_finish();
+
         for mut call in others {
-            assert!(
-                call.wait(CALL_TIMEOUT).await.unwrap().success(),
-                "{}",
-                job.read("errors")
-            );
+            let status = call.wait(CALL_TIMEOUT).await.unwrap();
+            assert!(status.success(), "{}", job.read("errors"));
         }
         assert!(["start end", "start start end"].contains(&&*job.log()), "{}", job.log());
     })
@@ -221,7 +229,8 @@ async fn the_job_gets_done_if_a_replica_is_stopped_during_an_outage(backend: Bac
 async fn the_job_gets_done_if_each_reply_takes_a_second(backend: Backend) {
     in_rounds(backend, async |deployment| {
         // This creates the schema.
-        expect(0, &deployment.url, "run first -- true");
+        assert_exit(0, &deployment.url, "run first -- true");
+
         let job = Job::quick(&deployment.url_through(delayed(deployment.address, Duration::from_secs(1))));
         job.assert_done([(); 3].map(|()| job.call(ONCE)), "start end").await;
     })
@@ -234,6 +243,7 @@ async fn at_most_once_starts_on_a_slow_server_that_has_an_earlier_mark(backend: 
     in_rounds(backend, async |deployment| {
         let mut job = Job::quick(&deployment.url);
         job.assert_done([job.call(ONCE)], "start end").await;
+
         job.url = deployment.url_through(delayed(deployment.address, Duration::from_secs(1)));
         let call = job.call("--once-per 1m --at-most-once --lease 10s");
         job.assert_done([call], "start end start end").await;
@@ -248,12 +258,11 @@ async fn a_schedule_with_exactly_the_period_misses_no_run(backend: Backend) {
     in_rounds(backend, async |deployment| {
         let job = Job::quick(&deployment.url);
         for runs in 1..=3 {
-            // A timer may fire slightly early.
+            // This sleeps until the next period begins, or slightly less, because a timer may fire early.
             let left_ms = PERIOD_MS * 3 / 2 - (now_ms() + PERIOD_MS / 2) % PERIOD_MS;
-            sleep(Duration::from_millis(
-                u64::try_from(left_ms).unwrap() - fastrand::u64(..100),
-            ))
-            .await;
+            let pause_ms = u64::try_from(left_ms).unwrap() - fastrand::u64(..100);
+            sleep(Duration::from_millis(pause_ms)).await;
+
             let calls = [(); 3].map(|()| job.call("--once-per 3s --wait 1m"));
             job.assert_done(calls, &["start end"].repeat(runs).join(" ")).await;
         }
@@ -265,9 +274,11 @@ async fn a_schedule_with_exactly_the_period_misses_no_run(backend: Backend) {
 async fn a_run_that_outlasts_its_period_excludes_the_next(backend: Backend) {
     in_rounds(backend, async |deployment| {
         let job = Job::new(&deployment.url);
-        let slow = job.running("--once-per 1s").await;
-        assert_eq!(exit_code(job.call("--once-per 1s")).await, Some(75));
+        let slow = job.call_and_wait_for_start("--once-per 1s").await;
+
+        assert_eq!(wait_for_exit_code(job.call("--once-per 1s")).await, Some(75));
         assert_contains(&job.read("errors"), "held by");
+
         let next = job.call("--once-per 1s --wait 1m");
         job.let_finish();
         job.assert_done([slow, next], "start end start end").await;
@@ -279,8 +290,11 @@ async fn a_run_that_outlasts_its_period_excludes_the_next(backend: Backend) {
 async fn a_crowd_of_replicas_runs_the_job_once(backend: Backend) {
     in_rounds(backend, async |deployment| {
         let job = Job::new(&deployment.url);
-        let calls = Vec::from_iter((0..run_length("LOCKKEEPER_REPLICAS", 20)).map(|_| job.call(ONCE)));
+        let calls: Vec<_> = (0..run_length("LOCKKEEPER_REPLICAS", 20))
+            .map(|_| job.call(ONCE))
+            .collect();
         wait_until("the start", CALL_TIMEOUT, async || job.log() == "start").await;
+
         job.let_finish();
         job.assert_done(calls, "start end").await;
         assert_eq!(job.read("errors"), "");

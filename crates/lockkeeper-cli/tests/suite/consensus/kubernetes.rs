@@ -6,7 +6,7 @@ use std::process::Stdio;
 use lockkeeper_testkit::{KubernetesCluster, Process};
 use serde_json::{Value, json};
 
-use super::{assert_contains, exit_code, expect, show, start, token};
+use super::{assert_contains, assert_exit, show, start, wait_for_exit_code, wait_for_token};
 use crate::console::fixture::{TIMEOUT, lockkeeper, text};
 
 const GUIDE: &str = include_str!("../../../../lockkeeper/src/guide/kubernetes.md");
@@ -24,6 +24,7 @@ fn apply(cluster: &KubernetesCluster, namespace: &str, manifest: &str) {
 async fn the_guides_manifest_elects_one_leader() {
     let cluster = KubernetesCluster::shared().await;
     let namespace = cluster.fresh_namespace();
+
     let (_, manifest) = GUIDE.split_once("```yaml\n").unwrap();
     apply(cluster, &namespace, manifest.split_once("```").unwrap().0);
 
@@ -39,19 +40,24 @@ async fn the_guides_manifest_elects_one_leader() {
         container["command"],
         json!(["lockkeeper", "elect", "--once", "janitor", "--", "./work"])
     );
+
     let account = pod["serviceAccountName"].as_str().unwrap();
     let account_token = cluster.token_of(&namespace, account, "get", "janitor").await;
     let url = cluster.url_of(cluster.address(), &namespace, &account_token);
 
-    let report = expect(0, &url, "doctor --name janitor");
-    assert!(report.contains("P14") && !report.contains("cannot watch"), "{report}");
+    let report = assert_exit(0, &url, "doctor --name janitor");
+    assert!(report.contains("P14"), "{report}");
+    assert!(!report.contains("cannot watch"), "{report}");
+
     let mut first = start(&url, "elect --once janitor");
-    let term = token(&mut first).await;
+    let term = wait_for_token(&mut first).await;
     let mut second = start(&url, "elect --once janitor");
+
     let found = show(&url, "janitor");
     let process = &found["holders"][0]["process"];
     assert_eq!(found["token"], term);
     assert_eq!(process["pid"], first.pid());
+
     let listed = cluster
         .kubectl()
         .args(["get", "lease", "--namespace", &namespace])
@@ -59,8 +65,8 @@ async fn the_guides_manifest_elects_one_leader() {
     assert_contains(&text(&listed.unwrap().stdout), process["host"].as_str().unwrap());
 
     first.terminate();
-    assert_eq!(exit_code(first).await, Some(143));
-    assert!(token(&mut second).await > term, "a token has fallen");
+    assert_eq!(wait_for_exit_code(first).await, Some(143));
+    assert!(wait_for_token(&mut second).await > term, "a token has fallen");
 }
 
 #[test(stores)]
@@ -76,19 +82,24 @@ async fn an_operator_lists_watches_and_frees_a_lease_of_another_library() {
         &json!({ "metadata": { "name": "janitor" }, "spec": spec }),
     );
 
-    assert_contains(&expect(0, &url, "show janitor"), "pod-7_go");
-    assert_contains(&expect(0, &url, "ls"), "janitor");
+    assert_contains(&assert_exit(0, &url, "show janitor"), "pod-7_go");
+    assert_contains(&assert_exit(0, &url, "ls"), "janitor");
+
     let mut command = lockkeeper(&url);
     command.args(["watch", "--json"]);
     let mut watch = Process::from_command(command).unwrap();
     assert_contains(&watch.next_line(TIMEOUT).await.unwrap(), "added");
-    expect(0, &url, "unlock --force janitor");
+
+    assert_exit(0, &url, "unlock --force janitor");
     assert_contains(&watch.next_line(TIMEOUT).await.unwrap(), "removed");
     assert_eq!(show(&url, "janitor")["state"], "free");
 
-    assert_contains(&expect(64, &url, "run janitor -- true"), "lockkeeper elect");
-    assert_contains(&expect(64, &url, "elect lock:janitor -- true"), "lower-case");
-    assert_contains(&expect(64, "kubernetes://", "elect janitor -- true"), "kubectl proxy");
+    assert_contains(&assert_exit(64, &url, "run janitor -- true"), "lockkeeper elect");
+    assert_contains(&assert_exit(64, &url, "elect lock:janitor -- true"), "lower-case");
+    assert_contains(
+        &assert_exit(64, "kubernetes://", "elect janitor -- true"),
+        "kubectl proxy",
+    );
 }
 
 #[test(stores)]
@@ -102,9 +113,10 @@ async fn the_doctor_names_what_is_missing_and_stores_nothing() {
     ] {
         let account_token = cluster.account(&namespace, account, verbs, &[]).await;
         let url = cluster.url_of(cluster.address(), &namespace, &account_token);
-        assert_contains(&expect(code, &url, "doctor --json"), finding);
+        assert_contains(&assert_exit(code, &url, "doctor --json"), finding);
     }
-    assert_contains(&expect(81, &cluster.url("absent"), "doctor"), "does not exist");
+
+    assert_contains(&assert_exit(81, &cluster.url("absent"), "doctor"), "does not exist");
     let leases = format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases");
     assert_eq!(cluster.request("GET", &leases, &Value::Null)["items"], json!([]));
 }
@@ -113,33 +125,30 @@ async fn the_doctor_names_what_is_missing_and_stores_nothing() {
 async fn a_killed_or_frozen_leader_is_replaced_after_its_command_has_ended() {
     let cluster = KubernetesCluster::shared().await;
     let url = cluster.url(&cluster.fresh_namespace());
+
     let candidate = || {
         let mut command = lockkeeper(&url);
-        command.args([
-            "elect",
-            "--lease",
-            "3s",
-            "janitor",
-            "--",
-            "sh",
-            "-c",
-            "echo started $$; exec cat",
-        ]);
+        command.args("elect --lease 3s janitor --".split(' '));
+        // The command prints its process id, where others print their token.
+        command.args(["sh", "-c", "echo started $$; exec cat"]);
         Process::from_command(command).unwrap()
     };
+
     let is_running = |pid: u64| {
         let state = std::fs::read_to_string(format!("/proc/{pid}/stat"));
         state.is_ok_and(|state| !state.contains(") Z "))
     };
+
     let mut killed = candidate();
-    let first_command = token(&mut killed).await;
+    let first_command = wait_for_token(&mut killed).await;
     let mut frozen = candidate();
+
     killed.kill().unwrap();
-    let second_command = token(&mut frozen).await;
+    let second_command = wait_for_token(&mut frozen).await;
     assert!(!is_running(first_command), "two holders");
 
     let mut last = candidate();
     frozen.freeze();
-    token(&mut last).await;
+    wait_for_token(&mut last).await;
     assert!(!is_running(second_command), "two holders");
 }

@@ -33,7 +33,7 @@ async fn relayed_url(store: SessionStore) -> (String, Relay) {
 
 /// Runs a command line, checks its exit code, and returns all its output.
 #[track_caller]
-fn expect(code: i32, url: &str, line: &str) -> String {
+fn assert_exit(code: i32, url: &str, line: &str) -> String {
     let output = run(url, &line.split(' ').collect::<Vec<_>>());
     assert!(code != 75 || !output.status.success(), "two holders: {line}");
     assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
@@ -46,7 +46,7 @@ fn assert_contains(text: &str, part: &str) {
 }
 
 fn show(url: &str, name: &str) -> Value {
-    serde_json::from_str(&expect(0, url, &format!("show --json {name}"))).unwrap()
+    serde_json::from_str(&assert_exit(0, url, &format!("show --json {name}"))).unwrap()
 }
 
 /// Starts `run` or `elect` with a command that prints its token, and then runs until its input ends.
@@ -59,23 +59,19 @@ fn start(url: &str, line: &str) -> Process {
     Process::from_command(command).unwrap()
 }
 
-/// Waits until the command has started.
-async fn token(process: &mut Process) -> u64 {
-    process
-        .line_starting_with("started ", TIMEOUT)
-        .await
-        .unwrap()
-        .parse()
-        .unwrap()
+/// Waits until the command has started, and returns the number that it has printed.
+async fn wait_for_token(process: &mut Process) -> u64 {
+    let printed = process.line_starting_with("started ", TIMEOUT).await;
+    printed.unwrap().parse().unwrap()
 }
 
-async fn holding(url: &str, line: &str) -> Process {
+async fn start_holding(url: &str, line: &str) -> Process {
     let mut process = start(url, line);
-    token(&mut process).await;
+    wait_for_token(&mut process).await;
     process
 }
 
-async fn exit_code(mut process: Process) -> Option<i32> {
+async fn wait_for_exit_code(mut process: Process) -> Option<i32> {
     process.wait(TIMEOUT).await.unwrap().code()
 }
 

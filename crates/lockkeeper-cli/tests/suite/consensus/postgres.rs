@@ -10,27 +10,30 @@ async fn a_role_that_may_not_create_works_after_the_printed_sql_and_grants() {
     let server = PostgresServer::start().await;
     server.sql("CREATE ROLE app LOGIN").await;
     let base = server.url().replace("postgres@", "app@");
+
     for (url, name) in [
         (base.clone(), "lockkeeper"),
         (base + "?lockkeeper-schema=order", "order"),
     ] {
         let job = "run job -- true";
         let advice = format!("`lockkeeper schema {name}`");
-        let refusal = expect(1, &url, job);
+        let refusal = assert_exit(1, &url, job);
         assert_contains(&refusal, "permission denied for database");
         assert_contains(&refusal, &advice);
-        assert_contains(&expect(81, &url, "doctor"), "[missing-rights]");
+        assert_contains(&assert_exit(81, &url, "doctor"), "[missing-rights]");
 
-        let statement = expect(0, &url, &format!("schema {name}"));
+        // An administrator creates the schema, and then runs the GRANTs that its first lines suggest.
+        let statement = assert_exit(0, &url, &format!("schema {name}"));
         server.sql(&statement).await;
         let grants = statement.lines().find(|line| line.starts_with("-- GRANT")).unwrap();
-        assert_contains(&expect(1, &url, job), "its first lines list the GRANTs");
+        assert_contains(&assert_exit(1, &url, job), "its first lines list the GRANTs");
         server.sql(&grants[3..]).await;
 
-        let holder = holding(&url, "run job").await;
-        assert_contains(&expect(0, &url, "ls"), &format!("(pid {})", holder.pid()));
-        assert_contains(&expect(0, &url, "unlock --force job"), "freed");
-        expect(0, &url, job);
+        let holder = start_holding(&url, "run job").await;
+        assert_contains(&assert_exit(0, &url, "ls"), &format!("(pid {})", holder.pid()));
+        assert_contains(&assert_exit(0, &url, "unlock --force job"), "freed");
+        assert_exit(0, &url, job);
+
         let report = text(&run(&url, &["doctor"]).stdout);
         for part in ["[missing-rights]", "[no-fence]", "forbidden", "fails"] {
             assert!(!report.contains(part), "{report}");
@@ -43,8 +46,9 @@ async fn a_missing_right_is_the_first_thing_reported() {
     let server = PostgresServer::start().await;
     server.sql("CREATE ROLE app LOGIN").await;
     let url = server.url().replace("postgres@", "app@");
+
     for line in ["run job -- true", "elect job -- true"] {
-        let printed = expect(1, &url, line);
+        let printed = assert_exit(1, &url, line);
         assert_contains(printed.lines().next().unwrap(), "permission denied for database");
     }
 }
@@ -54,7 +58,8 @@ async fn a_password_is_used_but_neither_printed_nor_inherited() {
     let rules = "host all all 127.0.0.1/32 scram-sha-256";
     let server = PostgresServer::builder().access_rules(rules).start().await;
     server.sql("ALTER ROLE postgres PASSWORD 'canary'").await;
-    assert_contains(&expect(1, &server.url(), "ls"), "password");
+    assert_contains(&assert_exit(1, &server.url(), "ls"), "password");
+
     for url in [server.url().replace('@', ":canary@"), server.url() + "?password=canary"] {
         // The command prints the arguments of the guardian and the CLI, and its own environment.
         let script = "cat /proc/$PPID/cmdline /proc/$(cut -d ' ' -f 4 /proc/$PPID/stat)/cmdline; env";
@@ -62,12 +67,15 @@ async fn a_password_is_used_but_neither_printed_nor_inherited() {
             "",
             &["run", "--verbose", "--url", &url, "job", "--", "sh", "-c", script],
         );
+
         let printed = text(&output.stdout) + &text(&output.stderr);
-        assert!(output.status.success() && printed.contains("--verbose"), "{printed}");
+        assert!(output.status.success(), "{printed}");
+        assert!(printed.contains("--verbose"), "{printed}");
+
         let wrong = url.replace("canary", "canary2");
-        let refusals = expect(1, &wrong, "ls") + &expect(1, &wrong, "doctor");
+        let refusals = assert_exit(1, &wrong, "ls") + &assert_exit(1, &wrong, "doctor");
         assert_contains(&refusals, "password authentication failed");
-        let all = printed + &refusals + &expect(81, &url, "doctor --json");
+        let all = printed + &refusals + &assert_exit(81, &url, "doctor --json");
         assert!(!all.contains("canary"), "{all}");
     }
 }
@@ -75,39 +83,45 @@ async fn a_password_is_used_but_neither_printed_nor_inherited() {
 #[test(long, multi_thread)]
 async fn the_doctor_tries_a_lock_and_warns_of_an_asynchronous_standby() {
     let server = PostgresServer::builder().setting("fsync", "on").start().await;
-    assert_contains(&expect(0, &server.url(), "doctor"), "[trials-skipped]");
-    expect(0, &server.url(), "run job -- true");
-    let report: Value = serde_json::from_str(&expect(0, &server.url(), "doctor --json")).unwrap();
+
+    assert_contains(&assert_exit(0, &server.url(), "doctor"), "[trials-skipped]");
+    assert_exit(0, &server.url(), "run job -- true");
+
+    let report: Value = serde_json::from_str(&assert_exit(0, &server.url(), "doctor --json")).unwrap();
     let found = &report["servers"][0];
     assert_eq!(found["guarantee"]["deployment"], "one PostgreSQL server", "{report:#}");
     let trials = found["trials"].as_array().unwrap();
-    let verdicts = Vec::from_iter(trials.iter().map(|trial| &trial["verdict"]));
+    let verdicts: Vec<_> = trials.iter().map(|trial| &trial["verdict"]).collect();
     assert_eq!(verdicts, ["works"; 2], "{report:#}");
+
     let rows = "SELECT name FROM lockkeeper.entry UNION ALL SELECT name FROM lockkeeper.record";
     assert_eq!(server.sql(rows).await, [""; 0]);
 
     let standby = server.start_standby(Replication::Asynchronous).await;
     let url = PostgresServer::url_of(&[standby.address(), server.address()]);
-    assert_contains(&expect(80, &url, "doctor"), "[asynchronous-standby]");
-    expect(0, &url, "run job -- true");
+    assert_contains(&assert_exit(80, &url, "doctor"), "[asynchronous-standby]");
+    assert_exit(0, &url, "run job -- true");
 }
 
 #[test(stores, multi_thread)]
 async fn a_waiter_gets_its_turn_through_a_pooler_which_the_doctor_reports() {
     let url = PgBouncer::shared().await.fresh_url();
     let mut holder = start(&url, "run job");
-    let first = token(&mut holder).await;
+    let first = wait_for_token(&mut holder).await;
+
     let mut waiter = start(&url, "run job");
     let is_waiting = async || show(&url, "job")["waiters"].is_array();
     lockkeeper_testkit::wait_until("the second command waits", TIMEOUT, is_waiting).await;
+
     holder.close_input();
-    assert!(token(&mut waiter).await > first, "the token fell");
+    assert!(wait_for_token(&mut waiter).await > first, "the token fell");
     assert_contains(&text(&run(&url, &["doctor"]).stdout), "[pooler]");
 }
 
 #[test(stores, multi_thread)]
 async fn a_variable_that_names_a_server_is_followed_or_rejected() {
     let url = with_parameters(&PostgresServer::shared().await.fresh_url(), "connect-timeout=20s");
+
     let list = |url: &str, variables: &[(&str, &str)]| {
         let mut program = std::process::Command::new(env!("CARGO_BIN_EXE_lockkeeper"));
         program
@@ -116,6 +130,7 @@ async fn a_variable_that_names_a_server_is_followed_or_rejected() {
             .output()
             .unwrap()
     };
+
     for variable in [
         ("PGSERVICE", "shop"),
         ("PGHOSTADDR", "10.0.0.1"),
@@ -125,6 +140,7 @@ async fn a_variable_that_names_a_server_is_followed_or_rejected() {
         assert_eq!(output.status.code(), Some(64), "{output:?}");
         assert_contains(&text(&output.stderr), variable.0);
     }
+
     let output = list(
         &url.replace("127.0.0.1", ""),
         &[("PGHOST", "db.invalid"), ("PGHOSTADDR", "127.0.0.1")],

@@ -7,11 +7,12 @@ use lockkeeper_testkit::wait_until;
 
 use super::*;
 use crate::console::fixture::{Console, TIMEOUT};
-use crate::console::watching::{next, watching};
+use crate::console::watching::{next_change, start_watch};
 
 #[test(multi_thread, wire = SessionStore::ALL)]
 async fn every_kind_of_lock_excludes_names_its_holder_and_can_be_unlocked(store: SessionStore) {
     let url = fresh_url(store).await;
+
     for (name, first, second) in [
         ("a/b", "--as mutex", "--as fair"),
         ("multi", "other", "another"),
@@ -19,68 +20,80 @@ async fn every_kind_of_lock_excludes_names_its_holder_and_can_be_unlocked(store:
         ("write", "--as write", "--as read"),
         ("permit", "--as permit --permits 1", "--as permit"),
     ] {
-        let mut holder = holding(&url, &format!("run {first} {name}")).await;
+        let mut holder = start_holding(&url, &format!("run {first} {name}")).await;
         let pid = format!("(pid {})", holder.pid());
         let rival = format!("run --wait 0 {second} {name} -- true");
-        assert_contains(&expect(75, &url, &rival), &pid);
-        assert_contains(&expect(0, &url, &format!("ls {name}")), &pid);
-        assert_contains(&expect(0, &url, &format!("unlock --force {name}")), &pid);
-        expect(0, &url, &rival);
+
+        assert_contains(&assert_exit(75, &url, &rival), &pid);
+        assert_contains(&assert_exit(0, &url, &format!("ls {name}")), &pid);
+
+        assert_contains(&assert_exit(0, &url, &format!("unlock --force {name}")), &pid);
+        assert_exit(0, &url, &rival);
+
         holder.close_input();
-        assert_eq!(exit_code(holder).await, Some(79), "{name}");
+        assert_eq!(wait_for_exit_code(holder).await, Some(79), "{name}");
     }
-    assert_contains(&expect(64, &url, "run --layout plain job -- true"), "Redis");
+
+    assert_contains(&assert_exit(64, &url, "run --layout plain job -- true"), "Redis");
 }
 
 #[test(multi_thread, stores = SessionStore::ALL)]
 async fn unlocking_a_writer_spares_the_readers_that_waited(store: SessionStore) {
     let url = fresh_url(store).await;
-    let _writer = holding(&url, "run --as write prices").await;
+    let _writer = start_holding(&url, "run --as write prices").await;
     let mut reader = start(&url, "run --as read prices");
+
     wait_until("the reader waits", TIMEOUT, async || {
         show(&url, "prices")["waiters"].is_array()
     })
     .await;
     let waiter = show(&url, "prices")["waiters"][0]["owner"].take();
-    expect(0, &url, "unlock --force prices");
+
+    assert_exit(0, &url, "unlock --force prices");
     assert_eq!(show(&url, "prices")["holders"][0]["owner"], waiter);
+
     reader.close_input();
-    assert_eq!(exit_code(reader).await, Some(0));
+    assert_eq!(wait_for_exit_code(reader).await, Some(0));
 }
 
 #[test(multi_thread, timed = [Store::Etcd], long = [Store::ZooKeeper.into(), SessionStore::Postgres])]
 async fn a_killed_leader_is_replaced_after_its_lease(store: SessionStore) {
     let url = fresh_url(store).await;
-    let mut lasting = holding(&url, "run --lease 10m lasting").await;
+
+    // A killed holder with a long lease, for comparison.
+    let mut lasting = start_holding(&url, "run --lease 10m lasting").await;
     lasting.kill().unwrap();
+
     let mut leader = start(&url, "elect --lease 4s --candidate first chief");
-    let term = token(&mut leader).await;
+    let term = wait_for_token(&mut leader).await;
+
     let mut standby = start(&url, "elect --once chief");
     wait_until("the standby waits", TIMEOUT, async || {
         show(&url, "chief")["waiters"].is_array()
     })
     .await;
+
     let found = show(&url, "chief");
-    assert!(
-        found["holders"][0]["candidate"] == "first" && found["token"] == term,
-        "{found}"
-    );
+    assert_eq!(found["holders"][0]["candidate"], "first", "{found}");
+    assert_eq!(found["token"], term, "{found}");
 
     leader.kill().unwrap();
     let killed = Instant::now();
-    assert!(token(&mut standby).await > term, "the token fell");
+    assert!(wait_for_token(&mut standby).await > term, "the token fell");
     assert!(killed.elapsed().as_secs() < 20, "the default lease was used");
     assert_eq!(show(&url, "lasting")["state"], "held", "a long lease lasts");
+
     standby.close_input();
-    assert_eq!(exit_code(standby).await, Some(0));
+    assert_eq!(wait_for_exit_code(standby).await, Some(0));
 }
 
 #[test(multi_thread, timed = [SessionStore::Postgres], long = Store::ALL)]
 async fn the_command_is_stopped_when_the_server_goes_silent(store: SessionStore) {
     let (url, relay) = relayed_url(store).await;
-    let holder = holding(&url, "run --lease 3s job").await;
+    let holder = start_holding(&url, "run --lease 3s job").await;
+
     relay.hold();
-    assert_eq!(exit_code(holder).await, Some(79));
+    assert_eq!(wait_for_exit_code(holder).await, Some(79));
 }
 
 #[test(multi_thread, stores = [SessionStore::Postgres], long = Store::ALL)]
@@ -88,19 +101,20 @@ async fn an_orderly_end_leaves_the_mark_but_no_session(store: SessionStore) {
     let SessionStore::Consensus(store) = store else {
         let server = PostgresServer::start().await;
         let sessions = async || server.sql("SELECT id FROM lockkeeper.session").await.len();
-        return ends_orderly(&server.url(), 81, sessions).await;
+        return assert_ends_orderly(&server.url(), 81, sessions).await;
     };
+
     let ensemble = Ensemble::start(store, 1).await;
     let sessions = async || match store {
         // One line is the heading, and one lease is the mark's.
         Store::Etcd => etcdctl(&ensemble, "lease list").lines().count() - 2,
         Store::ZooKeeper => ensemble.ask(0, "dump").await.matches("\n\t0x").count(),
     };
-    ends_orderly(&ensemble.url(), 80, sessions).await;
+    assert_ends_orderly(&ensemble.url(), 80, sessions).await;
 }
 
 /// `verdict` is the doctor's exit code for the test server, which is alone or does not sync.
-async fn ends_orderly(url: &str, verdict: i32, sessions: impl AsyncFn() -> usize) {
+async fn assert_ends_orderly(url: &str, verdict: i32, sessions: impl AsyncFn() -> usize) {
     // A session that is not closed outlasts the test.
     let job = "run --lease 10m --once-per 400d job -- true";
     for line in [
@@ -110,27 +124,27 @@ async fn ends_orderly(url: &str, verdict: i32, sessions: impl AsyncFn() -> usize
         "ls",
         "unlock --force other",
     ] {
-        expect(0, url, line);
+        assert_exit(0, url, line);
     }
-    assert_eq!(expect(0, url, job), "");
-    expect(verdict, url, "doctor");
-    let mut watch = watching(url, &["--json"]);
-    assert_eq!(next(&mut watch).await.1["kind"], "job");
+
+    assert_eq!(assert_exit(0, url, job), "");
+    assert_exit(verdict, url, "doctor");
+
+    let mut watch = start_watch(url, &["--json"]);
+    assert_eq!(next_change(&mut watch).await.1["kind"], "job");
     for process in [watch, Console::at(url, &[], &[]).await.process] {
         process.terminate();
-        assert_eq!(exit_code(process).await, Some(0));
+        assert_eq!(wait_for_exit_code(process).await, Some(0));
     }
 
     // A guard keeps the session of a dropped keeper open.
-    let mutex = Keeper::connect(url)
-        .await
-        .unwrap()
-        .mutex("kept")
-        .lease(lockkeeper::Lease::renewed(std::time::Duration::from_secs(600)));
+    let lease = lockkeeper::Lease::renewed(std::time::Duration::from_secs(600));
+    let mutex = Keeper::connect(url).await.unwrap().mutex("kept").lease(lease);
     let guard = mutex.lock().await.unwrap();
     drop(mutex);
     wait_until("one session is left", TIMEOUT, async || sessions().await == 1).await;
     assert_eq!(show(url, "kept")["state"], "held");
+
     drop(guard);
     wait_until("no session is left", TIMEOUT, async || sessions().await == 0).await;
 }

@@ -1,7 +1,7 @@
 //! Clients that try to exhaust the console's connections, bandwidth and log.
 
 use super::fixture::{Console, JAVA, TIMEOUT, execute};
-use super::unlock::{records, send, unlock_request};
+use super::unlock::{records, send_unlock, unlock_request};
 use lockkeeper_testkit::{RedisServer, wait_until};
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -14,6 +14,7 @@ fn never_reads(authority: &str) -> TcpStream {
     stream
         .set_write_timeout(Some(Duration::from_millis(100)))
         .expect("a timeout");
+
     // The write may time out, because the console stops reading requests.
     let _ = stream.write_all(request.repeat(1_000).as_bytes());
     stream
@@ -26,6 +27,7 @@ fn is_answered(authority: &str) -> bool {
     stream
         .set_read_timeout(Some(Duration::from_secs(2)))
         .expect("a timeout");
+
     let request = format!("GET /api/locks HTTP/1.1\r\nhost: {authority}\r\nconnection: close\r\n\r\n");
     let mut response = String::new();
     stream.write_all(request.as_bytes()).is_ok()
@@ -38,6 +40,7 @@ async fn clients_that_never_read_shut_nobody_out() {
     let server = RedisServer::start();
     let console = Console::start(&server, &[]).await;
     assert!(is_answered(console.authority()));
+
     let _crowd: Vec<_> = (0..140).map(|_| never_reads(console.authority())).collect();
     wait_until("an answer", TIMEOUT, async || is_answered(console.authority())).await;
 }
@@ -49,10 +52,12 @@ async fn requests_of_other_sites_do_not_end_an_open_page() {
     execute(&server, &["HSET", "job", JAVA, "1"]).await;
     let console = Console::start(&server, &[]).await;
     let page = console.open();
+
     for _ in 0..300 {
         console.request("GET", "/", &[("sec-fetch-site", "cross-site")], None);
     }
-    let response = send(&console, &page, &unlock_request(&console, "job").await, |_| {});
+
+    let response = send_unlock(&console, &page, &unlock_request(&console, "job").await);
     assert_eq!(response.status, 200, "{response:?}");
 }
 
@@ -63,23 +68,28 @@ async fn wrong_tokens_do_not_fill_the_log() {
     execute(&server, &["HSET", "job", JAVA, "1"]).await;
     let console = Console::start(&server, &[]).await;
     let page = console.open();
+
     let good = unlock_request(&console, "job").await;
     let mut wrong = good.clone();
     wrong["token"] = "0".repeat(32).into();
     wrong["reason"] = "x".repeat(5_000).into();
+
     std::thread::scope(|scope| {
         for _ in 0..TRIES {
-            scope.spawn(|| assert!([403, 429].contains(&send(&console, &page, &wrong, |_| {}).status)));
+            scope.spawn(|| assert!([403, 429].contains(&send_unlock(&console, &page, &wrong).status)));
         }
     });
+
     let printed = console.errors();
     assert_eq!(printed.lines().count(), 1, "{printed}");
     assert!(
         printed.contains("The token is wrong") || printed.contains("Too many attempts"),
         "{printed}"
     );
+
     // Each line counts the attempts that were not logged before it. Some may overtake the first line.
-    assert_eq!(send(&console, &page, &good, |_| {}).status, 200);
+    assert_eq!(send_unlock(&console, &page, &good).status, 200);
+
     let records = records(&console);
     assert_eq!(records.len(), 2);
     assert_eq!(records[1]["outcome"], "freed");
@@ -95,22 +105,16 @@ async fn huge_strings_are_truncated_before_they_are_sent() {
     for (name, owner) in [("one", &format!("{JAVA}{long}")), ("two", &format!("{JAVA}:{long}"))] {
         execute(&server, &["HSET", name, owner, "1"]).await;
     }
+    let grant = format!("{JAVA}:token");
     execute(
         &server,
-        &[
-            "HSET",
-            "leader",
-            "mode",
-            "election",
-            &format!("{JAVA}:token"),
-            "1 1 1",
-            JAVA,
-            &long,
-        ],
+        &["HSET", "leader", "mode", "election", &grant, "1 1 1", JAVA, &long],
     )
     .await;
+
     let console = Console::start(&server, &[]).await;
-    let response = console.request("GET", "/api/locks", &[], None);
+    let response = console.get("/api/locks");
+
     assert_eq!(response.status, 200);
     assert!(response.body.len() < 10_000, "{} bytes", response.body.len());
 }

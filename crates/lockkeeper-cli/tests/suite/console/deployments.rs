@@ -2,8 +2,8 @@
 
 use super::fixture::{Console, JAVA, TIMEOUT, execute, exists, run};
 use super::listing::listed;
-use super::unlock::{send, unlock_request};
-use super::watching::{next, watching};
+use super::unlock::{send_unlock, unlock_request};
+use super::watching::{next_change, start_watch};
 use lockkeeper::{Error, Keeper, Lease, MutexGuard};
 use lockkeeper_testkit::{Process, RedisCluster, RedisServer, ReplicatedGroup, independent_masters, wait_until};
 use redis::cmd;
@@ -29,13 +29,15 @@ async fn owner(server: &RedisServer, name: &str) -> String {
 }
 
 #[track_caller]
-fn assert_is_reported(lock: &Value, guard: &MutexGuard, owner: &str) {
+fn assert_reported(lock: &Value, guard: &MutexGuard, owner: &str) {
     assert_eq!(lock["kind"], "mutex", "{lock}");
     assert_eq!(lock["state"], "held", "{lock}");
+
     let holders = lock["holders"].as_array().expect("holders");
     assert_eq!(holders.len(), 1, "{lock}");
     assert_eq!(holders[0]["owner"], owner, "{lock}");
     assert_eq!(lock["token"], guard.token().get(), "{lock}");
+
     let left = holders[0]["ttl_ms"].as_u64().expect("a time left");
     let lease = u64::try_from(LEASE.as_millis()).expect("short");
     // The key of a fixed lease lives slightly longer than the lease.
@@ -45,7 +47,7 @@ fn assert_is_reported(lock: &Value, guard: &MutexGuard, owner: &str) {
 /// Skips the output of `watch` until it reports `change` for `name`.
 async fn wait_for_change(watch: &mut Process, change: &str, name: &str) -> Value {
     wait_until(&format!("{change}: {name}"), TIMEOUT, async || {
-        let (what, lock) = next(watch).await;
+        let (what, lock) = next_change(watch).await;
         if what == change && lock["name"] == name {
             Ok(lock)
         } else {
@@ -55,28 +57,31 @@ async fn wait_for_change(watch: &mut Process, change: &str, name: &str) -> Value
     .await
 }
 
-/// Lists, watches and force-unlocks locks at `url`. `at` returns the indices of the servers that store a name.
-async fn is_seen_and_freed(url: &str, at: impl AsyncFn(&str) -> Vec<usize>, servers: &[&RedisServer]) {
+/// Lists, watches and force-unlocks locks at `url`. `stored_on` returns the indices of the servers that store a name.
+async fn assert_seen_and_freed(url: &str, stored_on: impl AsyncFn(&str) -> Vec<usize>, servers: &[&RedisServer]) {
     let keeper = Keeper::connect(url).await.expect("a deployment");
     let names = ["order:1", "order:2", "order:3"];
     let mut guards = Vec::new();
     for name in names {
         guards.push(lock(&keeper, name).await);
     }
+
     let found = listed(url, &["order:*"]);
     assert_eq!(found.keys().collect::<Vec<_>>(), names);
     for (name, guard) in names.iter().zip(&guards) {
-        for place in at(name).await {
+        for place in stored_on(name).await {
             let is_stored = async || exists(servers[place], name).await;
             wait_until("it is stored everywhere", TIMEOUT, is_stored).await;
-            assert_is_reported(&found[*name], guard, &owner(servers[place], name).await);
+            assert_reported(&found[*name], guard, &owner(servers[place], name).await);
         }
     }
 
-    let mut watch = watching(url, &["--json", "order:*"]);
+    // `watch` reports these locks, and another one that comes and goes.
+    let mut watch = start_watch(url, &["--json", "order:*"]);
     for name in names {
         wait_for_change(&mut watch, "added", name).await;
     }
+
     let fourth = lock(&keeper, "order:4").await;
     let mut seen = wait_for_change(&mut watch, "added", "order:4").await;
     // On a quorum, a poll may come before the token is written back to a majority.
@@ -84,30 +89,35 @@ async fn is_seen_and_freed(url: &str, at: impl AsyncFn(&str) -> Vec<usize>, serv
         seen = wait_for_change(&mut watch, "changed", "order:4").await;
     }
     assert_eq!(seen["token"], fourth.token().get());
+
     fourth.unlock().await.expect("held");
     wait_for_change(&mut watch, "removed", "order:4").await;
 
+    // The console frees each of them.
     let console = Console::at(url, &["--pattern", "order:*"], &[]).await;
     let page = console.open();
     for (name, guard) in names.iter().zip(guards) {
         let unlock_request = unlock_request(&console, name).await;
-        let response = send(&console, &page, &unlock_request, |_| {});
+        let response = send_unlock(&console, &page, &unlock_request);
         assert_eq!(response.status, 200, "{response:?}");
         assert_eq!(response.json()["freed"], true, "{response:?}");
-        for place in at(name).await {
+
+        for place in stored_on(name).await {
             // A quorum does not wait for its slowest node.
             let is_freed = async || !exists(servers[place], name).await;
             wait_until("it is freed everywhere", TIMEOUT, is_freed).await;
         }
         wait_for_change(&mut watch, "removed", name).await;
+
         let late = guard.unlock().await;
         assert!(
             matches!(late, Err(Error::Lost { .. })),
             "the holder has lost the lock: {late:?}"
         );
     }
+
     wait_until("the console sees it", TIMEOUT, async || {
-        let view = console.request("GET", "/api/locks", &[], None).json();
+        let view = console.get("/api/locks").json();
         if view["locks"] == Value::Array(Vec::new()) {
             Ok(())
         } else {
@@ -122,19 +132,22 @@ async fn is_seen_and_freed(url: &str, at: impl AsyncFn(&str) -> Vec<usize>, serv
 async fn sentinel_before_and_after_a_failover() {
     let group = ReplicatedGroup::start().await;
     let url = group.url();
-    is_seen_and_freed(&url, async |_| vec![0], &[&group.nodes()[0]]).await;
+    assert_seen_and_freed(&url, async |_| vec![0], &[&group.nodes()[0]]).await;
 
-    let mut watch = watching(&url, &["--json", "order:*"]);
+    let mut watch = start_watch(&url, &["--json", "order:*"]);
     let console = Console::at(&url, &[], &[]).await;
     let page = console.open();
+
     execute(&group.nodes()[0], &["HSET", "order:before", JAVA, "1"]).await;
     wait_for_change(&mut watch, "added", "order:before").await;
+
     let new = group.fail_over().await;
     execute(&group.nodes()[new], &["HSET", "order:after", JAVA, "1"]).await;
     wait_for_change(&mut watch, "added", "order:after").await;
+
     let unlock_request = unlock_request(&console, "order:after").await;
     let response = wait_until("freed on the new master", TIMEOUT, async || {
-        let response = send(&console, &page, &unlock_request, |_| {});
+        let response = send_unlock(&console, &page, &unlock_request);
         if response.status == 200 {
             Ok(response)
         } else {
@@ -142,6 +155,7 @@ async fn sentinel_before_and_after_a_failover() {
         }
     })
     .await;
+
     assert_eq!(response.json()["freed"], true);
     assert!(!exists(&group.nodes()[new], "order:after").await);
     wait_for_change(&mut watch, "removed", "order:after").await;
@@ -152,17 +166,18 @@ async fn sentinel_before_and_after_a_failover() {
 async fn the_masters_of_a_cluster() {
     let cluster = RedisCluster::start(3, false).await;
     let masters: Vec<_> = cluster.nodes().collect();
-    let at = async |name: &str| vec![cluster.first_master_of(cluster.slot(name).await)];
-    is_seen_and_freed(&cluster.url(), at, &masters).await;
+    let stored_on = async |name: &str| vec![cluster.first_master_of(cluster.slot(name).await)];
+    assert_seen_and_freed(&cluster.url(), stored_on, &masters).await;
 }
 
 #[test(stores, multi_thread)]
 async fn a_quorum_whole_and_without_one_of_its_masters() {
     let (masters, url) = independent_masters(3);
     let places: Vec<_> = masters.iter().collect();
-    is_seen_and_freed(&url, async |_| vec![0, 1, 2], &places).await;
+    assert_seen_and_freed(&url, async |_| vec![0, 1, 2], &places).await;
+
     masters[0].kill();
-    is_seen_and_freed(&url, async |_| vec![1, 2], &places).await;
+    assert_seen_and_freed(&url, async |_| vec![1, 2], &places).await;
 }
 
 /// Another client wrote an object that a quorum does not support. The console lists it, and explains why it cannot
@@ -174,11 +189,15 @@ async fn an_object_unsupported_on_a_quorum_is_rejected_with_the_reason() {
         execute(master, &["HSET", "prices", "mode", "read", JAVA, "1"]).await;
         execute(master, &["PEXPIRE", "prices", "600000"]).await;
     }
+
     assert_eq!(listed(&url, &[])["prices"]["kind"], "read-write lock");
+
     let console = Console::at(&url, &[], &[]).await;
     let page = console.open();
     let unlock_request = unlock_request(&console, "prices").await;
-    let response = send(&console, &page, &unlock_request, |_| {});
+
+    let response = send_unlock(&console, &page, &unlock_request);
+
     assert_eq!(response.status, 422, "{response:?}");
     let detail = response.json()["detail"].to_string();
     assert!(detail.contains("is not supported on this deployment: "), "{detail}");

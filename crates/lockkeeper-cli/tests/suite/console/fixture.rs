@@ -49,6 +49,7 @@ pub(crate) async fn write_redisson_objects(server: &RedisServer) {
     let reader = format!("{{prices}}:{JAVA}:rwlock_timeout:1");
     let (seconds, _): (u64, u64) = server.query(&cmd("TIME")).await;
     let in_ten_minutes = ((seconds + 600) * 1_000).to_string();
+
     for words in [
         &["HSET", "order:1", JAVA, "2"][..],
         &["PEXPIRE", "order:1", "600000"],
@@ -106,6 +107,7 @@ pub(crate) async fn holder(server: &RedisServer, options: &[&str], name: &str) -
         .args(options)
         .args([name, "--", "sh", "-c", "echo started; cat"])
         .stderr(Stdio::piped());
+
     let mut process = Process::from_command(command).expect("a process");
     process
         .line_starting_with("started", TIMEOUT)
@@ -135,22 +137,27 @@ impl Console {
     pub(crate) async fn at(url: &str, options: &[&str], variables: &[(&str, &str)]) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         let errors = std::fs::File::create(folder.path().join("errors")).expect("a file");
+
         let mut command = lockkeeper(url);
-        command
-            .arg("console")
-            .args((!options.contains(&"--listen")).then_some("--listen=127.0.0.1:0"))
-            .args((!options.contains(&"--every")).then_some("--every=100ms"))
-            .args(options)
-            .envs(variables.iter().copied())
-            .stderr(errors);
+        command.arg("console");
+        if !options.contains(&"--listen") {
+            command.arg("--listen=127.0.0.1:0");
+        }
+        if !options.contains(&"--every") {
+            command.arg("--every=100ms");
+        }
+        command.args(options).envs(variables.iter().copied()).stderr(errors);
         let mut process = Process::from_command(command).expect("a process");
+
         let url = process.line_starting_with("lockkeeper console on ", TIMEOUT).await;
         let url = url.expect("it serves");
+
         let mut token = String::new();
         if !options.contains(&"--read-only") && variables.iter().all(|(name, _)| *name != "LOCKKEEPER_CONSOLE_TOKEN") {
             let line = process.line_starting_with("force-unlock token: ", TIMEOUT);
             token = line.await.expect("a token");
         }
+
         Self {
             process,
             url,
@@ -174,16 +181,21 @@ impl Console {
         std::fs::read_to_string(self.folder.path().join("errors")).expect("a file")
     }
 
+    pub(crate) fn get(&self, path: &str) -> Response {
+        self.request("GET", path, &[], None)
+    }
+
     pub(crate) fn request(&self, method: &str, path: &str, headers: &[(&str, &str)], body: Option<&str>) -> Response {
         request(self.authority(), method, path, headers, body)
     }
 
     /// Loads the page and its CSRF token, as a browser does.
     pub(crate) fn open(&self) -> Page {
-        let opened = self.request("GET", "/", &[], None);
+        let opened = self.get("/");
         assert_eq!(opened.status, 200, "{opened:?}");
         let session = self.request("GET", "/api/session", &[("sec-fetch-site", "same-origin")], None);
         assert_eq!(session.status, 200, "{session:?}");
+
         Page {
             token: session.json()["page"].as_str().expect("a token").to_owned(),
         }
@@ -221,6 +233,7 @@ pub(crate) fn request(
     let mut stream = begin(authority, method, path, headers, body);
     let mut response = String::new();
     stream.read_to_string(&mut response).expect("an answer");
+
     let (head, body) = response.split_once("\r\n\r\n").expect("a head");
     let status = head
         .split(' ')
@@ -229,6 +242,7 @@ pub(crate) fn request(
         .expect("a status");
     let headers = head.lines().skip(1).filter_map(|line| line.split_once(':'));
     let headers = headers.map(|(name, value)| (name.to_lowercase(), value.trim().to_owned()));
+
     Response {
         status,
         headers: headers.collect(),
@@ -251,11 +265,13 @@ pub(crate) fn begin(
     for (name, value) in headers {
         request.push_str(&format!("{name}: {value}\r\n"));
     }
+
     if let Some(body) = body {
         request.push_str(&format!("content-length: {}\r\n", body.len()));
     }
     request.push_str("\r\n");
     request.push_str(body.unwrap_or_default());
+
     let mut stream = TcpStream::connect(authority).expect("the console is there");
     stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
     stream.write_all(request.as_bytes()).expect("the console listens");

@@ -32,20 +32,23 @@ async fn foreign_strings_are_listed_only_on_request() {
     let _plain = holder(&server, &["--layout", "plain"], "plain").await;
     let job = ["run", "--layout", "plain", "--once-per", "1h", "job", "--", "true"];
     assert!(run(&server.url(), &job).status.success());
-    let names = |words| Vec::from_iter(listed(&server.url(), words).into_keys());
+
+    let names = |words| listed(&server.url(), words).into_keys().collect::<Vec<_>>();
     assert_eq!(names(&["--limit", "3"]), ["hash", "job", "plain"]);
     assert_eq!(names(&[]), ["hash", "job", "plain"]);
     assert_eq!(
         names(&["--foreign"]),
         ["code", "counter", "hash", "job", "pair", "plain", "session"]
     );
+
     for words in [
         &["ls", "--json", "--foreign", "session"][..],
         &["show", "--json", "--foreign", "session"],
         &["unlock", "--force", "--json", "--foreign", "session"],
     ] {
         let printed = text(&run(&server.url(), words).stdout);
-        assert!(printed.contains("held_ms") && !printed.contains(SECRET), "{printed}");
+        assert!(printed.contains("held_ms"), "{printed}");
+        assert!(!printed.contains(SECRET), "{printed}");
     }
 }
 
@@ -54,7 +57,9 @@ async fn unlock_removes_only_what_show_calls_a_lock() {
     let server = server_with_data().await;
     for name in DATA.map(|words| words[1]) {
         let shown = text(&run(&server.url(), &["show", "--json", name]).stdout);
-        assert!(shown.contains(r#""state":"set""#) && !shown.contains(SECRET), "{shown}");
+        assert!(shown.contains(r#""state":"set""#), "{shown}");
+        assert!(!shown.contains(SECRET), "{shown}");
+
         let rejected = run(&server.url(), &["unlock", "--force", name]);
         assert_eq!(rejected.status.code(), Some(1), "{rejected:?}");
         assert!(exists(&server, name).await, "{name}");
@@ -74,5 +79,6 @@ async fn a_hash_of_several_numbers_is_never_unlocked() {
     execute(&server, &["PEXPIRE", "cart", "600000"]).await;
 
     let output = run(&server.url(), &["unlock", "--force", "--foreign", "cart"]);
-    assert!(!output.status.success() && exists(&server, "cart").await, "{output:?}");
+    assert!(!output.status.success(), "{output:?}");
+    assert!(exists(&server, "cart").await, "{output:?}");
 }

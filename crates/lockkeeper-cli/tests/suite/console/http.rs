@@ -9,8 +9,10 @@ async fn every_kind_is_listed_without_full_owner_ids() {
     let server = RedisServer::start();
     write_redisson_objects(&server).await;
     let console = Console::start(&server, &["--foreign"]).await;
-    let response = console.request("GET", "/api/locks", &[], None);
+
+    let response = console.get("/api/locks");
     assert_eq!(response.status, 200, "{response:?}");
+
     let view = response.json();
     let locks = view["locks"].as_array().expect("locks");
     let seen: Vec<_> = locks
@@ -35,58 +37,57 @@ async fn every_kind_is_listed_without_full_owner_ids() {
             ("queue", "fair mutex", true),
         ]
     );
+
     assert_eq!(locks[2]["holders"][0]["owner"], JAVA_SHOWN);
     assert_eq!(locks[5]["waiters"][0]["owner"], "8f0c5b1e…:43");
-    assert!(
-        !response.body.contains(JAVA) && !response.body.contains("0c8a5c2d7e11"),
-        "{response:?}"
-    );
+    assert!(!response.body.contains(JAVA), "{response:?}");
+    assert!(!response.body.contains("0c8a5c2d7e11"), "{response:?}");
     assert!(!response.body.contains("b5d1c9c04c0f11ef"), "{response:?}");
-    let some = console.request("GET", "/api/locks?pattern=order:*", &[], None).json();
+
+    let some = console.get("/api/locks?pattern=order:*").json();
     assert_eq!(some["locks"].as_array().expect("locks").len(), 1);
-    let none = console.request("GET", &format!("/api/locks?pattern={}", "x".repeat(2_000)), &[], None);
+    let none = console.get(&format!("/api/locks?pattern={}", "x".repeat(2_000)));
     assert_eq!(none.status, 400, "{none:?}");
-    assert_eq!(console.request("GET", "/api/unlock", &[], None).status, 405);
-    assert_eq!(console.request("GET", "/assets/../Cargo.toml", &[], None).status, 404);
+
+    assert_eq!(console.get("/api/unlock").status, 405);
+    assert_eq!(console.get("/assets/../Cargo.toml").status, 404);
 }
 
 #[test(wire, multi_thread)]
 async fn changes_are_streamed_and_responses_have_security_headers() {
     let server = RedisServer::start();
     let console = Console::start(&server, &["--pattern", "order:*"]).await;
+
     let stream = begin(console.authority(), "GET", "/api/locks/events", &[], None);
     let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
-    let mut seen = |text: &str| {
-        lines
-            .by_ref()
-            .take(500)
-            .find(|line| line.starts_with("data:") && line.contains(text))
-            .is_some()
+    let mut stream_shows = |text: &str| {
+        let mut next_lines = lines.by_ref().take(500);
+        next_lines.any(|line| line.starts_with("data:") && line.contains(text))
     };
-    assert!(seen("\"locks\":[]"));
+
+    assert!(stream_shows("\"locks\":[]"));
     execute(&server, &["HSET", "order:1", JAVA, "1"]).await;
-    assert!(seen("order:1"));
+    assert!(stream_shows("order:1"));
     execute(&server, &["DEL", "order:1"]).await;
-    assert!(seen("\"locks\":[]"));
+    assert!(stream_shows("\"locks\":[]"));
+
     for path in ["/", "/assets/console.js", "/assets/paper.css", "/api/locks", "/nothing"] {
-        let response = console.request("GET", path, &[], None);
+        let response = console.get(path);
         let policy = &response.headers["content-security-policy"];
         assert!(
             policy.starts_with("default-src 'none'; script-src 'self'; style-src 'self'"),
             "{response:?}"
         );
-        assert!(
-            policy.contains("frame-ancestors 'none'") && !policy.contains("unsafe"),
-            "{policy}"
-        );
+        assert!(policy.contains("frame-ancestors 'none'"), "{policy}");
+        assert!(!policy.contains("unsafe"), "{policy}");
         assert_eq!(response.headers["x-content-type-options"], "nosniff");
         assert_eq!(response.headers["referrer-policy"], "no-referrer");
     }
-    let page = console.request("GET", "/", &[], None).body;
-    assert!(
-        !page.contains("://") && !page.contains(" style=") && !page.contains("<script>"),
-        "no external or inline resources: {page}"
-    );
+
+    let page = console.get("/").body;
+    assert!(!page.contains("://"), "no external or inline resources: {page}");
+    assert!(!page.contains(" style="), "no external or inline resources: {page}");
+    assert!(!page.contains("<script>"), "no external or inline resources: {page}");
 }
 
 /// Cross-site requests and DNS rebinding.
@@ -94,37 +95,34 @@ async fn changes_are_streamed_and_responses_have_security_headers() {
 async fn other_sites_are_rejected() {
     let server = RedisServer::start();
     let console = Console::start(&server, &["--host", "ops.example"]).await;
+
     for host in ["evil.example", "127.0.0.1.evil.example", "10.1.2.3", ""] {
         for path in ["/", "/api/locks", "/assets/console.js"] {
             let response = console.request("GET", path, &[("host", host)], None);
             assert_eq!(response.status, 421, "{host} {response:?}");
         }
     }
+
     for host in ["localhost", "LOCALHOST:1", "[::1]:8377", "ops.example"] {
-        assert_eq!(
-            console.request("GET", "/", &[("host", host)], None).status,
-            200,
-            "{host}"
-        );
+        let response = console.request("GET", "/", &[("host", host)], None);
+        assert_eq!(response.status, 200, "{host}");
     }
+
     let twice = console.request("GET", "/", &[("host", "localhost"), ("host", "evil.example")], None);
     assert!([400, 421].contains(&twice.status), "{twice:?}");
+
     for site in ["cross-site", "same-site"] {
         let headers = [("sec-fetch-site", site)];
         assert_eq!(console.request("GET", "/api/locks", &headers, None).status, 403);
-        assert_eq!(
-            console.request("GET", "/", &headers, None).status,
-            200,
-            "a link leads to the page"
-        );
+        let page = console.request("GET", "/", &headers, None);
+        assert_eq!(page.status, 200, "a link leads to the page");
     }
+
     for origin in ["http://evil.example", "null", "http://localhost:1"] {
-        assert_eq!(
-            console.request("GET", "/api/locks", &[("origin", origin)], None).status,
-            403,
-            "{origin}"
-        );
+        let response = console.request("GET", "/api/locks", &[("origin", origin)], None);
+        assert_eq!(response.status, 403, "{origin}");
     }
+
     for site in ["cross-site", "same-site"] {
         let response = console.request("GET", "/api/session", &[("sec-fetch-site", site)], None);
         assert_eq!(response.status, 403, "only the console's own page gets the token");
@@ -136,8 +134,9 @@ async fn the_password_protects_every_path() {
     let server = RedisServer::start();
     let password = [("LOCKKEEPER_CONSOLE_PASSWORD", "canary-bird-7")];
     let console = Console::with_environment(&server, &[], &password).await;
+
     for path in ["/", "/assets/console.js", "/api/locks", "/api/session", "/metrics"] {
-        let response = console.request("GET", path, &[], None);
+        let response = console.get(path);
         assert_eq!(response.status, 401, "{response:?}");
         assert!(
             response.headers["www-authenticate"].starts_with("Basic "),
@@ -145,16 +144,19 @@ async fn the_password_protects_every_path() {
         );
         assert!(!response.headers.contains_key("set-cookie"), "{response:?}");
     }
+
     // "anybody:canary-bird-8", and "anybody:canary-bird-7".
     let wrong = [("authorization", "Basic YW55Ym9keTpjYW5hcnktYmlyZC04")];
     assert_eq!(console.request("GET", "/", &wrong, None).status, 401);
     let right = [("authorization", "Basic YW55Ym9keTpjYW5hcnktYmlyZC03")];
     assert_eq!(console.request("GET", "/", &right, None).status, 200);
+
     lockkeeper_testkit::wait_until("the throttle hides that a guess is right", TIMEOUT, async || {
         let _guesses = [(); 5].map(|()| begin(console.authority(), "GET", "/", &wrong, None));
         console.request("GET", "/", &right, None).status == 429
     })
     .await;
+
     assert!(!console.errors().contains("canary"));
 }
 
@@ -162,7 +164,8 @@ async fn the_password_protects_every_path() {
 #[test]
 fn a_public_address_requires_a_password_and_tls() {
     let nowhere = "redis://127.0.0.1:1";
-    let started = |words: &[&str], password: Option<&str>| {
+
+    let run_console = |words: &[&str], password: Option<&str>| {
         let mut command = super::fixture::lockkeeper(nowhere);
         command.stdin(std::process::Stdio::null()).arg("console").args(words);
         command.env("LOCKKEEPER_CONSOLE_TOKEN", "short");
@@ -172,28 +175,39 @@ fn a_public_address_requires_a_password_and_tls() {
         let output = command.output().expect("the CLI");
         (output.status.code(), text(&output.stderr))
     };
+
     for address in ["0.0.0.0:8377", "192.0.2.7:8377", "[::]:8377"] {
-        let (code, printed) = started(&["--listen", address], None);
-        assert!(code == Some(64) && printed.contains("needs a password"), "{printed}");
-        let (code, printed) = started(&["--listen", address, "--insecure-plain-http"], None);
-        assert!(code == Some(64) && printed.contains("needs a password"), "{printed}");
-        let (code, printed) = started(&["--listen", address], Some("canary-bird-7"));
-        assert!(
-            code == Some(64) && printed.contains("needs TLS") && !printed.contains("canary"),
-            "{printed}"
-        );
-        let (code, printed) = started(&["--listen", address, "--insecure-plain-http"], Some("canary-bird-7"));
-        assert!(code == Some(64) && printed.contains("TOKEN is shorter"), "{printed}");
+        let (code, printed) = run_console(&["--listen", address], None);
+        assert_eq!(code, Some(64), "{printed}");
+        assert!(printed.contains("needs a password"), "{printed}");
+
+        let (code, printed) = run_console(&["--listen", address, "--insecure-plain-http"], None);
+        assert_eq!(code, Some(64), "{printed}");
+        assert!(printed.contains("needs a password"), "{printed}");
+
+        let (code, printed) = run_console(&["--listen", address], Some("canary-bird-7"));
+        assert_eq!(code, Some(64), "{printed}");
+        assert!(printed.contains("needs TLS"), "{printed}");
+        assert!(!printed.contains("canary"), "{printed}");
+
+        let (code, printed) = run_console(&["--listen", address, "--insecure-plain-http"], Some("canary-bird-7"));
+        assert_eq!(code, Some(64), "{printed}");
+        assert!(printed.contains("TOKEN is shorter"), "{printed}");
     }
+
     for address in ["127.0.0.1:0", "[::1]:0"] {
-        assert!(started(&["--listen", address], None).1.contains("TOKEN is shorter"));
+        let (_, printed) = run_console(&["--listen", address], None);
+        assert!(printed.contains("TOKEN is shorter"));
     }
-    assert_eq!(started(&["--console-password-file", "/nowhere"], None).0, Some(64));
+
+    let (code, _) = run_console(&["--console-password-file", "/nowhere"], None);
+    assert_eq!(code, Some(64));
 }
 
 #[test(wire)]
 fn short_secrets_and_missing_files_are_rejected() {
     let server = RedisServer::start();
+
     for variable in ["LOCKKEEPER_CONSOLE_PASSWORD", "LOCKKEEPER_CONSOLE_TOKEN"] {
         let mut command = super::fixture::lockkeeper(&server.url());
         command
@@ -203,42 +217,31 @@ fn short_secrets_and_missing_files_are_rejected() {
         assert_eq!(output.status.code(), Some(64), "{output:?}");
         assert!(!text(&output.stderr).contains("canary"), "{output:?}");
     }
-    let none = [
-        "console",
-        "--listen",
-        "127.0.0.1:0",
-        "--tls-cert",
-        "/nowhere",
-        "--tls-key",
-        "/nowhere",
+
+    let missing_files: [&[&str]; 2] = [
+        &["--tls-cert", "/nowhere", "--tls-key", "/nowhere"],
+        &["--console-password-file", "/nowhere"],
     ];
-    let output = run(&server.url(), &none);
-    assert_eq!(output.status.code(), Some(64), "{output:?}");
-    let output = run(
-        &server.url(),
-        &[
-            "console",
-            "--listen",
-            "127.0.0.1:0",
-            "--console-password-file",
-            "/nowhere",
-        ],
-    );
-    assert_eq!(output.status.code(), Some(64), "{output:?}");
+    for options in missing_files {
+        let output = run(
+            &server.url(),
+            &[&["console", "--listen", "127.0.0.1:0"], options].concat(),
+        );
+        assert_eq!(output.status.code(), Some(64), "{output:?}");
+    }
 }
 
 #[test(wire, multi_thread)]
 async fn it_ends_with_an_open_page() {
     let server = RedisServer::start();
     let mut console = Console::start(&server, &[]).await;
+
     let open = begin(console.authority(), "GET", "/api/locks/events", &[], None);
     let mut lines = BufReader::new(open).lines().map_while(Result::ok);
     assert!(lines.any(|line| line.starts_with("data:")));
+
     console.process.terminate();
     assert_eq!(console.process.wait(TIMEOUT).await.expect("it ends").code(), Some(0));
-    assert_eq!(
-        lines.filter(|line| line.starts_with("data:")).take(1_000).count() / 1_000,
-        0,
-        "the stream ends"
-    );
+    let later_events = lines.filter(|line| line.starts_with("data:")).take(1_000).count();
+    assert!(later_events < 1_000, "the stream ends");
 }

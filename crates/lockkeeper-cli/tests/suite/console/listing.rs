@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 pub(crate) fn listed(url: &str, words: &[&str]) -> BTreeMap<String, Value> {
     let output = run(url, &[&["ls", "--json"], words].concat());
     assert_eq!(output.status.code(), Some(0), "{output:?}");
+
     let lines = text(&output.stdout);
     let objects = lines
         .lines()
@@ -22,12 +23,16 @@ pub(crate) fn listed(url: &str, words: &[&str]) -> BTreeMap<String, Value> {
 async fn a_holder_is_named_before_and_after_its_crash() {
     let server = RedisServer::start();
     let mut process = holder(&server, &["--lease", "10m"], "job").await;
+
     let first = || listed(&server.url(), &[])["job"]["holders"][0].clone();
     let alive = first();
     let pid = process.pid();
-    assert!(alive["process"]["pid"] == pid && alive["connected"] == true, "{alive}");
+    assert_eq!(alive["process"]["pid"], pid, "{alive}");
+    assert_eq!(alive["connected"], true, "{alive}");
+
     process.kill().expect("it runs");
     wait_until("it is not connected", TIMEOUT, async || first()["connected"] == false).await;
+
     let name = format!("(pid {pid}) for ");
     let hash = alive["owner_hash"].as_str().expect("text");
     for words in [&["ls"][..], &["show", "job"], &["unlock", "--force", "job"]] {
@@ -42,17 +47,21 @@ async fn a_holder_is_named_before_and_after_its_crash() {
 async fn a_waiter_is_named() {
     let server = RedisServer::start();
     let _holder = holder(&server, &[], "job").await;
+
     let url = format!("{}?client-name=orders", server.url());
     let mutex = Keeper::connect(&url).await.expect("a server").mutex("job");
     let waiting = tokio::spawn(async move { mutex.lock().await });
+
     wait_until("it waits", TIMEOUT, async || {
         listed(&server.url(), &[])["job"]["waiters"][0]["process"]["program"] == "orders"
     })
     .await;
+
     let pid = format!("(pid {})", std::process::id());
     for (words, start) in [(&["ls"][..], " orders on "), (&["show", "job"], "waiter  orders on ")] {
         let printed = text(&run(&server.url(), words).stdout);
-        assert!(printed.contains(start) && printed.contains(&pid), "{printed}");
+        assert!(printed.contains(start), "{printed}");
+        assert!(printed.contains(&pid), "{printed}");
     }
     waiting.abort();
 }
@@ -62,6 +71,7 @@ async fn redisson_objects_are_listed_with_their_kind() {
     let started = std::time::Instant::now();
     let server = RedisServer::start();
     write_redisson_objects(&server).await;
+
     let found = listed(&server.url(), &["--foreign"]);
     let kinds: Vec<_> = found
         .iter()
@@ -78,12 +88,14 @@ async fn redisson_objects_are_listed_with_their_kind() {
             ("queue", "fair mutex"),
         ]
     );
+
     let lock = &found["order:1"];
     assert_eq!(lock["holders"][0]["owner"], JAVA);
     assert_eq!(lock["holders"][0]["holds"], 2);
     assert_eq!(lock["token"], 7);
     assert_eq!(found["hand-written"]["layout"], "plain");
     assert_eq!(found["prices"]["holders"][0]["mode"], "read");
+
     let waiters = found["queue"]["waiters"].as_array().expect("waiters");
     let owners: Vec<_> = waiters
         .iter()
@@ -93,6 +105,7 @@ async fn redisson_objects_are_listed_with_their_kind() {
         owners,
         [&*JAVA.replace(":42", ":43"), "9d0c5b1e-21a4-4be0-9cf1-0c8a5c2d7e11:7"]
     );
+
     assert_eq!(listed(&server.url(), &["order:*"]).len(), 1);
     assert_eq!(listed(&server.url(), &["--limit", "2"]).len(), 2);
     assert!(listed(&server.url(), &["nobody:*"]).is_empty());
@@ -101,6 +114,7 @@ async fn redisson_objects_are_listed_with_their_kind() {
     for part in [JAVA_SHOWN, "(2 holds)", "8f0c5b1e…:43", "1 acquired", "5 in total"] {
         assert!(table.contains(part), "{part} in {table}");
     }
+
     // untimed: the range grows with the elapsed time
     let mut seconds_left = 600 - started.elapsed().as_secs()..=600;
     assert!(
@@ -108,6 +122,7 @@ async fn redisson_objects_are_listed_with_their_kind() {
         "{table}"
     );
     assert!(!table.contains(JAVA), "the table shows no full owner id: {table}");
+
     assert!(text(&run(&server.url(), &["ls", "--limit", "2"]).stdout).contains("there are more (--limit)"));
     assert_eq!(run("redis://127.0.0.1:1", &["ls"]).status.code(), Some(69));
     assert_eq!(run(&server.url(), &["ls", ""]).status.code(), Some(64));
@@ -118,26 +133,21 @@ async fn a_name_cannot_draw_on_the_terminal() {
     let server = RedisServer::start();
     execute(&server, &["HSET", "a\u{1b}[2J\nb", JAVA, "1"]).await;
     let table = text(&run(&server.url(), &["ls"]).stdout);
-    assert!(
-        table.contains("a\\u{1b}[2J\\nb") && !table.contains('\u{1b}'),
-        "{table}"
-    );
+    assert!(table.contains("a\\u{1b}[2J\\nb"), "{table}");
+    assert!(!table.contains('\u{1b}'), "{table}");
 }
 
 #[test(stores, multi_thread)]
 async fn every_master_of_a_cluster_is_listed() {
     let cluster = RedisCluster::start(3, false).await;
     let keeper = Keeper::connect(&cluster.url()).await.expect("a cluster");
+
     let mut guards = Vec::new();
     for number in 0..20 {
-        guards.push(
-            keeper
-                .mutex(format!("order:{number}"))
-                .lock()
-                .await
-                .expect("it is free"),
-        );
+        let mutex = keeper.mutex(format!("order:{number}"));
+        guards.push(mutex.lock().await.expect("it is free"));
     }
+
     assert_eq!(listed(&cluster.url(), &["order:*"]).len(), 20);
     drop(guards);
 }
@@ -146,6 +156,7 @@ async fn every_master_of_a_cluster_is_listed() {
 fn a_holder_is_named_by_its_command_without_the_arguments() {
     let server = RedisServer::start();
     let show = format!("{} show --json job", env!("CARGO_BIN_EXE_lockkeeper"));
+
     for (query, words, expected) in [
         ("", &["--", "/usr/bin/env", "sh", "-c", &show][..], "env"),
         ("", &["--shell", "--", &format!("nice {show}")], "nice"),
@@ -164,12 +175,15 @@ fn a_holder_is_named_by_its_command_without_the_arguments() {
 async fn watch_fits_80_columns() {
     let server = RedisServer::start();
     let _holder = holder(&server, &[], "nightly:report").await;
+
     let mut command = super::fixture::lockkeeper(&server.url());
     command.arg("watch").stderr(std::process::Stdio::piped());
     let mut watch = lockkeeper_testkit::Process::from_command(command).expect("the CLI");
+
     for (start, part) in [("name", "waiters"), ("nightly:report", "mutex held  sh on")] {
         let line = start.to_owned() + &watch.line_starting_with(start, TIMEOUT).await.expect("a line");
-        assert!(line.chars().count() <= 80 && line.contains(part), "{line}");
+        assert!(line.chars().count() <= 80, "{line}");
+        assert!(line.contains(part), "{line}");
     }
 }
 

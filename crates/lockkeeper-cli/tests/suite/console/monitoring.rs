@@ -18,12 +18,15 @@ async fn probes_need_no_password_and_follow_the_server() {
     let password = [("LOCKKEEPER_CONSOLE_PASSWORD", "canary-bird-7")];
     server.kill();
     let console = Console::with_environment(&server, &[], &password).await;
+
     let status = |path| console.request("GET", path, &[("host", "pod.example")], None).status;
     assert_eq!(status("/metrics"), 421);
     assert_eq!(status("/health"), 503);
     assert_eq!(status("/health/live"), 200);
+
     server.restart_empty();
     wait_until("the probe succeeds", TIMEOUT, async || status("/health") == 200).await;
+
     server.freeze();
     wait_until("the probe fails", TIMEOUT, async || status("/health") == 503).await;
     server.thaw();
@@ -34,16 +37,20 @@ async fn probes_need_no_password_and_follow_the_server() {
 async fn metrics_are_totals_per_pattern_and_scrapes_share_a_scan() {
     let server = RedisServer::start();
     write_redisson_objects(&server).await;
+
     let before_grant = Instant::now();
     let _holder = holder(&server, &[], "order:2").await;
     let after_grant = Instant::now();
+
     let proxy = Proxy::start(server.address());
     let patterns = ["*", "order:*", "queue", "\\\"", "queue"].map(|pattern| ["--metrics-pattern", pattern]);
     let options = [patterns.as_flattened(), &["--limit", "3", "--every", "1h"]].concat();
     let console = Console::at(&proxy.url(), &options, &[]).await;
+
     // untimed: the range grows with the elapsed time
     let least = after_grant.elapsed().as_secs_f64();
-    let text = console.request("GET", "/metrics", &[], None).body;
+    let text = console.get("/metrics").body;
+
     for (name, pattern, expected) in [
         ("scan_success", "*", 1.0),
         ("scan_truncated", "*", 1.0),
@@ -54,16 +61,19 @@ async fn metrics_are_totals_per_pattern_and_scrapes_share_a_scan() {
     ] {
         assert_eq!(gauge(&text, name, pattern), Some(expected), "{name}: {text}");
     }
+
     let age = gauge(&text, "oldest_hold_seconds", "order:*").expect("an age");
     // untimed: the range grows with the elapsed time
     let most = before_grant.elapsed().as_secs_f64();
     assert!((least - 0.005..most + 0.005).contains(&age), "{text}");
 
+    // A second scrape sends no request, and cannot add a pattern.
     let scans = proxy.requests_of("SCAN") + proxy.requests_of("EVALSHA");
-    let again = console.request("GET", "/metrics?pattern=other", &[], None).body;
+    let again = console.get("/metrics?pattern=other").body;
     assert_eq!(again.matches("{pattern=").count(), 6 * 4, "{again}");
     assert_eq!(proxy.requests_of("SCAN") + proxy.requests_of("EVALSHA"), scans);
 
+    // The README describes each metric in the same words.
     let readme = include_str!("../../../README.md");
     for line in text.lines().filter_map(|line| line.strip_prefix("# HELP ")) {
         let row = format!("| `{} |", line.replacen(' ', "` | ", 1));
@@ -77,11 +87,13 @@ async fn a_failed_scan_does_not_look_like_a_server_without_locks() {
         .user("app", "on >secret ~app:* &* +@all -scan")
         .start();
     let console = Console::at(&format!("redis://app:secret@{}", server.address()), &[], &[]).await;
-    let text = console.request("GET", "/metrics", &[], None).body;
+
+    let text = console.get("/metrics").body;
     assert_eq!(gauge(&text, "scan_success", "*"), Some(0.0), "{text}");
     assert_eq!(text.matches("{pattern=").count(), 1, "{text}");
+
     wait_until("the probe succeeds for a restricted user", TIMEOUT, async || {
-        console.request("GET", "/health", &[], None).status == 200
+        console.get("/health").status == 200
     })
     .await;
 }
@@ -95,8 +107,10 @@ async fn metrics_have_the_marks_of_the_named_jobs() {
         let job = keeper.job(name).once_per(hour).due(UNIX_EPOCH + 2 * hour);
         job.run(async |_| Ok::<_, Error>(())).await.unwrap();
     }
+
     let console = Console::at(&server.url(), &["--metrics-job=report", "--metrics-job=new"], &[]).await;
-    let text = console.request("GET", "/metrics", &[], None).body;
-    let marks = Vec::from_iter(text.lines().filter(|line| line.starts_with("lockkeeper_job")));
+    let text = console.get("/metrics").body;
+
+    let marks: Vec<_> = text.lines().filter(|line| line.starts_with("lockkeeper_job")).collect();
     assert_eq!(marks, [r#"lockkeeper_job_mark_timestamp_seconds{name="report"} 7200"#]);
 }

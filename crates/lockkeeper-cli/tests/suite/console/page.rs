@@ -11,7 +11,7 @@ pub(super) const DESK: Window = Window {
     dark: false,
 };
 
-async fn opened(window: Window, url: &str) -> Option<Browser> {
+async fn open_browser(window: Window, url: &str) -> Option<Browser> {
     let browser = Browser::open(window).await?;
     visit(&browser, url).await;
     Some(browser)
@@ -31,7 +31,7 @@ pub(super) fn row(name: &str) -> String {
     format!("tbody[data-name=\"{escaped}\"]")
 }
 
-pub(super) async fn shows(browser: &Browser, selector: &str, text: &str) {
+pub(super) async fn wait_for_text(browser: &Browser, selector: &str, text: &str) {
     wait_until(&format!("{selector} shows {text}"), TIMEOUT, async || {
         let seen = browser.text(selector).await;
         if seen.contains(text) { Ok(()) } else { Err(seen) }
@@ -39,7 +39,7 @@ pub(super) async fn shows(browser: &Browser, selector: &str, text: &str) {
     .await;
 }
 
-async fn is_gone(browser: &Browser, selector: &str) {
+async fn wait_until_gone(browser: &Browser, selector: &str) {
     let script = format!("return document.querySelectorAll({}).length", json!(selector));
     wait_until(&format!("{selector} is gone"), TIMEOUT, async || {
         browser.run(&script).await == 0
@@ -47,45 +47,53 @@ async fn is_gone(browser: &Browser, selector: &str) {
     .await;
 }
 
+async fn is_dialog_open(browser: &Browser) -> bool {
+    let open = browser.run("return document.querySelector('#dialog').open").await;
+    open.as_bool().expect("a bool")
+}
+
 #[test(long, multi_thread)]
 async fn locks_are_seen_as_they_change_and_markup_is_text() {
     let server = RedisServer::start();
     write_redisson_objects(&server).await;
     let console = Console::start(&server, &["--foreign"]).await;
-    let Some(browser) = opened(DESK, &console.url).await else {
+    let Some(browser) = open_browser(DESK, &console.url).await else {
         return;
     };
-    shows(&browser, "#count", "6 in total, 6 held").await;
-    shows(&browser, &row("order:1"), JAVA_SHOWN).await;
+
+    wait_for_text(&browser, "#count", "6 in total, 6 held").await;
+    wait_for_text(&browser, &row("order:1"), JAVA_SHOWN).await;
+
     for name in ["order:1", "queue"] {
         browser.click(&format!("{} .expand", row(name))).await;
     }
     for text in ["2 holds", "token\n7", "left", "connection unknown"] {
-        shows(&browser, &row("order:1"), text).await;
+        wait_for_text(&browser, &row("order:1"), text).await;
     }
+
     let order = browser
         .run("return [...document.querySelectorAll('[data-name=queue] .waiters li')].map((one) => one.textContent)");
     assert_eq!(order.await, json!(["8f0c5b1e…:43", "9d0c5b1e…:7"]));
-    shows(&browser, &row("prices"), "reading").await;
-    shows(&browser, &row("permits"), "semaphore").await;
+
+    wait_for_text(&browser, &row("prices"), "reading").await;
+    wait_for_text(&browser, &row("permits"), "semaphore").await;
 
     // Markup in a name is shown as text and is not executed.
-    shows(&browser, &row(MARKUP), MARKUP).await;
+    wait_for_text(&browser, &row(MARKUP), MARKUP).await;
     assert_eq!(browser.run("return document.title").await, "Lockkeeper console");
-    assert_eq!(
-        browser
-            .run("return document.querySelectorAll('#locks img, #locks b').length")
-            .await,
-        0
-    );
+    let injected = browser
+        .run("return document.querySelectorAll('#locks img, #locks b').length")
+        .await;
+    assert_eq!(injected, 0);
+
     browser.click(&format!("{} .unlock", row(MARKUP))).await;
     assert_eq!(browser.text("#unlock-name").await, MARKUP);
     browser.click("#unlock-cancel").await;
 
     execute(&server, &["HSET", "order:2", JAVA, "1"]).await;
-    shows(&browser, &row("order:2"), "no expiry").await;
+    wait_for_text(&browser, &row("order:2"), "no expiry").await;
     execute(&server, &["DEL", "order:2"]).await;
-    is_gone(&browser, &row("order:2")).await;
+    wait_until_gone(&browser, &row("order:2")).await;
 
     let _older = holder(&server, &[], "z-older").await;
     let _newer = holder(&server, &[], "z-newer").await;
@@ -95,23 +103,26 @@ async fn locks_are_seen_as_they_change_and_markup_is_text() {
         ("name", [MARKUP, "hand-written"]),
     ] {
         browser.click(&format!("thead [value={order}]")).await;
-        shows(&browser, "tbody:nth-of-type(1) th", first[0]).await;
-        shows(&browser, "tbody:nth-of-type(2) th", first[1]).await;
+        wait_for_text(&browser, "tbody:nth-of-type(1) th", first[0]).await;
+        wait_for_text(&browser, "tbody:nth-of-type(2) th", first[1]).await;
     }
 
     browser.fill("#pattern", "order:*").await;
     browser.click("#filter button").await;
-    shows(&browser, "#count", "1 in total, 1 held").await;
+    wait_for_text(&browser, "#count", "1 in total, 1 held").await;
+
     let _bracketed = holder(&server, &[], "cart[7]:items").await;
     for (part, name) in [("newe", "z-newer"), ("t[7]", "cart[7]:items")] {
         browser.fill("#pattern", part).await;
         browser.click("#filter button").await;
-        shows(&browser, "tbody:nth-of-type(1) th", name).await;
-        shows(&browser, "#count", "1 in total, 1 held").await;
+        wait_for_text(&browser, "tbody:nth-of-type(1) th", name).await;
+        wait_for_text(&browser, "#count", "1 in total, 1 held").await;
     }
+
     browser.fill("#pattern", "nobody:*").await;
     browser.click("#filter button").await;
-    shows(&browser, "#empty", "Nothing matches").await;
+    wait_for_text(&browser, "#empty", "Nothing matches").await;
+
     browser.assert_fits().await;
     assert_eq!(browser.complaints().await, Vec::<String>::new());
 }
@@ -121,38 +132,36 @@ async fn a_lock_of_another_process_is_freed_by_force() {
     let server = RedisServer::start();
     let mut victim = holder(&server, &["--lease", "3s"], "nightly-report").await;
     let console = Console::start(&server, &[]).await;
-    let Some(browser) = opened(DESK, &console.url).await else {
+    let Some(browser) = open_browser(DESK, &console.url).await else {
         return;
     };
+
     let button = format!("{} .unlock", row("nightly-report"));
-    shows(&browser, &button, "Unlock").await;
+    wait_for_text(&browser, &button, "Unlock").await;
     browser.click(&button).await;
-    shows(
+    wait_for_text(
         &browser,
         "#unlock-holders",
         &format!("(pid {}): connected", victim.pid()),
     )
     .await;
+
     browser.click("#unlock-go").await;
-    assert_eq!(
-        browser.run("return document.querySelector('#dialog').open").await,
-        true,
-        "a reason is required"
-    );
+    assert!(is_dialog_open(&browser).await, "a reason is required");
+
     browser.fill("#reason", "its machine is gone").await;
     browser.fill("#token", "a wrong token").await;
     browser.click("#confirmed").await;
     browser.click("#unlock-go").await;
-    shows(&browser, "#unlock-error", "The token is wrong").await;
-    assert!(victim.is_running() && exists(&server, "nightly-report").await);
+    wait_for_text(&browser, "#unlock-error", "The token is wrong").await;
+    assert!(victim.is_running());
+    assert!(exists(&server, "nightly-report").await);
 
     browser.fill("#token", &console.token).await;
     browser.click("#unlock-go").await;
-    is_gone(&browser, &row("nightly-report")).await;
-    assert_eq!(
-        browser.run("return document.querySelector('#dialog').open").await,
-        false
-    );
+    wait_until_gone(&browser, &row("nightly-report")).await;
+    assert!(!is_dialog_open(&browser).await);
+
     let ended = victim.wait(TIMEOUT).await.expect("the holder notices the loss");
     assert_eq!(ended.code(), Some(79));
     assert!(
@@ -160,9 +169,11 @@ async fn a_lock_of_another_process_is_freed_by_force() {
         "{}",
         console.errors()
     );
+
     // The browser logged only the refusal of the wrong token.
     let complaints = browser.complaints().await;
-    assert!(complaints.len() == 1 && complaints[0].contains("403"), "{complaints:?}");
+    assert_eq!(complaints.len(), 1, "{complaints:?}");
+    assert!(complaints[0].contains("403"), "{complaints:?}");
 }
 
 #[test(long, multi_thread)]
@@ -170,25 +181,29 @@ async fn an_unreachable_server_is_not_shown_as_empty() {
     let server = RedisServer::builder().append_only().start();
     execute(&server, &["HSET", "order:1", JAVA, "1"]).await;
     let console = Console::start(&server, &[]).await;
-    let Some(browser) = opened(DESK, &console.url).await else {
+    let Some(browser) = open_browser(DESK, &console.url).await else {
         return;
     };
-    shows(&browser, "#count", "1 in total, 1 held").await;
+
+    wait_for_text(&browser, "#count", "1 in total, 1 held").await;
+
     server.kill();
     // The last known locks stay visible and are marked as stale.
-    shows(&browser, "#error", "could not be reached").await;
-    shows(&browser, "#count", "1 in total, 1 held, when they were last seen").await;
-    shows(&browser, &row("order:1"), JAVA_SHOWN).await;
+    wait_for_text(&browser, "#error", "could not be reached").await;
+    wait_for_text(&browser, "#count", "1 in total, 1 held, when they were last seen").await;
+    wait_for_text(&browser, &row("order:1"), JAVA_SHOWN).await;
+
     // For a new pattern the state is unknown, which must not look like an empty list.
     browser.fill("#pattern", "order:*").await;
     browser.click("#filter button").await;
-    shows(&browser, "#count", "Unknown").await;
+    wait_for_text(&browser, "#count", "Unknown").await;
     assert_eq!(
         browser.run("return document.querySelector('#empty').hidden").await,
         true
     );
+
     server.restart();
-    shows(&browser, "#count", "1 in total, 1 held").await;
+    wait_for_text(&browser, "#count", "1 in total, 1 held").await;
     wait_until("the error is gone", TIMEOUT, async || {
         browser.text("#error").await.is_empty()
     })
@@ -199,15 +214,15 @@ async fn an_unreachable_server_is_not_shown_as_empty() {
 async fn a_frozen_server_is_not_shown_as_live() {
     let server = RedisServer::start();
     let console = Console::start(&server, &[]).await;
-    let Some(browser) = opened(DESK, &console.url).await else {
+    let Some(browser) = open_browser(DESK, &console.url).await else {
         return;
     };
 
     server.freeze();
-    shows(&browser, "#count", "when they were last seen").await;
+    wait_for_text(&browser, "#count", "when they were last seen").await;
     assert_eq!(browser.text("#link").await, "stale");
     server.thaw();
-    shows(&browser, "#link", "live").await;
+    wait_for_text(&browser, "#link", "live").await;
 }
 
 #[test(long, multi_thread)]
@@ -216,36 +231,36 @@ async fn an_open_page_follows_a_restart_with_another_server() {
     execute(&old, &["HSET", "old", JAVA, "1"]).await;
     execute(&new, &["HSET", "new", JAVA, "1"]).await;
     let mut console = Console::start(&old, &[]).await;
-    let Some(browser) = opened(DESK, &console.url).await else {
+    let Some(browser) = open_browser(DESK, &console.url).await else {
         return;
     };
     browser.click(&format!("{} .unlock", row("old"))).await;
 
     console.process.kill().expect("it runs");
-    shows(&browser, "#link", "not connected").await;
+    wait_for_text(&browser, "#link", "not connected").await;
     let stale = browser.run("return document.body.dataset.stale").await;
 
     let _restarted = Console::start(&new, &["--listen", console.authority(), "--read-only"]).await;
-    shows(&browser, &row("new"), JAVA_SHOWN).await;
+    wait_for_text(&browser, &row("new"), JAVA_SHOWN).await;
     let shown = browser.text("#server").await;
     assert!(shown.contains(&new.address().to_string()), "{shown}");
     assert_eq!(browser.text("#mode").await, "read only");
-    assert_eq!(
-        browser.run("return document.querySelector('#dialog').open").await,
-        false
-    );
+    assert!(!is_dialog_open(&browser).await);
     assert_eq!(stale, "yes");
 }
 
 #[test(long, multi_thread)]
 async fn ten_thousand_locks_are_sorted_filtered_and_paged() {
     let server = RedisServer::start();
+
     let fill = "for n = 10000, 19999 do redis.call('HSET', 'order:' .. n, ARGV[1], 1) end";
     execute(&server, &["EVAL", fill, "0", JAVA]).await;
     let queue = "for n = 1, 1000 do redis.call('RPUSH', 'redisson_lock_queue:{order:17777}', ARGV[1] .. n) end";
     execute(&server, &["EVAL", queue, "0", JAVA]).await;
+
     let mut crashed = holder(&server, &["--lease", "10m"], "report").await;
     crashed.kill().expect("it runs");
+
     let console = Console::start(&server, &["--every", "1s"]).await;
     let Some(browser) = Browser::open(DESK).await else {
         return;
@@ -255,15 +270,18 @@ async fn ten_thousand_locks_are_sorted_filtered_and_paged() {
         browser.text("#link").await == "live"
     })
     .await;
-    let starts_with = async |name, range| {
-        shows(&browser, "tbody th", name).await;
-        shows(&browser, "#range", range).await;
+
+    let wait_for_page = async |name, range| {
+        wait_for_text(&browser, "tbody th", name).await;
+        wait_for_text(&browser, "#range", range).await;
     };
-    shows(&browser, "#count", "10,001 in total, 10,001 held, 1,000 waiting").await;
-    starts_with("order:17777", "1–50 of 10,001").await;
-    shows(&browser, "tbody .waiting", "1,000").await;
+
+    wait_for_text(&browser, "#count", "10,001 in total, 10,001 held, 1,000 waiting").await;
+    wait_for_page("order:17777", "1–50 of 10,001").await;
+    wait_for_text(&browser, "tbody .waiting", "1,000").await;
+
     // What a browser receives and renders does not grow with the number of locks or waiters.
-    let bytes = console.request("GET", "/api/locks?order=waiters", &[], None).body.len();
+    let bytes = console.get("/api/locks?order=waiters").body.len();
     assert!(bytes < 20_000, "{bytes} bytes");
     assert_eq!(
         browser.run("return document.querySelectorAll('tbody').length").await,
@@ -271,22 +289,24 @@ async fn ten_thousand_locks_are_sorted_filtered_and_paged() {
     );
 
     browser.click("thead [value=name]").await;
-    starts_with("order:10000", "1–50 of 10,001").await;
+    wait_for_page("order:10000", "1–50 of 10,001").await;
     browser.click("#next").await;
-    starts_with("order:10050", "51–100 of 10,001").await;
-    let last = console.request("GET", "/api/locks?page=999", &[], None).json();
+    wait_for_page("order:10050", "51–100 of 10,001").await;
+
+    let last = console.get("/api/locks?page=999").json();
     assert_eq!(last["page"], 200);
     assert_eq!(last["locks"][0]["name"], "report");
+
     browser.click("#previous").await;
-    starts_with("order:10000", "1–50 of 10,001").await;
+    wait_for_page("order:10000", "1–50 of 10,001").await;
 
     // Between two scans, only the visible rows are refreshed. A scan may come in between, so this is repeated.
     let mut was_partial = false;
     for round in 0..5 {
         let names = [10_001 + round, 15_000 + round].map(|number| format!("order:{number}"));
         execute(&server, &["DEL", &names[0], &names[1]]).await;
-        is_gone(&browser, &row(&names[0])).await;
-        was_partial |= console.request("GET", "/api/locks", &[], None).json()["matching"] != 9_999 - 2 * round;
+        wait_until_gone(&browser, &row(&names[0])).await;
+        was_partial |= console.get("/api/locks").json()["matching"] != 9_999 - 2 * round;
         if was_partial {
             break;
         }
@@ -294,10 +314,12 @@ async fn ten_thousand_locks_are_sorted_filtered_and_paged() {
     assert!(was_partial);
 
     browser.click("#kinds [value='fair mutex']").await;
-    starts_with("order:17777", "1–1 of 1").await;
-    shows(&browser, "#disconnected", "1 not connected").await;
+    wait_for_page("order:17777", "1–1 of 1").await;
+
+    wait_for_text(&browser, "#disconnected", "1 not connected").await;
     browser.click("#disconnected").await;
-    starts_with("report", "1–1 of 1").await;
+    wait_for_page("report", "1–1 of 1").await;
+
     browser.assert_fits().await;
     assert_eq!(browser.complaints().await, Vec::<String>::new());
 }
@@ -306,6 +328,7 @@ async fn ten_thousand_locks_are_sorted_filtered_and_paged() {
 async fn it_is_reached_over_tls_with_a_password() {
     let server = RedisServer::start();
     write_redisson_objects(&server).await;
+
     let authority = Authority::new();
     let identity = authority.issue(&["localhost", "127.0.0.1"]);
     let path = |path: &std::path::Path| path.to_str().expect("text").to_owned();
@@ -313,19 +336,23 @@ async fn it_is_reached_over_tls_with_a_password() {
     let key = path(identity.key());
     let password = [("LOCKKEEPER_CONSOLE_PASSWORD", "canary-bird-7")];
     let options = ["--tls-cert", &certificate, "--tls-key", &key];
+
     let console = Console::with_environment(&server, &options, &password).await;
     assert!(console.url.starts_with("https://"), "{}", console.url);
     let url = console.url.replace("https://", "https://anybody:canary-bird-7@");
-    let Some(browser) = opened(DESK, &url).await else {
+    let Some(browser) = open_browser(DESK, &url).await else {
         return;
     };
-    shows(&browser, &row("order:1"), JAVA_SHOWN).await;
+
+    wait_for_text(&browser, &row("order:1"), JAVA_SHOWN).await;
+
     browser.click(&format!("{} .unlock", row("order:1"))).await;
     browser.fill("#reason", "its machine is gone").await;
     browser.fill("#token", &console.token).await;
     browser.click("#confirmed").await;
     browser.click("#unlock-go").await;
-    is_gone(&browser, &row("order:1")).await;
+
+    wait_until_gone(&browser, &row("order:1")).await;
     assert!(!exists(&server, "order:1").await);
     assert!(!console.errors().contains("canary"));
 }

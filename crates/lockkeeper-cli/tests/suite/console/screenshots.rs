@@ -4,7 +4,7 @@
 //! The pictures need several hosts and old holds, so the locks are written in the stored formats.
 
 use super::fixture::{Console, execute};
-use super::page::{DESK, row, shows, visit};
+use super::page::{DESK, row, visit, wait_for_text};
 use lockkeeper::Keeper;
 use lockkeeper_testkit::RedisServer;
 use lockkeeper_testkit::browser::{Browser, Window};
@@ -37,6 +37,7 @@ impl Service {
             &["SET", &format!("lockkeeper_process:{id}"), &format!("{name} named")],
         )
         .await;
+
         let mut service = Self {
             owner: format!("8f0c5b1e-21a4-4be0-9cf1-{id}:8673445659311243724"),
             id,
@@ -79,7 +80,7 @@ fn now_ms() -> u64 {
 }
 
 /// Writes the locks, and returns the services that are still running.
-async fn open_shop(server: &RedisServer) -> impl Sized + use<> {
+async fn write_shop_locks(server: &RedisServer) -> impl Sized + use<> {
     let start = async |name| Service::start(server, name).await;
     let mut web = Vec::new();
     for name in [
@@ -90,12 +91,14 @@ async fn open_shop(server: &RedisServer) -> impl Sized + use<> {
     ] {
         web.push(start(name).await);
     }
+
     let workers = [start("billing@worker-1:912").await, start("billing@worker-2:877").await];
     let deploys = [start("deploy@ci-2:20417").await, start("deploy@ci-5:18330").await];
     let crashed = start("backup@db-1:30781").await;
     let mut backup = start("backup@db-2:28114").await;
     let importer = start("import@worker-3:1504").await;
 
+    // A crashed holder with a waiter, and a fair mutex with a waiter.
     crashed.holds(server, "backup:nightly", 3 * 3_600, 40 * 60).await;
     backup.waits_for(server, "backup:nightly").await;
     deploys[0].holds(server, "deploy:production", 7 * 60, 300).await;
@@ -104,10 +107,12 @@ async fn open_shop(server: &RedisServer) -> impl Sized + use<> {
         &["RPUSH", "redisson_lock_queue:{deploy:production}", &deploys[1].owner],
     )
     .await;
+
     web[1].holds(server, "stock:sku-4471", 1, 300).await;
     for waiter in [3, 0, 2] {
         web[waiter].waits_for(server, "stock:sku-4471").await;
     }
+
     for (service, name, age) in [
         (&web[0], "order:58213", 3),
         (&web[2], "order:58214", 1),
@@ -117,12 +122,14 @@ async fn open_shop(server: &RedisServer) -> impl Sized + use<> {
     ] {
         service.holds(server, name, age, 60 - age % 17).await;
     }
+
     execute(
         server,
         &["HSET", "scheduler", "mode", "election", &workers[0].owner, "worker-1"],
     )
     .await;
 
+    // Three readers, and a writer that waits for them.
     let expiry = (now_ms() + 300_000).to_string();
     let later = "300";
     for reader in &web[..3] {
@@ -141,6 +148,7 @@ async fn open_shop(server: &RedisServer) -> impl Sized + use<> {
         ],
     )
     .await;
+
     execute(server, &["SET", "payment-gateway", "8"]).await;
     for worker in &workers {
         let permit = u128::from_str_radix(&format!("5e0c5b1e21a44be06c6b{}", worker.id), 16).expect("digits");
@@ -149,11 +157,13 @@ async fn open_shop(server: &RedisServer) -> impl Sized + use<> {
             .arg(&permit.to_be_bytes()[..]);
         server.query::<()>(&add).await;
     }
+
     execute(
         server,
         &["SET", "lockkeeper_mark:{report:hourly}", "1790845200000", "EX", "2220"],
     )
     .await;
+
     let keeper = Keeper::connect(&server.url()).await.expect("a server");
     assert!(keeper.latch("migration:42").try_set_count(2).await.expect("a server"));
     (web, workers, deploys, backup, importer)
@@ -166,13 +176,15 @@ async fn a_shop_is_readable_by_day_at_night_and_on_a_phone() {
     };
     let server = RedisServer::start();
     let console = Console::start(&server, &[]).await;
-    let _services = open_shop(&server).await;
+    let _services = write_shop_locks(&server).await;
+
     let away = tempfile::tempdir().expect("a folder");
     let folder = match std::env::var_os("LOCKKEEPER_SCREENSHOTS") {
         Some(_) => Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/screenshots")),
         None => away.path(),
     };
-    let is_shown = async |name, text| shows(&browser, &row(name), text).await;
+
+    let wait_for_row = async |name, text| wait_for_text(&browser, &row(name), text).await;
     for (window, file, paper) in [
         (PHONE, "console-phone.png", "rgb(245, 242, 236)"),
         (NIGHT, "console-night.png", "rgb(19, 22, 26)"),
@@ -180,20 +192,24 @@ async fn a_shop_is_readable_by_day_at_night_and_on_a_phone() {
     ] {
         browser.emulate(window).await;
         visit(&browser, &console.url).await;
-        is_shown("backup:nightly", "backup on db-1 not connected").await;
-        is_shown("deploy:production", "deploy on ci-5").await;
-        is_shown("prices", "import on worker-3").await;
-        is_shown("payment-gateway", "billing on worker-1 and 1 more, 8 free").await;
-        is_shown("report:hourly", "has run for 2026-10-01T09:00:00Z").await;
+
+        wait_for_row("backup:nightly", "backup on db-1 not connected").await;
+        wait_for_row("deploy:production", "deploy on ci-5").await;
+        wait_for_row("prices", "import on worker-3").await;
+        wait_for_row("payment-gateway", "billing on worker-1 and 1 more, 8 free").await;
+        wait_for_row("report:hourly", "has run for 2026-10-01T09:00:00Z").await;
+
         browser.click(&format!("{} .expand", row("stock:sku-4471"))).await;
-        is_shown("stock:sku-4471", "IN THIS ORDER\ncheckout on web-4 (pid 2954)").await;
+        wait_for_row("stock:sku-4471", "IN THIS ORDER\ncheckout on web-4 (pid 2954)").await;
+
         browser.assert_fits().await;
         let background = "return getComputedStyle(document.body).backgroundColor";
         assert_eq!(browser.run(background).await, paper);
         browser.picture(&folder.join(file)).await;
     }
+
     browser.click(&format!("{} .unlock", row("backup:nightly"))).await;
-    shows(&browser, "#unlock-holders", "backup on db-1 (pid 30781): not connected").await;
+    wait_for_text(&browser, "#unlock-holders", "backup on db-1 (pid 30781): not connected").await;
     browser.fill("#reason", "db-1 is powered off").await;
     browser.picture(&folder.join("console-unlock.png")).await;
     assert_eq!(browser.complaints().await, Vec::<String>::new());

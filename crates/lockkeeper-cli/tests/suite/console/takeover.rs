@@ -7,7 +7,7 @@ use lockkeeper_testkit::{Matcher, Proxy, RedisServer};
 use tokio::task::spawn_blocking;
 
 use super::fixture::{Console, run, text};
-use super::unlock::{send, unlock_request};
+use super::unlock::{send_unlock, unlock_request};
 
 const NAME: &str = "contested";
 
@@ -42,7 +42,7 @@ struct HeldLock {
 }
 
 impl HeldLock {
-    async fn held_by(roles: &[&str]) -> Self {
+    async fn by(roles: &[&str]) -> Self {
         let server = RedisServer::start();
         let keeper = Keeper::connect(&server.url()).await.unwrap();
         let mut holds = Vec::new();
@@ -61,7 +61,11 @@ impl HeldLock {
     }
 
     /// Runs `unlock`, lets `next` take over before any release arrives, and checks that it keeps its hold.
-    async fn spares<T: Send + 'static>(&self, next: &str, unlock: impl FnOnce() -> T + Send + 'static) -> T {
+    async fn assert_spared_during<T: Send + 'static>(
+        &self,
+        next: &str,
+        unlock: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
         let successor = Keeper::connect(&self.server.url()).await.unwrap();
         let inspections = Matcher::scripts().containing("lockkeeper_mark");
         let inspection = self.proxy.on(inspections).hold_replies();
@@ -87,10 +91,12 @@ impl HeldLock {
 #[test(multi_thread, wire = TAKEOVERS)]
 async fn the_cli_spares_the_next_holder(takeover: Takeover) {
     let (seen, next) = takeover;
-    let lock = HeldLock::held_by(seen).await;
+    let lock = HeldLock::by(seen).await;
     let url = lock.proxy.url();
 
-    let output = lock.spares(next, move || run(&url, &["unlock", "--force", NAME])).await;
+    let output = lock
+        .assert_spared_during(next, move || run(&url, &["unlock", "--force", NAME]))
+        .await;
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert!(text(&output.stderr).contains("has changed"), "{output:?}");
 }
@@ -98,14 +104,14 @@ async fn the_cli_spares_the_next_holder(takeover: Takeover) {
 #[test(multi_thread, wire = TAKEOVERS.into_iter().filter(|(seen, _)| !seen.is_empty()))]
 async fn the_console_spares_the_next_holder(takeover: Takeover) {
     let (seen, next) = takeover;
-    let lock = HeldLock::held_by(seen).await;
+    let lock = HeldLock::by(seen).await;
     // Another console lists the lock, so that no poll crosses the proxy.
     let mut request = unlock_request(&Console::start(&lock.server, &[]).await, NAME).await;
     let console = Console::at(&lock.proxy.url(), &[], &[]).await;
     request["token"] = console.token.clone().into();
 
     let response = lock
-        .spares(next, move || send(&console, &console.open(), &request, |_| {}))
+        .assert_spared_during(next, move || send_unlock(&console, &console.open(), &request))
         .await;
     assert_eq!(response.status, 409, "{response:?}");
 }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 /// Builds the request that the page would send for a listed lock.
 pub(crate) async fn unlock_request(console: &Console, name: &str) -> Value {
     let lock = wait_until("it is seen held", TIMEOUT, async || {
-        let view = console.request("GET", "/api/locks", &[], None).json();
+        let view = console.get("/api/locks").json();
         let locks = view["locks"].as_array().expect("locks");
         let found = locks
             .iter()
@@ -18,6 +18,7 @@ pub(crate) async fn unlock_request(console: &Console, name: &str) -> Value {
         found.ok_or(view)
     })
     .await;
+
     let holders = lock["holders"]
         .as_array()
         .expect("holders")
@@ -29,19 +30,21 @@ pub(crate) async fn unlock_request(console: &Console, name: &str) -> Value {
     })
 }
 
-pub(crate) fn send(
-    console: &Console,
-    page: &Page,
-    unlock_request: &Value,
-    change: impl FnOnce(&mut Vec<(&str, String)>),
-) -> Response {
-    let mut headers = vec![
+/// Sends the request as the page would.
+pub(crate) fn send_unlock(console: &Console, page: &Page, unlock_request: &Value) -> Response {
+    send_with_headers(console, unlock_request, &page_headers(console, page))
+}
+
+fn page_headers(console: &Console, page: &Page) -> Vec<(&'static str, String)> {
+    vec![
         ("content-type", "application/json".to_owned()),
         ("x-lockkeeper-page", page.token.clone()),
         ("origin", console.origin().to_owned()),
         ("sec-fetch-site", "same-origin".to_owned()),
-    ];
-    change(&mut headers);
+    ]
+}
+
+fn send_with_headers(console: &Console, unlock_request: &Value, headers: &[(&str, String)]) -> Response {
     let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
     console.request("POST", "/api/unlock", &headers, Some(&unlock_request.to_string()))
 }
@@ -61,14 +64,18 @@ async fn a_lock_of_another_process_is_freed_and_the_reason_recorded() {
     let mut victim = holder(&server, &[], "job").await;
     let console = Console::start(&server, &[]).await;
     let page = console.open();
+
     let unlock_request = unlock_request(&console, "job").await;
-    let response = send(&console, &page, &unlock_request, |_| {});
+    let response = send_unlock(&console, &page, &unlock_request);
+
     assert_eq!(response.status, 200, "{response:?}");
     assert_eq!(response.json()["freed"], true);
     assert!(!exists(&server, "job").await);
+
     victim.close_input();
     let ended = victim.wait(TIMEOUT).await.expect("the holder notices the loss");
     assert_eq!(ended.code(), Some(79));
+
     let [record] = &records(&console)[..] else {
         panic!("{}", console.errors())
     };
@@ -92,19 +99,22 @@ async fn every_kind_that_is_held_can_be_freed() {
     let console = Console::start(&server, &["--foreign"]).await;
     let page = console.open();
     execute(&server, &["SET", "counted", "3"]).await;
+
     for name in ["order:1", "queue", "prices", "hand-written"] {
-        let response = send(&console, &page, &unlock_request(&console, name).await, |_| {});
+        let response = send_unlock(&console, &page, &unlock_request(&console, name).await);
         assert_eq!(response.status, 200, "{name} {response:?}");
         assert_eq!(response.json()["freed"], true, "{name} {response:?}");
         assert!(!exists(&server, name).await, "{name}");
     }
+
     // The held permit is added to the two available ones.
-    let response = send(&console, &page, &unlock_request(&console, "permits").await, |_| {});
+    let response = send_unlock(&console, &page, &unlock_request(&console, "permits").await);
     assert_eq!(response.status, 200, "{response:?}");
     assert_eq!(response.json()["freed"], true, "{response:?}");
     let left: String = server.query(redis::cmd("GET").arg("permits")).await;
     assert_eq!(left, "3");
-    let response = send(&console, &page, &unlock_request(&console, "counted").await, |_| {});
+
+    let response = send_unlock(&console, &page, &unlock_request(&console, "counted").await);
     assert_eq!(response.status, 409, "nobody holds a number: {response:?}");
     assert!(exists(&server, "counted").await);
 }
@@ -114,13 +124,17 @@ async fn a_foreign_string_is_neither_listed_nor_freed_by_default() {
     let server = RedisServer::start();
     write_redisson_objects(&server).await;
     let console = Console::start(&server, &[]).await;
+
     let mut request = unlock_request(&Console::start(&server, &["--foreign"]).await, "hand-written").await;
     request["token"] = console.token.clone().into();
-    let response = send(&console, &console.open(), &request, |_| {});
+
+    let response = send_unlock(&console, &console.open(), &request);
     assert_eq!(response.status, 409, "{response:?}");
     assert!(exists(&server, "hand-written").await);
-    let view = console.request("GET", "/api/locks", &[], None).body;
-    assert!(view.contains("order:1") && !view.contains("hand-written"), "{view}");
+
+    let view = console.get("/api/locks").body;
+    assert!(view.contains("order:1"), "{view}");
+    assert!(!view.contains("hand-written"), "{view}");
 }
 
 #[test(wire, multi_thread)]
@@ -131,11 +145,13 @@ async fn an_invalid_request_unlocks_nothing() {
     let console = Console::start(&server, &[]).await;
     let page = console.open();
     let good = unlock_request(&console, "job").await;
+
     let with = |field: &str, value: Value| {
         let mut unlock_request = good.clone();
         unlock_request[field] = value;
         unlock_request
     };
+
     for (unlock_request, status) in [
         (with("token", "0".repeat(32).into()), 403),
         (with("token", "".into()), 403),
@@ -150,62 +166,48 @@ async fn an_invalid_request_unlocks_nothing() {
         (with("other", 1.into()), 422),
         (with("reason", Value::Null), 422),
     ] {
-        let response = send(&console, &page, &unlock_request, |_| {});
+        let response = send_unlock(&console, &page, &unlock_request);
         assert_eq!(response.status, status, "{unlock_request} {response:?}");
         assert_eq!(response.headers["content-type"], "application/problem+json");
     }
-    let without =
-        |name: &'static str| move |headers: &mut Vec<(&str, String)>| headers.retain(|(known, _)| *known != name);
-    let other = |name: &'static str, value: &'static str| {
-        move |headers: &mut Vec<(&str, String)>| {
-            headers.retain(|(known, _)| *known != name);
+
+    // Each of these headers is replaced, or with `None` left out.
+    for (name, value, status) in [
+        ("x-lockkeeper-page", None, 403),
+        ("x-lockkeeper-page", Some("0"), 403),
+        ("origin", None, 403),
+        ("origin", Some("http://evil.example"), 403),
+        ("origin", Some("null"), 403),
+        ("sec-fetch-site", Some("cross-site"), 403),
+        ("host", Some("evil.example"), 421),
+        ("content-type", Some("text/plain"), 415),
+        ("content-type", Some("application/x-www-form-urlencoded"), 415),
+    ] {
+        let mut headers = page_headers(&console, &page);
+        headers.retain(|(known, _)| *known != name);
+        if let Some(value) = value {
             headers.push((name, value.to_owned()));
         }
-    };
-    for (response, status) in [
-        (send(&console, &page, &good, without("x-lockkeeper-page")), 403),
-        (send(&console, &page, &good, other("x-lockkeeper-page", "0")), 403),
-        (send(&console, &page, &good, without("origin")), 403),
-        (
-            send(&console, &page, &good, other("origin", "http://evil.example")),
-            403,
-        ),
-        (send(&console, &page, &good, other("origin", "null")), 403),
-        (send(&console, &page, &good, other("sec-fetch-site", "cross-site")), 403),
-        (send(&console, &page, &good, other("host", "evil.example")), 421),
-        (send(&console, &page, &good, other("content-type", "text/plain")), 415),
-        (
-            send(
-                &console,
-                &page,
-                &good,
-                other("content-type", "application/x-www-form-urlencoded"),
-            ),
-            415,
-        ),
-    ] {
+
+        let response = send_with_headers(&console, &good, &headers);
         assert_eq!(response.status, status, "{response:?}");
     }
-    let response = send(&console, &page, &with("reason", "x".repeat(10_000).into()), |_| {});
+
+    let response = send_unlock(&console, &page, &with("reason", "x".repeat(10_000).into()));
     assert_eq!(response.status, 413, "{response:?}");
     assert!(exists(&server, "job").await, "no refused request unlocked it");
 
-    let outcomes = records(&console);
-    assert!(outcomes.iter().all(|record| {
-        record["outcome"]
-            .as_str()
-            .is_some_and(|text| text.starts_with("refused"))
-    }));
-    assert!(
-        outcomes
-            .iter()
-            .any(|record| record["outcome"] == "refused: The token is wrong")
-    );
-    assert_eq!(
-        send(&console, &page, &good, |_| {}).status,
-        200,
-        "the valid request succeeds"
-    );
+    let records = records(&console);
+    let outcomes: Vec<_> = records
+        .iter()
+        .map(|record| record["outcome"].as_str().expect("text"))
+        .collect();
+    assert!(outcomes.iter().all(|outcome| outcome.starts_with("refused")));
+    assert!(outcomes.contains(&"refused: The token is wrong"));
+
+    let response = send_unlock(&console, &page, &good);
+    assert_eq!(response.status, 200, "the valid request succeeds");
+
     assert!(!exists(&server, "job").await);
 }
 
@@ -218,9 +220,11 @@ async fn a_new_holder_is_not_unlocked() {
     let page = console.open();
     let unlock_request = unlock_request(&console, "job").await;
     assert_eq!(unlock_request["holders"][0], JAVA_SHOWN);
+
     execute(&server, &["DEL", "job"]).await;
     execute(&server, &["HSET", "job", &JAVA.replace(":42", ":43"), "1"]).await;
-    let response = send(&console, &page, &unlock_request, |_| {});
+
+    let response = send_unlock(&console, &page, &unlock_request);
     assert_eq!(response.status, 409, "{response:?}");
     assert!(exists(&server, "job").await);
 }
@@ -232,12 +236,14 @@ async fn an_audit_record_is_always_one_line() {
     execute(&server, &["HSET", "job\n\"x\"", JAVA, "1"]).await;
     let console = Console::start(&server, &[]).await;
     let page = console.open();
+
     let mut unlock_request = unlock_request(&console, "job\n\"x\"").await;
     unlock_request["reason"] = "gone\n{\"event\":\"force-unlock\"}\u{1b}[2J".into();
-    assert_eq!(send(&console, &page, &unlock_request, |_| {}).status, 200);
+
+    assert_eq!(send_unlock(&console, &page, &unlock_request).status, 200);
     let records = records(&console);
     assert_eq!(records.len(), 1);
-    assert_eq!(&records[0]["reason"], &unlock_request["reason"]);
+    assert_eq!(records[0]["reason"], unlock_request["reason"]);
     assert!(!console.errors().contains('\u{1b}'));
 }
 
@@ -247,10 +253,12 @@ async fn a_console_that_only_reads_frees_nothing() {
     execute(&server, &["HSET", "job", JAVA, "1"]).await;
     let console = Console::start(&server, &["--read-only"]).await;
     let page = console.open();
-    let view = console.request("GET", "/api/locks", &[], None).json();
+
+    let view = console.get("/api/locks").json();
     assert_eq!(view["locks"][0]["can_unlock"], false);
+
     let unlock_request = unlock_request(&console, "job").await;
-    assert_eq!(send(&console, &page, &unlock_request, |_| {}).status, 403);
+    assert_eq!(send_unlock(&console, &page, &unlock_request).status, 403);
     assert!(exists(&server, "job").await);
 }
 
@@ -261,7 +269,8 @@ async fn a_token_can_be_chosen() {
     let token = [("LOCKKEEPER_CONSOLE_TOKEN", "chosen-by-the-operators")];
     let console = Console::with_environment(&server, &[], &token).await;
     let page = console.open();
+
     let mut unlock_request = unlock_request(&console, "job").await;
     unlock_request["token"] = token[0].1.into();
-    assert_eq!(send(&console, &page, &unlock_request, |_| {}).status, 200);
+    assert_eq!(send_unlock(&console, &page, &unlock_request).status, 200);
 }

@@ -5,7 +5,7 @@ use lockkeeper_testkit::{Process, RedisServer, wait_until};
 use serde_json::Value;
 use std::process::Stdio;
 
-pub(crate) fn watching(url: &str, words: &[&str]) -> Process {
+pub(crate) fn start_watch(url: &str, words: &[&str]) -> Process {
     let mut command = lockkeeper(url);
     command
         .args(["watch", "--every", "50ms"])
@@ -14,7 +14,7 @@ pub(crate) fn watching(url: &str, words: &[&str]) -> Process {
     Process::from_command(command).expect("a process")
 }
 
-pub(crate) async fn next(process: &mut Process) -> (String, Value) {
+pub(crate) async fn next_change(process: &mut Process) -> (String, Value) {
     let line = process.next_line(TIMEOUT).await.expect("a line");
     let line: Value = serde_json::from_str(&line).expect("JSON");
     (line["change"].as_str().expect("a change").to_owned(), line)
@@ -25,23 +25,27 @@ async fn each_change_is_printed_until_an_interrupt() {
     let server = RedisServer::start();
     execute(&server, &["HSET", "order:1", JAVA, "1"]).await;
     execute(&server, &["PEXPIRE", "order:1", "600000"]).await;
-    let mut watch = watching(&server.url(), &["--json", "order:*"]);
-    let (change, lock) = next(&mut watch).await;
-    assert_eq!(change.as_str(), "added");
+
+    let mut watch = start_watch(&server.url(), &["--json", "order:*"]);
+    let (change, lock) = next_change(&mut watch).await;
+    assert_eq!(change, "added");
     assert_eq!(lock["name"], "order:1");
+
     execute(&server, &["HINCRBY", "order:1", JAVA, "1"]).await;
-    let (change, lock) = next(&mut watch).await;
-    assert_eq!(change.as_str(), "changed");
+    let (change, lock) = next_change(&mut watch).await;
+    assert_eq!(change, "changed");
     assert_eq!(lock["holders"][0]["holds"], 2);
+
     execute(&server, &["HSET", "other", JAVA, "1"]).await;
     execute(&server, &["DEL", "order:1"]).await;
-    let (change, lock) = next(&mut watch).await;
-    assert_eq!(change.as_str(), "removed");
+    let (change, lock) = next_change(&mut watch).await;
+    assert_eq!(change, "removed");
     assert_eq!(lock["name"], "order:1");
+
     execute(&server, &["HSET", "order:2", JAVA, "1"]).await;
-    let (change, lock) = next(&mut watch).await;
-    assert_eq!(change.as_str(), "added");
-    assert_eq!(&lock["holders"][0]["ttl_ms"], &Value::Null);
+    let (change, lock) = next_change(&mut watch).await;
+    assert_eq!(change, "added");
+    assert_eq!(lock["holders"][0]["ttl_ms"], Value::Null);
 
     interrupt(&watch);
     assert_eq!(watch.wait(TIMEOUT).await.expect("it ends").code(), Some(0));
@@ -56,14 +60,16 @@ fn interrupt(process: &Process) {
 #[test(wire, multi_thread)]
 async fn it_outlives_an_outage_of_the_server() {
     let server = RedisServer::builder().append_only().start();
-    let mut watch = watching(&server.url(), &["--json"]);
+    let mut watch = start_watch(&server.url(), &["--json"]);
     execute(&server, &["HSET", "order:1", JAVA, "1"]).await;
-    assert_eq!(next(&mut watch).await.0, "added");
+    assert_eq!(next_change(&mut watch).await.0, "added");
+
     server.kill();
     server.restart();
     execute(&server, &["HSET", "order:2", JAVA, "1"]).await;
+
     wait_until("the new one", TIMEOUT, async || {
-        let (change, lock) = next(&mut watch).await;
+        let (change, lock) = next_change(&mut watch).await;
         if change == "added" && lock["name"] == "order:2" {
             Ok(())
         } else {
@@ -71,6 +77,17 @@ async fn it_outlives_an_outage_of_the_server() {
         }
     })
     .await;
+}
+
+/// Kills the process when the test ends, even after a panic.
+struct Watch(std::process::Child);
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        // It may have ended before.
+        drop(self.0.kill());
+        drop(self.0.wait());
+    }
 }
 
 /// On a terminal, `watch` redraws the alternate screen, and restores the previous content on exit.
@@ -82,6 +99,7 @@ async fn a_terminal_is_redrawn_and_restored() {
 
     let server = RedisServer::start();
     execute(&server, &["HSET", "order:1", JAVA, "1"]).await;
+
     let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
     grantpt(&master).and_then(|()| unlockpt(&master)).expect("a terminal");
     let name = ptsname(&master, Vec::new())
@@ -96,15 +114,7 @@ async fn a_terminal_is_redrawn_and_restored() {
             .expect("the terminal")
     };
     let ours = open();
-    /// Kills the process when the test ends, even after a panic.
-    struct Watch(std::process::Child);
-    impl Drop for Watch {
-        fn drop(&mut self) {
-            // It may have ended before.
-            drop(self.0.kill());
-            drop(self.0.wait());
-        }
-    }
+
     let child = lockkeeper(&server.url())
         .args(["watch", "--every", "50ms"])
         .env("TERM", "xterm")
@@ -113,6 +123,7 @@ async fn a_terminal_is_redrawn_and_restored() {
         .spawn()
         .expect("the CLI");
     let mut child = Watch(child);
+
     let seen = Arc::new(Mutex::new(String::new()));
     let printed = Arc::clone(&seen);
     let mut screen = std::fs::File::from(master);
@@ -125,24 +136,31 @@ async fn a_terminal_is_redrawn_and_restored() {
                 .push_str(&String::from_utf8_lossy(&part[..count]));
         }
     });
-    let shows = async |text: &str| {
+
+    let wait_for_text = async |text: &str| {
         wait_until(text, TIMEOUT, async || {
             let seen = seen.lock().expect("no panic").clone();
             if seen.contains(text) { Ok(()) } else { Err(seen) }
         })
         .await;
     };
-    shows("\u{1b}[?1049h").await;
-    shows(JAVA_SHOWN).await;
+
+    // This sequence enters the alternate screen.
+    wait_for_text("\u{1b}[?1049h").await;
+    wait_for_text(JAVA_SHOWN).await;
+
     execute(&server, &["HSET", "order:2", JAVA, "1"]).await;
-    shows("order:2").await;
+    wait_for_text("order:2").await;
+
     nix::sys::signal::kill(
         nix::unistd::Pid::from_raw(i32::try_from(child.0.id()).expect("a pid")),
         nix::sys::signal::Signal::SIGTERM,
     )
     .expect("it runs");
-    shows("\u{1b}[?25h\u{1b}[?1049l").await;
+    // These sequences show the cursor again, and leave the alternate screen.
+    wait_for_text("\u{1b}[?25h\u{1b}[?1049l").await;
     assert_eq!(child.0.wait().expect("it ends").code(), Some(0));
+
     drop(ours);
     reader.join().expect("no panic");
 }

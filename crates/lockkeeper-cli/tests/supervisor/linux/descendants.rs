@@ -1,8 +1,8 @@
 //! The lock covers every process that the command starts, whatever its group or session.
 
 use super::launcher::{LONG_LEASE, Launcher, Lease, Running};
-use super::processes::{eventually, guardian, is_reaped, is_stopped, runs};
-use super::screen::Screen;
+use super::processes::{guardian, is_reaped, is_running, is_stopped, wait_for};
+use super::screen::{INTERRUPT, SUSPEND, Screen};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::time::{Duration, Instant};
@@ -30,16 +30,16 @@ fn script(launcher: &Launcher, start: &str) -> String {
 }
 
 /// Returns the ids of the main process and of the worker.
-fn await_both(launcher: &Launcher) -> (i32, i32) {
+fn wait_for_both(launcher: &Launcher) -> (i32, i32) {
     (
-        launcher.await_processes("main")[0],
-        launcher.await_processes("worker")[0],
+        launcher.wait_for_processes("main")[0],
+        launcher.wait_for_processes("worker")[0],
     )
 }
 
 fn start(launcher: &Launcher, how: &str) -> (Running, i32, i32) {
     let running = launcher.script(&script(launcher, how));
-    let (main, worker) = await_both(launcher);
+    let (main, worker) = wait_for_both(launcher);
     (running, main, worker)
 }
 
@@ -47,8 +47,8 @@ fn signal(process: i32, signal: Signal) {
     kill(Pid::from_raw(process), signal).expect("signalled");
 }
 
-fn await_signals(launcher: &Launcher, names: &str) {
-    eventually(names, || launcher.read("signals") == names);
+fn wait_for_signals(launcher: &Launcher, names: &str) {
+    wait_for(names, || launcher.read("signals") == names);
 }
 
 #[test]
@@ -56,17 +56,20 @@ fn each_stop_signal_reaches_them_once_and_they_are_awaited() {
     for how in [IN_SESSION, AS_ORPHAN] {
         let launcher = Launcher::new(LONG_LEASE, 100);
         let (running, main, worker) = start(&launcher, how);
+
         running.signal(Signal::SIGTERM);
-        await_signals(&launcher, "TERM\n");
-        eventually("the end of the main process", || is_reaped(main));
+        wait_for_signals(&launcher, "TERM\n");
+        wait_for("the end of the main process", || is_reaped(main));
+
         // A stopped process would never handle the signal.
         signal(worker, Signal::SIGSTOP);
-        eventually("the stop", || is_stopped(worker));
+        wait_for("the stop", || is_stopped(worker));
         running.signal(Signal::SIGINT);
-        await_signals(&launcher, "TERM\nINT\n");
+        wait_for_signals(&launcher, "TERM\nINT\n");
+
         launcher.touch("go");
-        assert_eq!(running.code(), Some(143));
-        assert!(!runs(worker), "two holders");
+        assert_eq!(running.wait_for_exit_code(), Some(143));
+        assert!(!is_running(worker), "two holders");
         assert_eq!(launcher.read("signals"), "TERM\nINT\n");
     }
 }
@@ -78,9 +81,10 @@ fn after_a_loss_none_remains() {
     for how in [IN_SESSION, AS_ORPHAN, UNDER_TIMEOUT, forking] {
         let launcher = Launcher::new(LONG_LEASE, 100);
         let (running, _, worker) = start(&launcher, how);
+
         launcher.touch("lose");
-        assert_eq!(running.code(), Some(79));
-        assert!(!runs(worker), "two holders: {how}");
+        assert_eq!(running.wait_for_exit_code(), Some(79));
+        assert!(!is_running(worker), "two holders: {how}");
     }
 }
 
@@ -89,19 +93,21 @@ fn they_are_stopped_if_the_main_process_fails() {
     for ending in [Some(Signal::SIGKILL), Some(Signal::SIGTERM), None] {
         let launcher = Launcher::new(LONG_LEASE, 100);
         let (mut running, main, worker) = start(&launcher, IN_SESSION);
+
         match ending {
             Some(ending) => signal(main, ending),
             None => running.type_in("3\n"),
         }
-        await_signals(&launcher, "TERM\n");
+        wait_for_signals(&launcher, "TERM\n");
+
         launcher.touch("go");
-        assert_eq!(running.code(), Some(ending.map_or(3, |ending| 128 + ending as i32)));
-        assert!(
-            launcher
-                .read("stderr")
-                .contains(&format!("stopping process {worker} (sh)"))
+        assert_eq!(
+            running.wait_for_exit_code(),
+            Some(ending.map_or(3, |ending| 128 + ending as i32))
         );
-        assert!(!runs(worker), "two holders");
+        let explanation = format!("stopping process {worker} (sh)");
+        assert!(launcher.read("stderr").contains(&explanation));
+        assert!(!is_running(worker), "two holders");
     }
 }
 
@@ -109,10 +115,12 @@ fn they_are_stopped_if_the_main_process_fails() {
 fn those_that_outlast_sigterm_are_killed_after_ten_seconds() {
     let launcher = Launcher::new(LONG_LEASE, 100);
     let (mut running, _, worker) = start(&launcher, IN_SESSION);
+
     let failed = Instant::now();
     running.type_in("3\n");
-    assert_eq!(running.code(), Some(3));
-    assert!(!runs(worker), "two holders");
+
+    assert_eq!(running.wait_for_exit_code(), Some(3));
+    assert!(!is_running(worker), "two holders");
     assert!(failed.elapsed() >= Duration::from_secs(10), "{:?}", failed.elapsed());
     assert_eq!(launcher.read("signals"), "TERM\n");
 }
@@ -121,14 +129,17 @@ fn those_that_outlast_sigterm_are_killed_after_ten_seconds() {
 fn a_command_that_exits_with_0_on_request_leaves_no_daemon() {
     let launcher = Launcher::new(LONG_LEASE, 100);
     let (running, main, worker) = start(&launcher, &format!("trap 'exit 0' TERM; {AS_ORPHAN}"));
+
     running.signal(Signal::SIGTERM);
-    await_signals(&launcher, "TERM\n");
-    eventually("the end of the main process", || is_reaped(main));
+    wait_for_signals(&launcher, "TERM\n");
+    wait_for("the end of the main process", || is_reaped(main));
+
     running.signal(Signal::SIGHUP);
-    await_signals(&launcher, "TERM\nHUP\n");
+    wait_for_signals(&launcher, "TERM\nHUP\n");
+
     launcher.touch("go");
-    assert_eq!(running.code(), Some(0));
-    assert!(!runs(worker), "two holders");
+    assert_eq!(running.wait_for_exit_code(), Some(0));
+    assert!(!is_running(worker), "two holders");
 }
 
 /// A start script can leave children to the supervisor, such as the reader of its log.
@@ -138,11 +149,13 @@ fn a_child_that_the_command_did_not_start_is_left_alone() {
     let script = script(&launcher, "");
     let start_script = "env --default-signal=INT sh work & exec \"$@\"";
     let running = launcher.start_through(&["sh", "-c", start_script, "sh"], &["sh", "-c", &script]);
-    let (_, stranger) = await_both(&launcher);
+    let (_, stranger) = wait_for_both(&launcher);
+
     signal(guardian(running.number()).expect("a guardian"), Signal::SIGKILL);
-    assert_eq!(running.code(), Some(137));
+    assert_eq!(running.wait_for_exit_code(), Some(137));
+
     signal(stranger, Signal::SIGINT);
-    await_signals(&launcher, "INT\n");
+    wait_for_signals(&launcher, "INT\n");
 }
 
 #[test]
@@ -150,9 +163,10 @@ fn a_killed_supervisor_leaves_none() {
     for how in [IN_SESSION, AS_ORPHAN, UNDER_TIMEOUT, WITHOUT_VARIABLES] {
         let launcher = Launcher::new(LONG_LEASE, 100);
         let (running, _, worker) = start(&launcher, how);
-        eventually("the guardian", || guardian(running.number()).is_some());
+        wait_for("the guardian", || guardian(running.number()).is_some());
+
         running.signal(Signal::SIGKILL);
-        eventually("the worker's end", || !runs(worker));
+        wait_for("the worker's end", || !is_running(worker));
     }
 }
 
@@ -161,9 +175,10 @@ fn a_killed_guardian_leaves_none() {
     for how in [IN_SESSION, UNDER_TIMEOUT, WITHOUT_VARIABLES] {
         let launcher = Launcher::new(LONG_LEASE, 100);
         let (running, _, worker) = start(&launcher, how);
+
         signal(guardian(running.number()).expect("a guardian"), Signal::SIGKILL);
-        assert_eq!(running.code(), Some(137));
-        assert!(!runs(worker), "two holders: {how}");
+        assert_eq!(running.wait_for_exit_code(), Some(137));
+        assert!(!is_running(worker), "two holders: {how}");
     }
 }
 
@@ -171,20 +186,23 @@ fn a_killed_guardian_leaves_none() {
 fn a_process_that_is_adopted_later_gets_the_request_too() {
     let launcher = Launcher::new(LONG_LEASE, 100);
     let (running, _, _) = start(&launcher, "sh -c 'sh work; exit' &");
+
     running.signal(Signal::SIGTERM);
-    await_signals(&launcher, "TERM\n");
+    wait_for_signals(&launcher, "TERM\n");
     launcher.touch("go");
-    assert_eq!(running.code(), Some(143));
+    assert_eq!(running.wait_for_exit_code(), Some(143));
 }
 
 #[test(timed)]
 fn a_stalled_supervisor_leaves_none() {
     let launcher = Launcher::new(Lease::Renewed(600), 100);
     let (running, _, worker) = start(&launcher, AS_ORPHAN);
+
     running.signal(Signal::SIGSTOP);
-    eventually("the worker's end", || !runs(worker));
+    wait_for("the worker's end", || !is_running(worker));
+
     running.signal(Signal::SIGCONT);
-    assert_eq!(running.code(), Some(79));
+    assert_eq!(running.wait_for_exit_code(), Some(79));
 }
 
 /// The terminal signals only the supervisor's group.
@@ -195,19 +213,23 @@ fn the_keys_of_the_terminal_reach_them() {
     let mut screen = Screen::shell();
     let words = launcher.words(&["sh", "script"]).join(" ");
     screen.command(&format!("cd {}; {words}", launcher.path("").display()));
-    let (main, worker) = await_both(&launcher);
-    screen.type_keys("\u{1a}");
-    screen.expect("Stopped");
+    let (main, worker) = wait_for_both(&launcher);
+
+    screen.type_keys(SUSPEND);
+    screen.wait_for("Stopped");
     // A shell cannot stop while the child that it has just forked is stopped before its `exec`.
-    eventually("the worker's stop", || {
+    wait_for("the worker's stop", || {
         is_stopped(worker) || super::processes::children(worker).into_iter().any(is_stopped)
     });
+
     screen.command("fg");
-    eventually("both go on", || !is_stopped(main) && !is_stopped(worker));
-    screen.type_keys("\u{3}");
-    await_signals(&launcher, "INT\n");
-    screen.type_keys("\u{3}");
-    await_signals(&launcher, "INT\nINT\n");
+    wait_for("both go on", || !is_stopped(main) && !is_stopped(worker));
+
+    screen.type_keys(INTERRUPT);
+    wait_for_signals(&launcher, "INT\n");
+    screen.type_keys(INTERRUPT);
+    wait_for_signals(&launcher, "INT\nINT\n");
+
     launcher.touch("go");
-    screen.expect_code(130);
+    screen.assert_exit_code(130);
 }

@@ -1,7 +1,7 @@
 //! Tests what happens to the command when SIGKILL ends the supervisor or its helper process, the guardian.
 
 use super::launcher::{LONG_LEASE, Launcher, Running};
-use super::processes::{children, eventually, guardian, parent, runs};
+use super::processes::{children, guardian, is_running, parent, wait_for};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -9,61 +9,73 @@ use nix::unistd::Pid;
 const FAMILY: &str = "trap '' TERM HUP INT; sleep 300 & sh -c 'sleep 300 & echo $! >deep; wait' & \
                       while [ ! -s deep ]; do sleep 0.01; done; echo $$ $! $(cat deep) >ready; wait";
 
-fn family(launcher: &Launcher) -> (Running, Vec<i32>) {
+fn start_family(launcher: &Launcher) -> (Running, Vec<i32>) {
     let running = launcher.script(FAMILY);
-    let processes = launcher.await_processes("ready");
+    let processes = launcher.wait_for_processes("ready");
     assert_eq!(processes.len(), 3);
+
     let supervisor = running.number();
-    eventually("the guardian", || guardian(supervisor).is_some());
+    wait_for("the guardian", || guardian(supervisor).is_some());
     (running, processes)
 }
 
-fn await_end(processes: &[i32]) {
-    eventually("the family's end", || !processes.iter().any(|process| runs(*process)));
+fn wait_for_end(processes: &[i32]) {
+    wait_for("the family's end", || {
+        !processes.iter().any(|process| is_running(*process))
+    });
 }
 
 #[test]
 fn killed_it_leaves_neither_child_nor_grandchild() {
     let launcher = Launcher::new(LONG_LEASE, 100);
-    let (running, processes) = family(&launcher);
+    let (running, processes) = start_family(&launcher);
     let guardian = guardian(running.number()).expect("a guardian");
+
     running.signal(Signal::SIGKILL);
-    await_end(&processes);
-    eventually("the guardian's end", || !runs(guardian));
+    wait_for_end(&processes);
+    wait_for("the guardian's end", || !is_running(guardian));
 }
 
 #[test]
 fn killed_with_its_group_it_leaves_nothing_either() {
     let launcher = Launcher::new(LONG_LEASE, 100);
+
     // `setsid` forks if it already leads a group, so the script reports the guardian's process id.
     let script = format!("echo $PPID >guardian; {FAMILY}");
     let _running = launcher.start_through(&["setsid", "--wait"], &["sh", "-c", &script]);
-    let processes = launcher.await_processes("ready");
-    let supervisor = parent(launcher.await_processes("guardian")[0]);
-    eventually("the guardian", || guardian(supervisor).is_some());
+    let processes = launcher.wait_for_processes("ready");
+    let supervisor = parent(launcher.wait_for_processes("guardian")[0]);
+    wait_for("the guardian", || guardian(supervisor).is_some());
+
     kill(Pid::from_raw(-supervisor), Signal::SIGKILL).expect("killed");
-    await_end(&processes);
+    wait_for_end(&processes);
 }
 
 /// `pkill` searches the name of each process, and `pkill -f` its arguments.
 #[test]
 fn a_kill_by_name_spares_the_guardian() {
     let launcher = Launcher::new(LONG_LEASE, 100);
-    let (running, processes) = family(&launcher);
+    let (running, processes) = start_family(&launcher);
+
     let guardian = guardian(running.number()).expect("a guardian");
     for file in ["comm", "cmdline"] {
         let shown = std::fs::read_to_string(format!("/proc/{guardian}/{file}")).expect("a process");
-        assert!(!shown.contains("lockkeeper") && !shown.contains("sleep"), "{shown:?}");
+        assert!(!shown.contains("lockkeeper"), "{shown:?}");
+        assert!(!shown.contains("sleep"), "{shown:?}");
     }
+
     kill(Pid::from_raw(processes[0]), Signal::SIGKILL).expect("killed");
     running.signal(Signal::SIGKILL);
-    await_end(&processes);
+    wait_for_end(&processes);
 }
 
 #[test]
 fn a_suspended_guardian_does_not_keep_the_lock() {
     let launcher = Launcher::new(LONG_LEASE, 100);
-    assert_eq!(launcher.script("kill -STOP $PPID; exit 6").code(), Some(6));
+    assert_eq!(
+        launcher.script("kill -STOP $PPID; exit 6").wait_for_exit_code(),
+        Some(6)
+    );
 }
 
 #[test]
@@ -72,20 +84,21 @@ fn killed_at_any_moment_of_the_start_it_leaves_nothing() {
         let launcher = Launcher::new(LONG_LEASE, 100);
         let running = launcher.script("echo $$ >began; sleep 300 & echo $! >grandchild; wait");
         let supervisor = running.number();
+
         // This sleep varies the moment of the kill during startup.
         std::thread::sleep(std::time::Duration::from_micros(microseconds));
         let seen = children(supervisor);
         running.signal(Signal::SIGKILL);
-        await_end(&seen);
+        wait_for_end(&seen);
         drop(running);
+
         for name in ["began", "grandchild"] {
-            let numbers = launcher.read(name);
-            await_end(
-                &numbers
-                    .split_whitespace()
-                    .filter_map(|word| word.parse().ok())
-                    .collect::<Vec<_>>(),
-            );
+            let written = launcher.read(name);
+            let processes: Vec<_> = written
+                .split_whitespace()
+                .filter_map(|word| word.parse().ok())
+                .collect();
+            wait_for_end(&processes);
         }
     }
 }

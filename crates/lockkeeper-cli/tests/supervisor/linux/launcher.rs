@@ -1,6 +1,6 @@
 //! The fixture that starts a supervisor with a command and observes both.
 
-use super::processes::eventually;
+use super::processes::wait_for;
 use super::stand_in;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use tempfile::TempDir;
 
-/// How long the hold lives.
+/// How long the hold lives, in milliseconds.
 #[derive(Clone, Copy)]
 pub(crate) enum Lease {
     Renewed(u64),
@@ -25,7 +25,7 @@ pub(crate) const LONG_LEASE: Lease = Lease::Renewed(120_000);
 pub(crate) struct Launcher {
     folder: TempDir,
     lease: Lease,
-    margin: u64,
+    margin_ms: u64,
 }
 
 impl Launcher {
@@ -33,7 +33,7 @@ impl Launcher {
         Self {
             folder: TempDir::new().expect("a folder"),
             lease,
-            margin: margin_ms,
+            margin_ms,
         }
     }
 
@@ -50,14 +50,14 @@ impl Launcher {
     }
 
     /// Waits until the command has written a file that ends with a newline.
-    pub(crate) fn await_file(&self, name: &str) -> String {
-        eventually(name, || self.read(name).ends_with('\n'));
+    pub(crate) fn wait_for_file(&self, name: &str) -> String {
+        wait_for(name, || self.read(name).ends_with('\n'));
         self.read(name)
     }
 
     /// Waits for a file with process ids.
-    pub(crate) fn await_processes(&self, name: &str) -> Vec<i32> {
-        let numbers = self.await_file(name);
+    pub(crate) fn wait_for_processes(&self, name: &str) -> Vec<i32> {
+        let numbers = self.wait_for_file(name);
         numbers
             .split_whitespace()
             .map(|number| number.parse().expect("a number"))
@@ -71,14 +71,16 @@ impl Launcher {
             Lease::Fixed(lease) => ("fixed", lease),
         };
         let program = std::env::current_exe().expect("our path");
+
         let ours = [
             program.to_str().expect("text").to_owned(),
             stand_in::SUBCOMMAND.to_owned(),
             self.folder.path().to_str().expect("text").to_owned(),
             lease.to_string(),
-            self.margin.to_string(),
+            self.margin_ms.to_string(),
             mode.to_owned(),
         ];
+
         ours.into_iter()
             .chain(command.iter().map(|word| (*word).to_owned()))
             .collect()
@@ -91,6 +93,7 @@ impl Launcher {
             .map(|word| (*word).to_owned())
             .chain(self.words(command))
             .collect();
+
         let child = Command::new(&words[0])
             .args(&words[1..])
             .current_dir(self.folder.path())
@@ -137,12 +140,13 @@ impl Running {
     }
 
     /// Waits for the exit, with a timeout. Output goes to files, because a grandchild could keep a pipe open.
-    pub(crate) fn end(mut self) -> Output {
+    pub(crate) fn wait_for_output(mut self) -> Output {
         let mut status = None;
-        eventually("the supervisor's end", || {
+        wait_for("the supervisor's end", || {
             status = self.child.try_wait().expect("waited");
             status.is_some()
         });
+
         let read = |name| fs::read(self.folder.join(name)).expect("output");
         Output {
             status: status.expect("ended"),
@@ -152,8 +156,8 @@ impl Running {
     }
 
     /// The exit code as a shell reports it. SIGINT is the only signal of which the supervisor may die.
-    pub(crate) fn code(self) -> Option<i32> {
-        let status = self.end().status;
+    pub(crate) fn wait_for_exit_code(self) -> Option<i32> {
+        let status = self.wait_for_output().status;
         status
             .code()
             .or((status.signal() == Some(Signal::SIGINT as i32)).then_some(130))

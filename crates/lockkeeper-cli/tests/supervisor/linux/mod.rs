@@ -25,6 +25,7 @@ pub(crate) fn main() -> ExitCode {
     if let Some(code) = lockkeeper_cli::supervisor::helper() {
         return code;
     }
+
     let words: Vec<_> = std::env::args_os().skip(1).collect();
     match words.split_first() {
         Some((part, rest)) if part == stand_in::SUBCOMMAND => return stand_in::main(rest).finish(),
@@ -32,6 +33,7 @@ pub(crate) fn main() -> ExitCode {
         Some((part, _)) if part == password::SUBCOMMAND => return password::show_ourselves(),
         _ => {}
     }
+
     handle_interrupts().expect("the signal handlers are installed");
     lockkeeper_testkit::lanes::main()
 }
@@ -45,6 +47,7 @@ fn handle_interrupts() -> std::io::Result<()> {
         let _inside = runtime.enter();
         (signal(SignalKind::interrupt())?, signal(SignalKind::quit())?)
     };
+
     std::thread::spawn(move || {
         runtime.block_on(async {
             tokio::select! {

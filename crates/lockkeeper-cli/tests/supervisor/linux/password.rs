@@ -13,6 +13,7 @@ pub(crate) fn show_ourselves() -> ExitCode {
     if let Some(hidden) = hide_passwords(&words) {
         panic!("{}", re_execute(&hidden));
     }
+
     let shown = std::fs::read("/proc/self/cmdline").expect("our command line");
     println!("{} {}", std::process::id(), text(&shown).replace('\0', " "));
     println!("{}", std::env::var(URL_VARIABLE).expect("a URL"));
@@ -35,8 +36,10 @@ fn a_password_moves_from_the_command_line_to_the_environment() {
         .stdout(std::process::Stdio::piped())
         .spawn()
         .expect("started");
+
     let number = child.id();
     let output = text(&child.wait_with_output().expect("output").stdout);
+
     let expected = format!(
         "{number} {} {SUBCOMMAND} name -- kept \nredis://user:ca%2Fnary@host:1/2\n{:.15}\n",
         program.display(),

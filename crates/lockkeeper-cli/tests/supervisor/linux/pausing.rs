@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 fn pausing(launcher: &Launcher, milliseconds: u64) -> Running {
     std::fs::write(launcher.path("pause"), milliseconds.to_string()).expect("written");
     let running = launcher.script("exit 5");
-    launcher.await_file("pausing");
+    launcher.wait_for_file("pausing");
     running
 }
 
@@ -17,7 +17,7 @@ fn the_pause_lasts_as_long_as_it_was_meant_to() {
     let launcher = Launcher::new(LONG_LEASE, 50);
     let start = Instant::now();
     let running = pausing(&launcher, 2_000);
-    assert_eq!(running.code(), Some(5));
+    assert_eq!(running.wait_for_exit_code(), Some(5));
     assert!(start.elapsed() >= Duration::from_millis(2_000), "{:?}", start.elapsed());
 }
 
@@ -26,5 +26,5 @@ fn a_signal_ends_the_pause() {
     let launcher = Launcher::new(LONG_LEASE, 50);
     let running = pausing(&launcher, 100_000);
     running.signal(Signal::SIGTERM);
-    assert_eq!(running.code(), Some(143));
+    assert_eq!(running.wait_for_exit_code(), Some(143));
 }

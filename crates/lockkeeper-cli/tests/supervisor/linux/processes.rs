@@ -9,7 +9,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Polls until the condition holds. Panics on a timeout.
 #[track_caller]
-pub(crate) fn eventually(what: &str, seen: impl FnMut() -> bool) {
+pub(crate) fn wait_for(what: &str, seen: impl FnMut() -> bool) {
     lockkeeper_testkit::block_until(what, TIMEOUT, seen);
 }
 
@@ -25,7 +25,7 @@ pub(crate) fn parent(process: i32) -> i32 {
 }
 
 /// Whether the process exists and is not a zombie.
-pub(crate) fn runs(process: i32) -> bool {
+pub(crate) fn is_running(process: i32) -> bool {
     status(process).is_some_and(|(state, _)| !matches!(state, 'Z' | 'X'))
 }
 

@@ -15,11 +15,16 @@ use std::sync::{Arc, Mutex};
 pub(crate) const SUBCOMMAND: &str = "__session";
 const PROMPT: &str = "prompt> ";
 
+/// The keys Ctrl-Z and Ctrl-C.
+pub(crate) const SUSPEND: &str = "\u{1a}";
+pub(crate) const INTERRUPT: &str = "\u{3}";
+
 /// `SUBCOMMAND TERMINAL COMMAND...`: executes the command as the leader of a session on the terminal.
 pub(crate) fn open_session(words: &[OsString]) -> ExitCode {
     let [terminal, program, arguments @ ..] = words else {
         return ExitCode::from(2);
     };
+
     setsid().expect("a new session");
     // A session leader without a terminal gets the first one that it opens.
     let terminal = File::options()
@@ -27,6 +32,7 @@ pub(crate) fn open_session(words: &[OsString]) -> ExitCode {
         .write(true)
         .open(terminal)
         .expect("the terminal");
+
     let copy = || Stdio::from(terminal.try_clone().expect("a copy"));
     let problem = Command::new(program)
         .args(arguments)
@@ -41,7 +47,7 @@ pub(crate) struct Screen {
     keyboard: File,
     shown: Arc<Mutex<String>>,
     session: Child,
-    /// How many bytes of the output `expect` has consumed.
+    /// How many bytes of the output `wait_for` has consumed.
     read: usize,
 }
 
@@ -51,6 +57,7 @@ impl Screen {
         grantpt(&device).expect("granted");
         unlockpt(&device).expect("unlocked");
         let name = ptsname(&device, Vec::new()).expect("a name");
+
         let session = Command::new(std::env::current_exe().expect("our path"))
             .args([SUBCOMMAND, name.to_str().expect("text")])
             .args(command)
@@ -60,6 +67,7 @@ impl Screen {
             .stdout(Stdio::null())
             .spawn()
             .expect("a session");
+
         let keyboard = File::from(device);
         let mut display = keyboard.try_clone().expect("a copy");
         let shown = Arc::new(Mutex::new(String::new()));
@@ -73,6 +81,7 @@ impl Screen {
                     .push_str(&String::from_utf8_lossy(&bytes[..count]));
             }
         });
+
         Self {
             keyboard,
             shown,
@@ -88,7 +97,7 @@ impl Screen {
 
     /// Types a command after the next prompt, because input may be lost while a job exits.
     pub(crate) fn command(&mut self, line: &str) {
-        self.expect(PROMPT);
+        self.wait_for(PROMPT);
         self.type_line(line);
     }
 
@@ -101,7 +110,7 @@ impl Screen {
     }
 
     /// Waits until `text` appears after the previous match.
-    pub(crate) fn expect(&mut self, text: &str) {
+    pub(crate) fn wait_for(&mut self, text: &str) {
         let place = lockkeeper_testkit::block_until(text, TIMEOUT, || {
             let unread = &self.shown.lock().expect("no panic")[self.read..];
             unread.find(text).ok_or_else(|| unread.to_owned())
@@ -110,9 +119,9 @@ impl Screen {
     }
 
     /// Checks the exit code of the last command through the shell.
-    pub(crate) fn expect_code(&mut self, code: i32) {
+    pub(crate) fn assert_exit_code(&mut self, code: i32) {
         self.command("echo code-$?-");
-        self.expect(&format!("code-{code}-"));
+        self.wait_for(&format!("code-{code}-"));
     }
 }
 

@@ -2,8 +2,8 @@
 //! time to stop. The lock must stay held until the service has ended too.
 
 use super::launcher::{LONG_LEASE, Launcher, Running};
-use super::processes::{eventually, is_reaped, is_stopped, parent, runs};
-use super::screen::Screen;
+use super::processes::{is_reaped, is_running, is_stopped, parent, wait_for};
+use super::screen::{INTERRUPT, Screen};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -21,19 +21,19 @@ const SCRIPT: &str = "env --default-signal=INT sh service & exec sleep 300";
 fn start(launcher: &Launcher) -> (Running, i32, i32) {
     std::fs::write(launcher.path("service"), SERVICE).expect("written");
     let running = launcher.script(SCRIPT);
-    let processes = launcher.await_processes("ready");
-    await_sleep(processes[0]);
+    let processes = launcher.wait_for_processes("ready");
+    wait_for_sleep(processes[0]);
     (running, processes[0], processes[1])
 }
 
-fn await_sleep(process: i32) {
+fn wait_for_sleep(process: i32) {
     let name = || std::fs::read_to_string(format!("/proc/{process}/comm"));
-    eventually("the start of sleep", || name().is_ok_and(|name| name == "sleep\n"));
+    wait_for("the start of sleep", || name().is_ok_and(|name| name == "sleep\n"));
 }
 
 /// Only a supervisor that still holds the lock forwards a signal.
-fn assert_is_supervised(launcher: &Launcher, running: &Running) {
-    eventually("a supervisor, without which there are two holders", || {
+fn assert_supervised(launcher: &Launcher, running: &Running) {
+    wait_for("a supervisor, without which there are two holders", || {
         // The signal is lost if the supervisor has not yet learned of the script's end.
         running.signal(Signal::SIGUSR2);
         launcher.read("signals").contains("USR2")
@@ -45,12 +45,14 @@ fn the_lock_is_held_until_the_service_has_ended() {
     for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGUSR1] {
         let launcher = Launcher::new(LONG_LEASE, 100);
         let (running, script, service) = start(&launcher);
+
         running.signal(signal);
-        eventually("the script's end", || is_reaped(script));
-        assert_is_supervised(&launcher, &running);
+        wait_for("the script's end", || is_reaped(script));
+        assert_supervised(&launcher, &running);
+
         launcher.touch("go");
-        assert_eq!(running.code(), Some(128 + signal as i32));
-        assert!(!runs(service), "two holders");
+        assert_eq!(running.wait_for_exit_code(), Some(128 + signal as i32));
+        assert!(!is_running(service), "two holders");
     }
 }
 
@@ -59,50 +61,58 @@ fn the_lock_is_held_until_the_service_has_ended() {
 fn a_signal_counts_even_if_the_script_has_exited_first() {
     let launcher = Launcher::new(LONG_LEASE, 100);
     let (running, script, _) = start(&launcher);
+
     running.signal(Signal::SIGSTOP);
-    eventually("the stop", || is_stopped(running.number()));
+    wait_for("the stop", || is_stopped(running.number()));
     running.signal(Signal::SIGTERM);
     kill(Pid::from_raw(script), Signal::SIGKILL).expect("killed");
-    eventually("the script's end", || !runs(script));
+    wait_for("the script's end", || !is_running(script));
+
     running.signal(Signal::SIGCONT);
-    eventually("the script is reaped", || is_reaped(script));
-    assert_is_supervised(&launcher, &running);
+    wait_for("the script is reaped", || is_reaped(script));
+    assert_supervised(&launcher, &running);
+
     launcher.touch("go");
-    assert_eq!(running.code(), Some(137));
+    assert_eq!(running.wait_for_exit_code(), Some(137));
 }
 
 #[test]
 fn the_wait_is_explained_and_a_second_signal_does_not_end_it() {
     let launcher = Launcher::new(LONG_LEASE, 100);
     let (running, script, service) = start(&launcher);
+
     running.signal(Signal::SIGTERM);
-    eventually("the script's end", || is_reaped(script));
+    wait_for("the script's end", || is_reaped(script));
     running.signal(Signal::SIGINT);
-    eventually("the second signal", || launcher.read("signals").contains("INT"));
+    wait_for("the second signal", || launcher.read("signals").contains("INT"));
+
     let named = format!("{service} (sh)");
-    eventually("the explanation", || launcher.read("stderr").contains(&named));
-    assert_is_supervised(&launcher, &running);
+    wait_for("the explanation", || launcher.read("stderr").contains(&named));
+    assert_supervised(&launcher, &running);
+
     launcher.touch("go");
-    assert_eq!(running.code(), Some(143));
+    assert_eq!(running.wait_for_exit_code(), Some(143));
 }
 
 #[test]
 fn a_loss_during_the_wait_kills_the_service() {
     let launcher = Launcher::new(LONG_LEASE, 100);
     let (running, script, service) = start(&launcher);
+
     running.signal(Signal::SIGTERM);
-    eventually("the script's end", || is_reaped(script));
+    wait_for("the script's end", || is_reaped(script));
+
     launcher.touch("lose");
-    assert_eq!(running.code(), Some(79));
-    eventually("the service's end", || !runs(service));
+    assert_eq!(running.wait_for_exit_code(), Some(79));
+    wait_for("the service's end", || !is_running(service));
 }
 
 #[test]
 fn a_command_that_succeeds_may_leave_a_daemon() {
     let launcher = Launcher::new(LONG_LEASE, 100);
     std::fs::write(launcher.path("service"), SERVICE).expect("written");
-    assert_eq!(launcher.script("sh service & exit 0").code(), Some(0));
-    assert!(runs(launcher.await_processes("ready")[1]));
+    assert_eq!(launcher.script("sh service & exit 0").wait_for_exit_code(), Some(0));
+    assert!(is_running(launcher.wait_for_processes("ready")[1]));
 }
 
 #[test]
@@ -115,17 +125,21 @@ fn the_interrupt_key_is_not_repeated_and_sigterm_replaces_it_where_it_is_ignored
         format!("sleep 300 & echo $! >leftover; {SCRIPT}"),
     )
     .expect("written");
+
     let mut screen = Screen::shell();
     let words = launcher.words(&["sh", "script"]).join(" ");
     screen.command(&format!("cd {}; {words}", launcher.path("").display()));
-    let leftover = launcher.await_processes("leftover")[0];
-    await_sleep(launcher.await_processes("ready")[0]);
-    await_sleep(leftover);
-    screen.type_keys("\u{3}");
-    eventually("the leftover's end", || !runs(leftover));
-    screen.expect("holding the lock");
+
+    let leftover = launcher.wait_for_processes("leftover")[0];
+    wait_for_sleep(launcher.wait_for_processes("ready")[0]);
+    wait_for_sleep(leftover);
+
+    screen.type_keys(INTERRUPT);
+    wait_for("the leftover's end", || !is_running(leftover));
+    screen.wait_for("holding the lock");
+
     launcher.touch("go");
-    screen.expect_code(130);
+    screen.assert_exit_code(130);
     assert_eq!(launcher.read("signals"), "INT\n");
 }
 
@@ -134,20 +148,24 @@ fn an_ignored_interrupt_key_counts_if_it_reaches_a_service_that_handles_it() {
     let launcher = Launcher::new(LONG_LEASE, 100);
     std::fs::write(launcher.path("service"), SERVICE).expect("written");
     std::fs::write(launcher.path("script"), "env --default-signal=INT sh service; exit").expect("written");
+
     let mut screen = Screen::shell();
     let words = launcher.words(&["sh", "script"]).join(" ");
     screen.command(&format!(
         "cd {}; env --ignore-signal=INT {words}",
         launcher.path("").display()
     ));
-    let script = launcher.await_processes("ready")[0];
-    screen.type_keys("\u{3}");
-    launcher.await_file("signals");
+    let script = launcher.wait_for_processes("ready")[0];
+
+    screen.type_keys(INTERRUPT);
+    launcher.wait_for_file("signals");
+
     // This signal is handled after the key, and ends the script without being a request to stop.
     kill(Pid::from_raw(parent(parent(script))), Signal::SIGUSR1).expect("signalled");
-    eventually("the script's end", || is_reaped(script));
+    wait_for("the script's end", || is_reaped(script));
+
     launcher.touch("go");
-    screen.expect_code(138);
+    screen.assert_exit_code(138);
     assert!(launcher.path("asked-to-end").exists());
 }
 
@@ -155,6 +173,6 @@ fn an_ignored_interrupt_key_counts_if_it_reaches_a_service_that_handles_it() {
 fn a_log_reader_has_time_for_its_last_lines() {
     let launcher = Launcher::new(LONG_LEASE, 100);
     let script = "exec > >(read line; sleep 0.05; echo $line >log); echo last; exit 3";
-    assert_eq!(launcher.start(&["bash", "-c", script]).code(), Some(3));
+    assert_eq!(launcher.start(&["bash", "-c", script]).wait_for_exit_code(), Some(3));
     assert_in_time!(launcher.read("log") == "last\n", "the reader was stopped too early");
 }

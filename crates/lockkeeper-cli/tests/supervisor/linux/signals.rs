@@ -1,7 +1,7 @@
 //! Tests how the supervisor handles the signals that it receives.
 
 use super::launcher::{LONG_LEASE, Launcher, text};
-use super::processes::{eventually, is_reaped, is_stopped};
+use super::processes::{is_reaped, is_stopped, wait_for};
 use nix::sys::signal::Signal;
 
 const ALL: [Signal; 8] = [
@@ -23,9 +23,10 @@ fn signals_are_forwarded() {
         let running = launcher.script(&format!(
             "trap 'echo got-{name}; exit 9' {name}; echo >ready; while :; do sleep 0.02; done"
         ));
-        launcher.await_file("ready");
+        launcher.wait_for_file("ready");
+
         running.signal(signal);
-        let output = running.end();
+        let output = running.wait_for_output();
         assert_eq!(text(&output.stdout), format!("got-{name}\n"));
         assert_eq!(output.status.code(), Some(9));
     }
@@ -39,9 +40,10 @@ fn a_service_stops_its_own_workers() {
         let launcher = Launcher::new(LONG_LEASE, 100);
         std::fs::write(launcher.path("service"), SERVICE).expect("written");
         let running = launcher.script(script);
-        launcher.await_file("ready");
+        launcher.wait_for_file("ready");
+
         running.signal(Signal::SIGTERM);
-        running.end();
+        running.wait_for_output();
         assert_eq!(launcher.read("worker"), "137\n", "{script}");
     }
 }
@@ -51,11 +53,18 @@ fn a_command_ended_by_a_signal_is_128_and_its_number() {
     for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGUSR1] {
         let launcher = Launcher::new(LONG_LEASE, 100);
         let running = launcher.script("echo >ready; exec sleep 300");
-        launcher.await_file("ready");
+        launcher.wait_for_file("ready");
+
         running.signal(signal);
-        assert_eq!(running.code(), Some(128 + signal as i32));
+        assert_eq!(running.wait_for_exit_code(), Some(128 + signal as i32));
     }
-    assert_eq!(Launcher::new(LONG_LEASE, 100).script("kill -KILL $$").code(), Some(137));
+
+    assert_eq!(
+        Launcher::new(LONG_LEASE, 100)
+            .script("kill -KILL $$")
+            .wait_for_exit_code(),
+        Some(137)
+    );
 }
 
 #[test]
@@ -64,9 +73,10 @@ fn a_signal_ends_the_wait_for_the_lock() {
         let launcher = Launcher::new(LONG_LEASE, 100);
         launcher.touch("busy");
         let running = launcher.script("echo >started");
-        eventually("the wait", || launcher.path("waiting").exists());
+        wait_for("the wait", || launcher.path("waiting").exists());
+
         running.signal(signal);
-        assert_eq!(running.code(), Some(128 + signal as i32));
+        assert_eq!(running.wait_for_exit_code(), Some(128 + signal as i32));
         assert!(!launcher.path("started").exists(), "the command ran without the lock");
     }
 }
@@ -80,13 +90,14 @@ fn an_ignored_signal_does_not_end_the_wait() {
     let launcher = Launcher::new(LONG_LEASE, 100);
     launcher.touch("busy");
     let running = launcher.start_through(&IGNORING, &["true"]);
-    eventually("the wait", || launcher.path("waiting").exists());
+    wait_for("the wait", || launcher.path("waiting").exists());
+
     for signal in IGNORED {
         running.signal(signal);
     }
     // The kernel delivers the lower numbers first, so those would decide the exit code if they were not ignored.
     running.signal(Signal::SIGTERM);
-    assert_eq!(running.code(), Some(128 + Signal::SIGTERM as i32));
+    assert_eq!(running.wait_for_exit_code(), Some(128 + Signal::SIGTERM as i32));
 }
 
 #[test]
@@ -98,9 +109,10 @@ fn an_ignored_signal_reaches_a_command_that_handles_it() {
             signal as i32
         );
         let running = launcher.start_through(&IGNORING, &["env", "--default-signal", "sh", "-c", &script]);
-        launcher.await_file("ready");
+        launcher.wait_for_file("ready");
+
         running.signal(signal);
-        assert_eq!(running.code(), Some(0));
+        assert_eq!(running.wait_for_exit_code(), Some(0));
         assert_eq!(
             launcher.path("asked-to-end").exists(),
             signal != Signal::SIGHUP,
@@ -114,13 +126,14 @@ fn a_signal_that_the_command_ignores_too_changes_nothing() {
     let launcher = Launcher::new(LONG_LEASE, 100);
     let script = "trap 'exit 0' USR1; echo >ready; while :; do sleep 0.02; done";
     let running = launcher.start_through(&IGNORING, &["sh", "-c", script]);
-    launcher.await_file("ready");
+    launcher.wait_for_file("ready");
+
     for signal in IGNORED {
         running.signal(signal);
     }
     // Signals are handled in order, so this one comes last.
     running.signal(Signal::SIGUSR1);
-    assert_eq!(running.code(), Some(0));
+    assert_eq!(running.wait_for_exit_code(), Some(0));
     assert!(!launcher.path("asked-to-end").exists());
 }
 
@@ -129,14 +142,16 @@ fn a_signal_that_the_command_ignores_too_changes_nothing() {
 fn an_ignored_interrupt_counts_if_the_command_has_exited_first() {
     let launcher = Launcher::new(LONG_LEASE, 100);
     let mut running = launcher.start_through(&IGNORING, &["sh", "-c", "echo $$ >ready; read line"]);
-    let command = launcher.await_processes("ready")[0];
+    let command = launcher.wait_for_processes("ready")[0];
+
     running.signal(Signal::SIGSTOP);
-    eventually("the stop", || is_stopped(running.number()));
+    wait_for("the stop", || is_stopped(running.number()));
     running.signal(Signal::SIGINT);
     running.type_in("go\n");
-    eventually("the command's end", || is_reaped(command));
+    wait_for("the command's end", || is_reaped(command));
+
     running.signal(Signal::SIGCONT);
-    assert_eq!(running.code(), Some(0));
+    assert_eq!(running.wait_for_exit_code(), Some(0));
     assert!(launcher.path("asked-to-end").exists());
 }
 
@@ -144,8 +159,9 @@ fn an_ignored_interrupt_counts_if_the_command_has_exited_first() {
 fn a_suspended_command_is_resumed_for_a_stop_request() {
     let launcher = Launcher::new(LONG_LEASE, 100);
     let running = launcher.script("trap 'exit 6' TERM; echo $$ >ready; kill -STOP $$");
-    let command = launcher.await_processes("ready")[0];
-    eventually("the stop", || is_stopped(command));
+    let command = launcher.wait_for_processes("ready")[0];
+    wait_for("the stop", || is_stopped(command));
+
     running.signal(Signal::SIGTERM);
-    assert_eq!(running.code(), Some(6));
+    assert_eq!(running.wait_for_exit_code(), Some(6));
 }

@@ -75,6 +75,7 @@ pub(crate) fn main(words: &[OsString]) -> Exit {
     let [folder, lease, margin, renewal, command @ ..] = words else {
         return Exit::Usage;
     };
+
     let milliseconds = |word: &OsString| Duration::from_millis(word.to_str().expect("text").parse().expect("number"));
     let folder = PathBuf::from(folder);
     let renewed = renewal == "renewed";
@@ -83,6 +84,7 @@ pub(crate) fn main(words: &[OsString]) -> Exit {
     } else {
         Mode::Run
     };
+
     let mut supervisor = Supervisor::prepare(mode).expect("prepared");
 
     let (promise, outcome) = supervisor.promise();
@@ -94,6 +96,7 @@ pub(crate) fn main(words: &[OsString]) -> Exit {
         .map(|text| milliseconds(&text.into()));
     let pausing = folder.join("pausing");
     let asked_to_end = folder.join("asked-to-end");
+
     thread::spawn(move || {
         acquire(&folder);
         let hold = SimulatedHold {
@@ -108,6 +111,7 @@ pub(crate) fn main(words: &[OsString]) -> Exit {
             renew_until_lost(&hold, &folder, renewed, &waker);
         }
     });
+
     let hold = match supervisor.wait_for(&outcome).expect("waited") {
         Waited::Done(hold) => Shared(hold),
         Waited::Interrupted(signal) => return Exit::Signalled(signal),
@@ -123,12 +127,14 @@ pub(crate) fn main(words: &[OsString]) -> Exit {
         }],
         deadline,
     };
+
     let ended = supervisor
         .run(command, &environment.variables(), &hold)
         .expect("supervised");
     if ended.asked_to_end {
         std::fs::write(asked_to_end, "").expect("written");
     }
+
     let Some(pause) = pause else {
         return ended.exit();
     };

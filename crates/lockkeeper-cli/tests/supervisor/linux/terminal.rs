@@ -1,22 +1,21 @@
 //! Job control on a real terminal.
 
 use super::launcher::{LONG_LEASE, Launcher, Lease};
-use super::processes::{eventually, is_stopped, parent, runs};
-use super::screen::Screen;
-
-const SUSPEND: &str = "\u{1a}";
-const INTERRUPT: &str = "\u{3}";
+use super::processes::{is_running, is_stopped, parent, wait_for};
+use super::screen::{INTERRUPT, SUSPEND, Screen};
 
 /// Writes the script to a file, and returns the shell command that runs it under a supervisor.
-fn line(launcher: &Launcher, script: &str) -> String {
+///
+/// Commands print sums such as `$((3 + 4))`, so that the terminal's echo of a command cannot pass for its output.
+fn supervised(launcher: &Launcher, script: &str) -> String {
     let path = launcher.path("script");
     std::fs::write(&path, format!("cd {}\n{script}\n", launcher.path("").display())).expect("written");
     launcher.words(&["sh", path.to_str().expect("text")]).join(" ")
 }
 
 /// The processes in the file `ready`, which begins with the main one, and their supervisor.
-fn await_job(launcher: &Launcher) -> Vec<i32> {
-    let mut processes = launcher.await_processes("ready");
+fn wait_for_job(launcher: &Launcher) -> Vec<i32> {
+    let mut processes = launcher.wait_for_processes("ready");
     processes.push(parent(parent(processes[0])));
     processes
 }
@@ -25,34 +24,38 @@ fn await_job(launcher: &Launcher) -> Vec<i32> {
 fn the_command_has_the_terminal() {
     let launcher = Launcher::new(LONG_LEASE, 100);
     let mut screen = Screen::shell();
-    screen.command(&line(
+    screen.command(&supervised(
         &launcher,
         "echo ready-$((3 + 4)); read word; echo \"word:$word:\"; exit 5",
     ));
-    screen.expect("ready-7");
+    screen.wait_for("ready-7");
+
     screen.type_line("hello");
-    screen.expect("word:hello:");
-    screen.expect_code(5);
+    screen.wait_for("word:hello:");
+    screen.assert_exit_code(5);
 }
 
 #[test]
 fn an_interrupt_key_reaches_the_command_once() {
     let launcher = Launcher::new(LONG_LEASE, 100);
     let mut screen = Screen::shell();
+
     // The script waits for a file instead of input, because shells may lose input that is typed around a signal.
     let script = "trap 'echo int >>ints' INT; echo ready-$((3 + 4)); until [ -e go ]; do sleep 0.01; done; exit 5";
-    screen.command(&line(&launcher, script));
-    screen.expect("ready-7");
+    screen.command(&supervised(&launcher, script));
+    screen.wait_for("ready-7");
+
     screen.type_keys(INTERRUPT);
-    launcher.await_file("ints");
+    launcher.wait_for_file("ints");
+
     launcher.touch("go");
-    screen.expect_code(5);
+    screen.assert_exit_code(5);
     assert_eq!(launcher.read("ints"), "int\n");
 
-    screen.command(&line(&launcher, "echo again-$((3 + 4)); exec sleep 300"));
-    screen.expect("again-7");
+    screen.command(&supervised(&launcher, "echo again-$((3 + 4)); exec sleep 300"));
+    screen.wait_for("again-7");
     screen.type_keys(INTERRUPT);
-    screen.expect_code(130);
+    screen.assert_exit_code(130);
 }
 
 #[test]
@@ -60,35 +63,44 @@ fn the_suspend_key_stops_the_job_and_it_can_go_on() {
     let launcher = Launcher::new(LONG_LEASE, 100);
     let mut screen = Screen::shell();
     let script = "sleep 300 & echo $$ $! >ready; read word; echo \"word:$word:\"; kill $!; exit 5";
-    screen.command(&line(&launcher, script));
-    let processes = await_job(&launcher);
+    screen.command(&supervised(&launcher, script));
+    let processes = wait_for_job(&launcher);
+
     for round in 0..3 {
         screen.type_keys(SUSPEND);
-        screen.expect("Stopped");
-        eventually("all stopped", || processes.iter().all(|process| is_stopped(*process)));
+        screen.wait_for("Stopped");
+        wait_for("all stopped", || processes.iter().all(|process| is_stopped(*process)));
+
         screen.command(&format!("echo free-{round}-$((3 + 4))"));
-        screen.expect(&format!("free-{round}-7"));
+        screen.wait_for(&format!("free-{round}-7"));
         screen.command("fg");
-        eventually("all going on", || !processes.iter().any(|process| is_stopped(*process)));
+        wait_for("all going on", || !processes.iter().any(|process| is_stopped(*process)));
     }
+
     screen.type_line("hello");
-    screen.expect("word:hello:");
-    screen.expect_code(5);
+    screen.wait_for("word:hello:");
+    screen.assert_exit_code(5);
 }
 
 #[test(timed)]
 fn a_job_suspended_past_its_lease_never_goes_on() {
     let launcher = Launcher::new(Lease::Renewed(500), 100);
     let mut screen = Screen::shell();
-    screen.command(&line(&launcher, "echo $$ >ready; while :; do echo x >>work; done"));
-    let command = launcher.await_processes("ready")[0];
+    screen.command(&supervised(
+        &launcher,
+        "echo $$ >ready; while :; do echo x >>work; done",
+    ));
+    let command = launcher.wait_for_processes("ready")[0];
+
     screen.type_keys(SUSPEND);
-    screen.expect("Stopped");
-    eventually("stopped or killed", || is_stopped(command) || !runs(command));
+    screen.wait_for("Stopped");
+    wait_for("stopped or killed", || is_stopped(command) || !is_running(command));
+
     let work = launcher.read("work");
-    eventually("the end of the lease", || !runs(command));
+    wait_for("the end of the lease", || !is_running(command));
+
     screen.command("fg");
-    screen.expect_code(79);
+    screen.assert_exit_code(79);
     assert_eq!(launcher.read("work"), work, "the command ran after the lease expired");
 }
 
@@ -98,18 +110,21 @@ fn a_background_job_stops_when_it_reads_and_gets_the_terminal_in_front() {
     let mut screen = Screen::shell();
     screen.command(&format!(
         "{} &",
-        line(&launcher, "echo $$ >ready; read word; echo \"word:$word:\"; exit 5")
+        supervised(&launcher, "echo $$ >ready; read word; echo \"word:$word:\"; exit 5")
     ));
-    let processes = await_job(&launcher);
-    eventually("stopped for reading", || {
+
+    let processes = wait_for_job(&launcher);
+    wait_for("stopped for reading", || {
         processes.iter().all(|process| is_stopped(*process))
     });
+
     // The shell learns of the stop only when the last thread has stopped. Until then, `fg` sends no SIGCONT.
     screen.command("wait $!");
     screen.command("fg");
+
     screen.type_line("hello");
-    screen.expect("word:hello:");
-    screen.expect_code(5);
+    screen.wait_for("word:hello:");
+    screen.assert_exit_code(5);
 }
 
 #[test]
@@ -117,17 +132,19 @@ fn in_a_pipeline_the_command_can_still_ask_for_the_terminal() {
     let launcher = Launcher::new(LONG_LEASE, 100);
     let mut screen = Screen::shell();
     let script = "read piped; echo ready-$((3 + 4)); read typed </dev/tty; echo \"both:$piped:$typed:\"";
-    screen.command(&format!("echo data | {} | cat", line(&launcher, script)));
-    screen.expect("ready-7");
+    screen.command(&format!("echo data | {} | cat", supervised(&launcher, script)));
+    screen.wait_for("ready-7");
+
     screen.type_line("hello");
-    screen.expect("both:data:hello:");
+    screen.wait_for("both:data:hello:");
+
     screen.command(&format!(
         "sleep 300 | {}",
-        line(&launcher, "echo again-$((3 + 4)); exec sleep 300")
+        supervised(&launcher, "echo again-$((3 + 4)); exec sleep 300")
     ));
-    screen.expect("again-7");
+    screen.wait_for("again-7");
     screen.type_keys(INTERRUPT);
-    screen.expect_code(130);
+    screen.assert_exit_code(130);
 }
 
 #[test]
@@ -135,50 +152,54 @@ fn the_wait_for_the_lock_can_be_suspended_and_interrupted() {
     let launcher = Launcher::new(LONG_LEASE, 100);
     launcher.touch("busy");
     let mut screen = Screen::shell();
-    let words = line(&launcher, "exit 5");
+    let words = supervised(&launcher, "exit 5");
     screen.command(&words);
-    eventually("the wait", || launcher.path("waiting").exists());
+    wait_for("the wait", || launcher.path("waiting").exists());
+
     screen.type_keys(SUSPEND);
-    screen.expect("Stopped");
+    screen.wait_for("Stopped");
+
     std::fs::remove_file(launcher.path("busy")).expect("removed");
     screen.command("fg");
-    screen.expect_code(5);
+    screen.assert_exit_code(5);
 
     std::fs::remove_file(launcher.path("waiting")).expect("removed");
     launcher.touch("busy");
     screen.command(&words);
-    eventually("the wait", || launcher.path("waiting").exists());
+    wait_for("the wait", || launcher.path("waiting").exists());
     screen.type_keys(INTERRUPT);
-    screen.expect_code(130);
+    screen.assert_exit_code(130);
 }
 
 #[test]
 fn the_modes_of_the_terminal_come_back_after_a_kill() {
     let launcher = Launcher::new(LONG_LEASE, 50);
-    let words = line(&launcher, "trap '' TERM; stty raw -echo; echo >ready; exec sleep 300");
+    let words = supervised(&launcher, "trap '' TERM; stty raw -echo; echo >ready; exec sleep 300");
     // No job control here: such a shell would put the modes back itself.
     let mut screen = Screen::open(&["sh", "-c", &format!("{words}; echo code-$?-; stty -a; echo all-shown")]);
-    launcher.await_file("ready");
+    launcher.wait_for_file("ready");
+
     launcher.touch("lose");
-    screen.expect("code-79-");
-    screen.expect(" icanon");
-    screen.expect(" echo ");
-    screen.expect("all-shown");
+    screen.wait_for("code-79-");
+    screen.wait_for(" icanon");
+    screen.wait_for(" echo ");
+    screen.wait_for("all-shown");
 }
 
 #[test]
 fn a_suspend_key_that_no_shell_would_undo_is_ignored() {
     let launcher = Launcher::new(LONG_LEASE, 100);
-    let words = line(
+    let words = supervised(
         &launcher,
         "echo ready-$((3 + 4)); read word; echo \"word:$word:\"; exit 5",
     );
     let mut screen = Screen::open(&["sh", "-c", &format!("{words}; echo code-$?-")]);
-    screen.expect("ready-7");
+    screen.wait_for("ready-7");
+
     screen.type_keys(SUSPEND);
     screen.type_line("hello");
-    screen.expect("word:hello:");
-    screen.expect("code-5-");
+    screen.wait_for("word:hello:");
+    screen.wait_for("code-5-");
 }
 
 #[test]
@@ -189,11 +210,12 @@ fn the_interrupt_key_ends_a_calling_script() {
         let mut screen = Screen::shell();
         screen.command(&format!(
             "bash -c '{}; exit 5'",
-            line(&launcher, "echo >ready; read word")
+            supervised(&launcher, "echo >ready; read word")
         ));
-        eventually(sign, || launcher.path(sign).exists());
+        wait_for(sign, || launcher.path(sign).exists());
+
         screen.type_keys(INTERRUPT);
-        screen.expect_code(130);
+        screen.assert_exit_code(130);
     }
 }
 
@@ -202,11 +224,12 @@ fn a_pager_can_read_the_terminal_while_the_command_runs() {
     let launcher = Launcher::new(LONG_LEASE, 100);
     let mut screen = Screen::shell();
     let pager = "(read line; echo ready-$((3 + 4)); read word </dev/tty; echo \"word:$word:\")";
-    screen.command(&format!("{} | {pager}", line(&launcher, "exec yes")));
-    screen.expect("ready-7");
+    screen.command(&format!("{} | {pager}", supervised(&launcher, "exec yes")));
+    screen.wait_for("ready-7");
+
     screen.type_line("hello");
-    screen.expect("word:hello:");
-    screen.expect_code(0);
+    screen.wait_for("word:hello:");
+    screen.assert_exit_code(0);
 }
 
 #[test(timed)]
@@ -214,11 +237,16 @@ fn a_nested_job_suspended_past_its_own_lease_is_killed() {
     let outer = Launcher::new(LONG_LEASE, 100);
     let inner = Launcher::new(Lease::Renewed(500), 100);
     let mut screen = Screen::shell();
-    screen.command(&line(&outer, &line(&inner, "echo $$ >ready; exec sleep 300")));
-    let command = inner.await_processes("ready")[0];
+    screen.command(&supervised(
+        &outer,
+        &supervised(&inner, "echo $$ >ready; exec sleep 300"),
+    ));
+    let command = inner.wait_for_processes("ready")[0];
+
     screen.type_keys(SUSPEND);
-    screen.expect("Stopped");
-    eventually("the end of the inner lease", || !runs(command));
+    screen.wait_for("Stopped");
+    wait_for("the end of the inner lease", || !is_running(command));
+
     screen.command("fg");
-    screen.expect_code(79);
+    screen.assert_exit_code(79);
 }

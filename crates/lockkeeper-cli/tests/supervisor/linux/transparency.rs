@@ -1,7 +1,7 @@
 //! A supervised command behaves as if it had been started directly.
 
 use super::launcher::{LONG_LEASE, Launcher, text};
-use super::processes::{children, eventually, guardian, is_zombie, runs};
+use super::processes::{children, guardian, is_running, is_zombie, wait_for};
 use super::stand_in::{OWNER, TOKEN};
 use lockkeeper_cli::supervisor::Moment;
 use nix::sys::signal::{Signal, kill};
@@ -13,8 +13,9 @@ use std::process::{Command, Stdio};
 fn input_output_and_error_pass_through() {
     let launcher = Launcher::new(LONG_LEASE, 100);
     let mut running = launcher.script("cat; echo problem >&2");
+
     running.type_in("first\nsecond\n");
-    let output = running.end();
+    let output = running.wait_for_output();
     assert_eq!(text(&output.stdout), "first\nsecond\n");
     assert_eq!(text(&output.stderr), "problem\n");
     assert_eq!(output.status.code(), Some(0));
@@ -30,17 +31,16 @@ fn arguments_may_be_empty_or_larger_than_a_pipe() {
 #[test]
 fn the_commands_code_is_ours() {
     for code in [0, 1, 7, 75, 126, 127, 255] {
-        assert_eq!(
-            Launcher::new(LONG_LEASE, 100).script(&format!("exit {code}")).code(),
-            Some(code)
-        );
+        let launcher = Launcher::new(LONG_LEASE, 100);
+        let running = launcher.script(&format!("exit {code}"));
+        assert_eq!(running.wait_for_exit_code(), Some(code));
     }
 }
 
 #[test]
 fn a_missing_command_is_127_and_one_that_cannot_run_126() {
     let launcher = Launcher::new(LONG_LEASE, 100);
-    let output = launcher.start(&["no-such-command-anywhere"]).end();
+    let output = launcher.start(&["no-such-command-anywhere"]).wait_for_output();
     assert_eq!(output.status.code(), Some(127));
     assert!(
         text(&output.stderr).contains("cannot run no-such-command-anywhere"),
@@ -50,7 +50,7 @@ fn a_missing_command_is_127_and_one_that_cannot_run_126() {
     launcher.touch("data");
     let path = launcher.path("data");
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).expect("permissions");
-    let output = launcher.start(&[path.to_str().expect("text")]).end();
+    let output = launcher.start(&[path.to_str().expect("text")]).wait_for_output();
     assert_eq!(output.status.code(), Some(126));
     assert!(text(&output.stderr).contains("cannot run"), "{output:?}");
 }
@@ -58,8 +58,9 @@ fn a_missing_command_is_127_and_one_that_cannot_run_126() {
 #[test]
 fn the_command_learns_about_its_hold() {
     let before = Moment::now().time_since_boot().as_millis();
-    let output = Launcher::new(LONG_LEASE, 100).start(&["env"]).end();
+    let output = Launcher::new(LONG_LEASE, 100).start(&["env"]).wait_for_output();
     let after = Moment::now().time_since_boot().as_millis();
+
     let environment = text(&output.stdout);
     let value = |name: &str| {
         let prefix = format!("LOCKKEEPER_{name}=");
@@ -69,14 +70,17 @@ fn the_command_learns_about_its_hold() {
             .expect(name)
             .to_owned()
     };
+
     assert_eq!(value("NAME"), "jobs:nightly");
     assert_eq!(value("TOKEN"), TOKEN.to_string());
     assert_eq!(value("OWNER"), OWNER);
+
     let deadline: u128 = value("DEADLINE").parse().expect("a number");
     assert!(
         (before + 120_000..=after + 120_000).contains(&deadline),
         "{before} {deadline} {after}"
     );
+
     let remaining: u128 = value("REMAINING").parse().expect("a number");
     assert!(
         (120_000 - (after - before) - 1..=120_000).contains(&remaining),
@@ -92,7 +96,9 @@ fn the_command_stays_in_the_callers_group() {
 
 /// The output of a command with and without the supervisor, both started through the wrapper program `wrapper`.
 fn both_ways(wrapper: &[&str], command: &[&str]) -> [String; 2] {
-    let supervised = Launcher::new(LONG_LEASE, 100).start_through(wrapper, command).end();
+    let supervised = Launcher::new(LONG_LEASE, 100)
+        .start_through(wrapper, command)
+        .wait_for_output();
     let words = [wrapper, command].concat();
     let direct = Command::new(words[0])
         .args(&words[1..])
@@ -127,16 +133,17 @@ fn no_descriptor_of_ours_is_left_in_the_command() {
 fn a_caller_that_ignores_child_signals_does_no_harm() {
     let launcher = Launcher::new(LONG_LEASE, 100);
     let running = launcher.start_through(&["env", "--ignore-signal=CHLD"], &["sh", "-c", "exit 7"]);
-    assert_eq!(running.code(), Some(7));
+    assert_eq!(running.wait_for_exit_code(), Some(7));
 }
 
 #[test]
 fn background_processes_outlive_a_successful_command() {
     let launcher = Launcher::new(LONG_LEASE, 100);
     let running = launcher.script("sleep 300 </dev/null >/dev/null 2>&1 & echo $! >left");
-    assert_eq!(running.code(), Some(0));
-    let left = launcher.await_processes("left")[0];
-    let lives = runs(left);
+    assert_eq!(running.wait_for_exit_code(), Some(0));
+
+    let left = launcher.wait_for_processes("left")[0];
+    let lives = is_running(left);
     let _ = kill(Pid::from_raw(left), Signal::SIGKILL);
     assert!(lives, "the supervisor does not kill the command's background processes");
 }
@@ -145,17 +152,17 @@ fn background_processes_outlive_a_successful_command() {
 fn nothing_else_is_left() {
     let launcher = Launcher::new(LONG_LEASE, 100);
     let mut running = launcher.script("echo $$ >ready; read line");
-    let command = launcher.await_processes("ready")[0];
+    let command = launcher.wait_for_processes("ready")[0];
     let supervisor = running.number();
-    eventually("the guardian", || guardian(supervisor).is_some());
+    wait_for("the guardian", || guardian(supervisor).is_some());
+
     let mut all = children(supervisor);
     all.extend(children(all[0]));
     assert_eq!(all.len(), 2, "the command and the guardian: {all:?}");
     assert!(!all.iter().any(|process| is_zombie(*process)));
+
     running.type_in("go\n");
-    assert_eq!(running.code(), Some(0));
-    assert!(
-        all.contains(&command) && !all.iter().any(|process| runs(*process)),
-        "{all:?}"
-    );
+    assert_eq!(running.wait_for_exit_code(), Some(0));
+    assert!(all.contains(&command), "{all:?}");
+    assert!(!all.iter().any(|process| is_running(*process)), "{all:?}");
 }

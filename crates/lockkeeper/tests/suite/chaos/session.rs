@@ -22,7 +22,7 @@ enum Fault {
     AllKilled,
 }
 
-#[test(multi_thread, long = MemberFault::wait_for_copies())]
+#[test(multi_thread, long = MemberFault::on_each_store())]
 async fn no_holds_overlap_whichever_member_fails((store, fault): (Store, MemberFault)) {
     let faults = [Fault::Lasting, Fault::Transient].map(|length| [length(fault, 0), length(fault, 1)]);
     run(store, faults.as_flattened()).await;

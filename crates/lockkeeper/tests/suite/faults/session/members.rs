@@ -20,7 +20,7 @@ pub(crate) enum MemberFault {
 
 impl MemberFault {
     /// Each fault on each store.
-    pub(crate) fn wait_for_copies() -> impl Iterator<Item = (Store, Self)> {
+    pub(crate) fn on_each_store() -> impl Iterator<Item = (Store, Self)> {
         let on = |store| [Self::Killed, Self::Frozen, Self::Isolated].map(|fault| (store, fault));
         Store::ALL.into_iter().flat_map(on)
     }
@@ -126,7 +126,7 @@ async fn a_holder_that_is_cut_off_with_the_leader_stops_before_the_next_starts(s
 }
 
 /// Both keepers use the member that fails, and the fault outlasts their sessions' timeout.
-#[test(multi_thread, long = MemberFault::wait_for_copies())]
+#[test(multi_thread, long = MemberFault::on_each_store())]
 async fn a_hold_and_its_queue_survive_the_fault_of_one_member((store, fault): (Store, MemberFault)) {
     let ensemble = quick_to_elect(store).await;
     let session_timeout = Duration::from_secs(15);
