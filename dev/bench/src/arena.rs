@@ -56,17 +56,18 @@ impl<'a> Arena<'a> {
     /// Lets the JVMs compile the code for these lines. ZooKeeper is one too, and sees other requests from each library.
     pub(crate) async fn warm_up_jvms(&mut self, lines: &[&Line]) {
         let mut turns = Vec::new();
-        for contender in Vec::from_iter(self.workers.keys().copied()) {
+        let contenders: Vec<_> = self.workers.keys().copied().collect();
+        for contender in contenders {
             if contender.needs_jvm() || self.deployment.is_zookeeper() {
                 self.connect(contender, &JVM_WARM_UP, &self.server.url(None)).await;
-                turns.extend(
-                    lines
-                        .iter()
-                        .filter(|line| line.admits(contender) && line.processes == 1)
-                        .map(|line| (contender, line)),
-                );
+                for line in lines {
+                    if line.admits(contender) && line.processes == 1 {
+                        turns.push((contender, line));
+                    }
+                }
             }
         }
+
         let start = Instant::now();
         let length = self.pace.jvm_warm_up;
         for &(contender, line) in turns.iter().cycle().take_while(|_| start.elapsed() < length) {
@@ -77,13 +78,14 @@ impl<'a> Arena<'a> {
     /// Runs all rounds of a line, each starting with a different contender.
     pub(crate) async fn measure(&mut self, line: &Line) -> Vec<Round> {
         eprintln!("{:?}: {}", self.deployment, line.title);
-        let mut contenders = Vec::from_iter(self.workers.keys().copied());
+        let mut contenders: Vec<_> = self.workers.keys().copied().collect();
         contenders.retain(|&contender| line.admits(contender));
-        let _shared_core = line.shares_core.then(|| {
-            let workers = self.workers.values().flatten().map(Worker::pid);
-            let masters = self.server.masters().into_iter().map(RedisServer::pid);
-            SharedCore::confine(workers.chain(masters).collect())
-        });
+        let _shared_core = if line.shares_core {
+            self.confine_to_one_core()
+        } else {
+            None
+        };
+
         let url = self.server.url(line.delay);
         let length = self.pace.turn * line.turn_factor;
         for &contender in &contenders {
@@ -96,6 +98,7 @@ impl<'a> Arena<'a> {
             // The first pairs open connections and load scripts.
             self.turn(contender, line, WARM_UP_TURN).await;
         }
+
         let mut rounds = Vec::new();
         for first in 0..usize::from(self.pace.rounds) {
             let mut round = Round::new();
@@ -105,6 +108,13 @@ impl<'a> Arena<'a> {
             rounds.push(round);
         }
         rounds
+    }
+
+    /// Pins all workers and Redis masters to one core, until the result is dropped.
+    fn confine_to_one_core(&self) -> Option<SharedCore> {
+        let workers = self.workers.values().flatten().map(Worker::pid);
+        let masters = self.server.masters().into_iter().map(RedisServer::pid);
+        SharedCore::confine(workers.chain(masters).collect())
     }
 
     /// Gives the contender exactly the workers that the line needs, each with new clients.
@@ -121,6 +131,7 @@ impl<'a> Arena<'a> {
         self.turns += 1;
         let name = format!("bench:{}", self.turns);
         let before = self.server.totals().await;
+
         let workers = self.workers.entry(contender).or_default();
         let start = Instant::now();
         for (index, worker) in workers.iter_mut().enumerate() {
@@ -132,6 +143,7 @@ impl<'a> Arena<'a> {
             };
             worker.start_load(&(name.clone() + &suffix), length, line.load);
         }
+
         let mut pairs = 0.0;
         let mut rate = 0.0;
         let mut longest_wait = 0.0;
@@ -143,12 +155,14 @@ impl<'a> Arena<'a> {
         }
         // Both rates are too low. One leaves out the pairs in progress, and the other waits for the slowest task.
         let rate = f64::max(rate, pairs / start.elapsed().as_secs_f64());
+
         // A keeper deletes the parents of its nodes a second later, which would be in the turn of another contender.
         if contender.is_ours() && line.load.names == Names::Fresh && self.deployment.is_zookeeper() {
             for worker in workers {
                 worker.reconnect().await;
             }
         }
+
         let mut figures = self.server.totals().await;
         for (figure, total) in &mut figures {
             *total = (*total - before[figure]).max(0.0) / pairs;
@@ -159,13 +173,11 @@ impl<'a> Arena<'a> {
         } else {
             figures.extend([(Figure::Rate, rate), (Figure::LongestWait, longest_wait / 1e6)]);
         }
+
         // Keys from this turn would slow the next contender down. What the flush frees also leaves out the buffers.
-        figures.extend(
-            self.server
-                .flush()
-                .await
-                .map(|bytes| (Figure::BytesLeft, (bytes / pairs).round())),
-        );
+        if let Some(bytes) = self.server.flush().await {
+            figures.insert(Figure::BytesLeft, (bytes / pairs).round());
+        }
         figures
     }
 }

@@ -50,13 +50,25 @@ const PANEL_WIDTH: f64 = 140.0;
 const LONGEST_BAR: f64 = 66.0;
 const LINE_HEIGHT: f64 = 20.0;
 
+/// The rounds of one line on one deployment.
+#[derive(Debug)]
+struct Measured {
+    deployment: Deployment,
+    line: &'static str,
+    rounds: Vec<Round>,
+}
+
 /// The rounds of all measured lines.
 #[derive(Debug, Default)]
-pub(crate) struct Chart(Vec<(Deployment, &'static str, Vec<Round>)>);
+pub(crate) struct Chart(Vec<Measured>);
 
 impl Chart {
     pub(crate) fn add(&mut self, deployment: Deployment, line: &'static str, rounds: Vec<Round>) {
-        self.0.push((deployment, line, rounds));
+        self.0.push(Measured {
+            deployment,
+            line,
+            rounds,
+        });
     }
 
     /// Whether the chart shows this workload.
@@ -65,9 +77,11 @@ impl Chart {
     }
 
     fn value(&self, deployment: Deployment, line: &str, contender: Contender, figure: Figure) -> Option<f64> {
-        let mut lines = self.0.iter();
-        let (.., rounds) = lines.find(|measured| (measured.0, measured.1) == (deployment, line))?;
-        result(rounds, contender, figure)
+        let measured = self
+            .0
+            .iter()
+            .find(|measured| measured.deployment == deployment && measured.line == line)?;
+        result(&measured.rounds, contender, figure)
     }
 
     /// The same values as a Markdown table.
@@ -78,15 +92,10 @@ impl Chart {
             headings.join(" | "),
             "--:|".repeat(COLUMNS.len())
         );
+
         for (deployment, mut store) in ROWS {
             for contender in libraries(deployment) {
-                let cells = COLUMNS.map(|column| {
-                    let shown = |&figure| {
-                        let unit = if figure == Rate { "" } else { " ms" };
-                        Some(rounded(self.value(deployment, column.line, contender, figure)?) + unit)
-                    };
-                    Vec::from_iter(column.figures.iter().filter_map(shown)).join("; ")
-                });
+                let cells = COLUMNS.map(|column| self.cell(deployment, &column, contender));
                 table += &format!(
                     "| {} | {} | {} |\n",
                     std::mem::take(&mut store),
@@ -98,10 +107,23 @@ impl Chart {
         table
     }
 
+    /// One cell of the summary, with each figure of the column that was measured.
+    fn cell(&self, deployment: Deployment, column: &ChartColumn, contender: Contender) -> String {
+        let mut values = Vec::new();
+        for &figure in column.figures {
+            if let Some(value) = self.value(deployment, column.line, contender, figure) {
+                let unit = if figure == Rate { "" } else { " ms" };
+                values.push(rounded(value) + unit);
+            }
+        }
+        values.join("; ")
+    }
+
     /// The chart as SVG.
     pub(crate) fn draw(&self) -> String {
         let caption = "Each panel has its own scale, and its best value is bold.";
         let mut shapes = text(0.0, LINE_HEIGHT, GREY, "normal", caption);
+
         let mut width = LABEL_WIDTH;
         let mut y = 4.5 * LINE_HEIGHT;
         let mut panels = Vec::new();
@@ -119,10 +141,12 @@ impl Chart {
                 width += PANEL_WIDTH;
             }
         }
+
         for (deployment, heading) in ROWS {
             shapes += &rule(y + LINE_HEIGHT / 2.0, width);
             y += 1.5 * LINE_HEIGHT;
             shapes += &text(0.0, y, GREY, "bold", heading);
+
             for contender in libraries(deployment) {
                 y += LINE_HEIGHT;
                 let colour = svg::colour(contender);
@@ -135,10 +159,13 @@ impl Chart {
                         figure,
                         values: libraries(deployment).filter_map(value).collect(),
                     };
-                    shapes.extend(value(contender).map(|value| panel.bar(y, colour, value)));
+                    if let Some(value) = value(contender) {
+                        shapes += &panel.bar(y, colour, value);
+                    }
                 }
             }
         }
+
         svg::document(width, y + LINE_HEIGHT / 2.0, &shapes)
     }
 }

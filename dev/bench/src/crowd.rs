@@ -54,6 +54,7 @@ impl Crowd {
             end: Arc::default(),
         };
         let arrived = Arc::new(Semaphore::new(0));
+
         for task in 0..tasks {
             let mutex = |number| match members {
                 Members::Holds => {
@@ -68,14 +69,15 @@ impl Crowd {
                 .tasks
                 .spawn(hold(mutexes, Arc::clone(&arrived), Arc::clone(&crowd.end)));
             if (task + 1) % BURST == 0 {
-                until_quiet(keeper).await;
+                wait_until_quiet(keeper).await;
             }
         }
+
         tokio::select! {
             _ = arrived.acquire_many(holders) => {}
             ended = crowd.tasks.join_next() => panic!("a task ended early: {ended:?}"),
         }
-        until_quiet(keeper).await;
+        wait_until_quiet(keeper).await;
         crowd
     }
 
@@ -86,7 +88,7 @@ impl Crowd {
     }
 }
 
-async fn until_quiet(keeper: &Keeper) {
+async fn wait_until_quiet(keeper: &Keeper) {
     for _ in 0..MAX_QUIET_CHECKS {
         let sent = keeper.round_trips();
         tokio::time::sleep(QUIET_TIME).await;
@@ -101,8 +103,10 @@ async fn hold(mutexes: Vec<Mutex>, arrived: Arc<Semaphore>, end: Arc<SetOnce<()>
     for mutex in mutexes {
         guards.push(mutex.lock().await.expect("the lock is granted"));
     }
+
     arrived.add_permits(1);
     end.wait().await;
+
     for guard in guards {
         guard.unlock().await.expect("the lock was held until now");
     }

@@ -74,6 +74,7 @@ pub(crate) async fn measure(deployment: Deployment, server: &Server, series: &[&
         Postgres => (&[1_000, 5_000, 50_000], 0),
         _ => (&[10, 100, 1_000, 10_000, 100_000], 100_000),
     };
+
     let mut table = Table::of_sizes(&server.title().await, sizes);
     for series in series {
         eprintln!("{deployment:?}: {}", series.title);
@@ -82,6 +83,7 @@ pub(crate) async fn measure(deployment: Deployment, server: &Server, series: &[&
             Some(Members::Holds) => 1_000..=largest_crowd,
             Some(Members::Waiters | Members::FairWaiters) => 10..=largest_crowd.min(10_000),
         };
+
         let mut columns = vec![Vec::new(); sizes.len()];
         let measured = columns.iter_mut().zip(sizes).filter(|(_, size)| range.contains(*size));
         if let Some(members) = series.members {
@@ -91,9 +93,12 @@ pub(crate) async fn measure(deployment: Deployment, server: &Server, series: &[&
         } else {
             let mut history = History::begin(server).await;
             for (rounds, &size) in measured {
-                rounds.extend(history.cost_after(size).await.map(|cost| [(HistoryCost, cost)].into()));
+                if let Some(cost) = history.cost_after(size).await {
+                    rounds.push([(HistoryCost, cost)].into());
+                }
             }
         }
+
         for &figure in series.figures {
             let result = |rounds: &Vec<Figures>| median(rounds.iter().filter_map(|round| round.get(&figure).copied()));
             let results: Vec<_> = columns.iter().map(result).collect();
@@ -141,8 +146,10 @@ async fn crowd_rounds(server: &Server, series: &str, members: Members, size: u32
     // The memory of an earlier crowd would hide that of this one.
     let mut worker = Worker::start(Contender::Lockkeeper);
     worker.connect(&server.url(None), 1).await;
+
     let mut rounds = Vec::new();
-    for round in 0..if size <= SMALL_SIZE { 5 } else { 1 } {
+    let round_count = if size <= SMALL_SIZE { 5 } else { 1 };
+    for round in 0..round_count {
         rounds.push(run(server, &mut worker, &format!("{series}:{size}:{round}"), members, size).await);
     }
     rounds
@@ -154,13 +161,16 @@ async fn run(server: &Server, worker: &mut Worker, name: &str, members: Members,
     let pid = worker.pid();
     let time_before = processor_time(pid);
     let bytes_before = resident_bytes(pid);
+
     worker.ask(&format!("gather {name} {members:?} {size}")).await;
     // The other stores renew whole sessions.
     if members == Members::Holds && matches!(server, Server::Redis(_)) {
         tokio::time::sleep(RENEWAL_PERIOD).await;
     }
+
     let gathered = server.totals().await;
     let bytes = resident_bytes(pid);
+
     let start = Instant::now();
     worker.ask("disperse").await;
     let elapsed = start.elapsed();
@@ -178,6 +188,7 @@ async fn run(server: &Server, worker: &mut Worker, name: &str, members: Members,
     figures.insert(ServerBytes, gathered[&Figure::BytesLeft] - before[&Figure::BytesLeft]);
     figures.extend(time.zip(time_before).map(|(now, then)| (ClientTime, now - then)));
     figures.extend(bytes.zip(bytes_before).map(|(now, then)| (ClientBytes, now - then)));
+
     for total in figures.values_mut() {
         *total = total.max(0.0) / f64::from(size);
     }

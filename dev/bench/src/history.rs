@@ -39,6 +39,7 @@ impl History {
         while self.holds < holds.into() {
             self.used_name().await;
         }
+
         let mut ratios = Vec::new();
         for _ in 0..ROUNDS {
             self.new_names += 1;

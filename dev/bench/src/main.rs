@@ -118,13 +118,14 @@ fn main() {
     } else {
         &[Part::Stores, Part::Objects]
     };
+
     for &deployment in Deployment::value_variants() {
         if !arguments.stores.is_empty() && !arguments.stores.contains(&deployment) {
             continue;
         }
         for &part in parts {
             let tables = runtime.block_on(measure_on(deployment, part, &arguments, &mut chart));
-            let tables = String::from_iter(tables.iter().map(|table| format!("{table}\n")));
+            let tables: String = tables.iter().map(|table| format!("{table}\n")).collect();
             print!("{tables}");
             if arguments.write && !tables.is_empty() {
                 readme::write_section(&part.section(deployment), &tables);
@@ -152,20 +153,21 @@ async fn measure_on(deployment: Deployment, part: Part, arguments: &Arguments, c
             && (!arguments.chart || Chart::needs(deployment, name))
             && (arguments.only.is_empty() || arguments.only.iter().any(|only| only == name))
     };
-    let lines = Vec::from_iter(
-        part.lines()
-            .iter()
-            .filter(|line| is_selected(line.name, line.deployments)),
-    );
-    let series = Vec::from_iter(
-        SERIES
-            .iter()
-            .filter(|series| part == Part::Stores && is_selected(series.name, series.deployments)),
-    );
+    let lines: Vec<_> = part
+        .lines()
+        .iter()
+        .filter(|line| is_selected(line.name, line.deployments))
+        .collect();
+    let series: Vec<_> = SERIES
+        .iter()
+        .filter(|series| part == Part::Stores && is_selected(series.name, series.deployments))
+        .collect();
+
     let mut tables = Vec::new();
     if lines.is_empty() && series.is_empty() {
         return tables;
     }
+
     let server = Server::start(deployment).await;
     if !lines.is_empty() {
         tables.extend(compare(deployment, &server, &lines, arguments, chart).await);

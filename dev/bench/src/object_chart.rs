@@ -110,7 +110,9 @@ impl ChartRow {
                     figure,
                     values: contenders.into_iter().filter_map(value).collect(),
                 };
-                shapes.extend(value(contender).map(|value| panel.bar(y, colour(contender), value)));
+                if let Some(value) = value(contender) {
+                    shapes += &panel.bar(y, colour(contender), value);
+                }
             }
         }
         shapes

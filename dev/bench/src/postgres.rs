@@ -19,6 +19,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The statements that first acquire a name, acquire it again, and release it. Each yields a row on success.
 type Statements = [&'static str; 3];
 
+// Indices into `Statements`.
+const FIRST_ACQUIRE: usize = 0;
+const ACQUIRE_AGAIN: usize = 1;
+const RELEASE: usize = 2;
+
 const ADVISORY: Statements = [
     "SELECT pg_advisory_lock(hashtextextended($1, 0))",
     "SELECT pg_advisory_lock(hashtextextended($1, 0))",
@@ -76,12 +81,14 @@ impl Pool {
         if let Some(connection) = self.idle.lock().expect("no panic").pop() {
             return connection;
         }
+
         let config: Config = self.url.trim_end_matches(POOLED).parse().expect("a URL");
         let stream = TcpStream::connect(("127.0.0.1", config.get_ports()[0])).await;
         let stream = stream.expect("the server listens");
         stream.set_nodelay(true).expect("the socket is open");
         let (client, driver) = config.connect_raw(stream, NoTls).await.expect("the server answers");
         tokio::spawn(driver);
+
         let mut prepared = Vec::new();
         if !self.url.ends_with(POOLED) {
             for statement in self.statements {
@@ -96,19 +103,30 @@ impl SqlLock {
     /// Acquires the lock, runs `section`, and releases the lock.
     pub(crate) async fn hold_during(&self, section: impl Future<Output = ()>) {
         let connection = self.pool.check_out().await;
-        // An upsert locks the row and flushes even if the lock is busy, so only the first attempt is an upsert.
-        while !(self.run(&connection, self.has_row.swap(true, Ordering::Relaxed).into())).await {
+        while !self.run(&connection, self.next_acquire()).await {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+
         section.await;
-        assert!(self.run(&connection, 2).await, "the lock is released");
+
+        assert!(self.run(&connection, RELEASE).await, "the lock is released");
         self.pool.idle.lock().expect("no panic").push(connection);
+    }
+
+    /// An upsert locks the row and flushes even if the lock is busy, so only the first attempt is an upsert.
+    fn next_acquire(&self) -> usize {
+        let has_row = self.has_row.swap(true, Ordering::Relaxed);
+        if has_row { ACQUIRE_AGAIN } else { FIRST_ACQUIRE }
     }
 
     async fn run(&self, Connection { client, prepared }: &Connection, index: usize) -> bool {
         let rows = match prepared.get(index) {
             Some(statement) => client.query(statement, &[&self.name]).await,
-            None => (client.query_typed(self.pool.statements[index], &[(&self.name, Type::TEXT)])).await,
+            None => {
+                client
+                    .query_typed(self.pool.statements[index], &[(&self.name, Type::TEXT)])
+                    .await
+            }
         };
         !rows.expect("the server answers").is_empty()
     }

@@ -70,7 +70,10 @@ mod tests {
         for section in &sections {
             page.replace_range(range(&page, section), "new\n");
         }
-        assert!(page.starts_with("# Benchmark\n") && page.contains("## Method") && !page.contains("pairs/s |"));
+
+        assert!(page.starts_with("# Benchmark\n"));
+        assert!(page.contains("## Method"));
+        assert!(!page.contains("pairs/s |"));
         assert_eq!(page.matches("-->\nnew\n<!--").count(), sections.len());
     }
 }

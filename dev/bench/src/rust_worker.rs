@@ -49,6 +49,13 @@ enum Request {
     Disperse,
 }
 
+/// What the last `connect` has made.
+struct Connected {
+    clients: Vec<Client>,
+    url: String,
+    runtime: Runtime,
+}
+
 /// Answers requests until standard input ends.
 pub(crate) fn serve(contender: Contender) {
     // The panic of a task would not end the process, and thousands of tasks may fail for the same reason.
@@ -56,12 +63,13 @@ pub(crate) fn serve(contender: Contender) {
         eprintln!("the worker {panic}");
         std::process::exit(1);
     }));
-    let mut connected: Option<(Vec<Client>, String, Runtime)> = None;
+
+    let mut connected: Option<Connected> = None;
     let mut crowd = None;
     for request in std::io::stdin().lines().map_while(Result::ok) {
         match Request::parse_from(request.split(' ')) {
             Request::Connect { url, clients } => {
-                if let Some((clients, _, runtime)) = &connected {
+                if let Some(Connected { clients, runtime, .. }) = &connected {
                     for keeper in clients.iter().filter_map(Client::keeper) {
                         let _ = runtime.block_on(keeper.close());
                     }
@@ -71,7 +79,7 @@ pub(crate) fn serve(contender: Contender) {
                 let clients = (0..clients)
                     .map(|_| runtime.block_on(Client::connect(contender, &url)))
                     .collect();
-                connected = Some((clients, url, runtime));
+                connected = Some(Connected { clients, url, runtime });
                 println!("ok");
             }
             Request::Load {
@@ -79,7 +87,7 @@ pub(crate) fn serve(contender: Contender) {
                 milliseconds,
                 load,
             } => {
-                let (clients, url, runtime) = connected.as_ref().expect("`connect` comes first");
+                let Connected { clients, url, runtime } = connected.as_ref().expect("`connect` comes first");
                 let length = Duration::from_millis(milliseconds);
                 let outcome = if load.object.opens() {
                     let keepers: Vec<_> = clients.iter().filter_map(Client::keeper).collect();
@@ -90,13 +98,13 @@ pub(crate) fn serve(contender: Contender) {
                 println!("ok {outcome}");
             }
             Request::Gather { name, members, size } => {
-                let (clients, _, runtime) = connected.as_ref().expect("`connect` comes first");
+                let Connected { clients, runtime, .. } = connected.as_ref().expect("`connect` comes first");
                 let keeper = clients[0].keeper().expect("a crowd needs a keeper");
                 crowd = Some(runtime.block_on(Crowd::gather(keeper, &name, members, size)));
                 println!("ok");
             }
             Request::Disperse => {
-                let (.., runtime) = connected.as_ref().expect("`connect` comes first");
+                let Connected { runtime, .. } = connected.as_ref().expect("`connect` comes first");
                 runtime.block_on(crowd.take().expect("`gather` comes first").disperse());
                 println!("ok");
             }
@@ -141,6 +149,7 @@ enum Lock {
 impl Client {
     async fn connect(contender: Contender, url: &str) -> Self {
         let keeper = async || Keeper::connect(url).await.expect("the server answers");
+
         match contender {
             Contender::Lockkeeper => Self::Lockkeeper(keeper().await),
             Contender::Plain => Self::Plain(keeper().await),
@@ -279,6 +288,7 @@ async fn run(clients: &[Client], url: &str, name: &str, length: Duration, load: 
         is_over: AtomicBool::new(false),
         held_shares: AtomicU32::new(0),
     });
+
     let start = Instant::now();
     let mut tasks = JoinSet::new();
     for (number, client) in (0..load.tasks).zip(clients.iter().cycle()) {
@@ -288,9 +298,11 @@ async fn run(clients: &[Client], url: &str, name: &str, length: Duration, load: 
         };
         tasks.spawn(task(Arc::clone(&shared), client.clone(), number, name));
     }
+
     tokio::time::sleep(length).await;
     shared.is_over.store(true, Ordering::Relaxed);
     let elapsed = start.elapsed();
+
     let ended = tasks.join_all().await;
     let pairs_in_time: u64 = ended.iter().map(|(pairs, _)| pairs).sum();
     let longest_wait = ended.iter().map(|(_, wait)| *wait).max().unwrap_or_default();

@@ -111,6 +111,7 @@ impl Server {
             .setting("commit_siblings", 0);
         let server = server.start().await;
         server.sql(LEASE_TABLE).await;
+
         let pooler = match deployment {
             Deployment::PgBouncer => Some(PgBouncer::start(&server, 20).await),
             _ => None,
@@ -141,6 +142,7 @@ impl Server {
             };
             return format!("PostgreSQL {}, {arrangement}", facts[0]);
         }
+
         let Self::Ensemble(ensemble, member) = self else {
             let masters = self.masters();
             let arrangement = match (self, masters.len()) {
@@ -152,6 +154,7 @@ impl Server {
             };
             return format!("{}, {arrangement}", masters[0].version());
         };
+
         let name = match ensemble.store() {
             Store::Etcd => format!("etcd {}", etcd_version().map(|part| part.to_string()).join(".")),
             Store::ZooKeeper => format!("ZooKeeper {}", field(&ensemble.ask(*member, "srvr").await, "version: ")),
@@ -196,12 +199,15 @@ impl Server {
             }
             Self::Ensemble(ensemble, member) => (ensemble, member),
         };
+
         let mut totals = match ensemble.store() {
             Store::Etcd => etcd_totals(ensemble, *member).await,
             Store::ZooKeeper => zookeeper_totals(ensemble, *member).await,
         };
         let times = (0..ensemble.addresses().len()).map(|member| processor_time(ensemble.pid(member)));
-        totals.extend(times.sum::<Option<f64>>().map(|time| (Figure::ServerTime, time)));
+        if let Some(time) = times.sum::<Option<f64>>() {
+            totals.insert(Figure::ServerTime, time);
+        }
         totals
     }
 
@@ -215,6 +221,7 @@ impl Server {
             commands.cmd("FLUSHALL").arg("SYNC").ignore().cmd("INFO").arg("memory");
             let replies = commands.query_async(&mut connection).await;
             let (keys, before, after): (u64, String, String) = replies.expect("the server answers");
+
             // The flush also frees a few hundred bytes that belong to no key.
             let bytes = number(&before, "used_memory:") - number(&after, "used_memory:");
             *total.get_or_insert(0.0) += if keys == 0 { 0.0 } else { bytes.max(0.0) };

@@ -27,6 +27,7 @@ impl SharedCore {
             .lines()
             .find_map(|line| line.strip_prefix("Cpus_allowed_list:"))?
             .trim();
+
         let shared = Self {
             processes,
             allowed: allowed.to_owned(),
@@ -35,17 +36,26 @@ impl SharedCore {
     }
 
     fn run_on(&self, cores: &str) -> bool {
-        let moved = self.processes.iter().filter(|process| {
-            // `taskset` fails if a thread exits meanwhile.
-            (0..3).any(|_| {
-                let output = Command::new("taskset")
-                    .args(["-apc", cores, &process.to_string()])
-                    .output();
-                output.is_ok_and(|output| output.status.success())
-            })
-        });
-        moved.count() == self.processes.len()
+        let mut has_moved_all = true;
+        for &process in &self.processes {
+            has_moved_all &= move_to(cores, process);
+        }
+        has_moved_all
     }
+}
+
+/// Returns whether the process now runs on `cores`.
+fn move_to(cores: &str, process: u32) -> bool {
+    // `taskset` fails if a thread exits meanwhile.
+    for _ in 0..3 {
+        let output = Command::new("taskset")
+            .args(["-apc", cores, &process.to_string()])
+            .output();
+        if output.is_ok_and(|output| output.status.success()) {
+            return true;
+        }
+    }
+    false
 }
 
 impl Drop for SharedCore {

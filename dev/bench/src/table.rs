@@ -39,8 +39,11 @@ impl Table {
 
     pub(crate) fn add_line(&mut self, line: &Line, contenders: &[Contender], rounds: &[Round]) {
         for &figure in line.figures {
-            let results = contenders.iter().map(|&contender| result(rounds, contender, figure));
-            self.add_row(line.title, figure, &Vec::from_iter(results), ratio(rounds, figure));
+            let results: Vec<_> = contenders
+                .iter()
+                .map(|&contender| result(rounds, contender, figure))
+                .collect();
+            self.add_row(line.title, figure, &results, ratio(rounds, figure));
         }
     }
 
@@ -55,12 +58,14 @@ impl Table {
         if results.iter().all(Option::is_none) {
             return;
         }
+
         let is_first = std::mem::replace(&mut self.workload, workload) != workload;
         let mut row = vec![
             if is_first { workload } else { "" }.to_owned(),
             figure.title().to_owned(),
         ];
         row.extend(results.iter().map(|result| result.map_or_else(String::new, rounded)));
+
         // A ratio of values that are shown as zero would be noise.
         let has_zero = row.iter().any(|cell| cell == "0");
         row.push(ratio.filter(|_| !has_zero).map_or_else(String::new, shown_ratio));
@@ -73,9 +78,10 @@ impl fmt::Display for Table {
         writeln!(f, "## {}\n", self.title)?;
         writeln!(f, "| workload | figure | {} |", self.columns.join(" | "))?;
         writeln!(f, "|---|---|{}", "--:|".repeat(self.columns.len()))?;
-        self.rows
-            .iter()
-            .try_for_each(|row| writeln!(f, "| {} |", row.join(" | ")))
+        for row in &self.rows {
+            writeln!(f, "| {} |", row.join(" | "))?;
+        }
+        Ok(())
     }
 }
 
@@ -138,6 +144,7 @@ pub(crate) fn rounded(value: f64) -> String {
     if (0.1..10.0).contains(&value) {
         return format!("{value:.1}");
     }
+
     let unit = 10_f64.powf((value.log10().floor() - 2.0).max(0.0));
     let mut digits = format!("{:.0}", (value / unit).round() * unit);
     for comma in (1..digits.len()).rev().skip(2).step_by(3) {
@@ -174,6 +181,7 @@ mod tests {
 
     #[test]
     fn a_ratio_compares_with_the_best_other_library_within_rounds() {
+        // Each round has one value for each of these contenders.
         let ratio_of = |figure, rounds: &[[f64; 4]]| {
             let contenders = [
                 Contender::Lockkeeper,
@@ -185,6 +193,7 @@ mod tests {
             let round = |values: &[f64; 4]| contenders.into_iter().zip(values.map(figures)).collect();
             ratio(&rounds.iter().map(round).collect::<Vec<Round>>(), figure)
         };
+
         // The second round was slow for all, which must not affect the ratio.
         let rounds = [[80.0, 90.0, 40.0, 20.0], [8.0, 1.0, 4.0, 2.0]];
         assert_eq!(ratio_of(Figure::Rate, &rounds), Some(2.0));

@@ -19,6 +19,7 @@ pub(crate) fn processor_time_with_children(pid: u32) -> Option<f64> {
     const PARENT: usize = 4;
     const CHILDREN_USER_TICKS: usize = 16;
     const CHILDREN_SYSTEM_TICKS: usize = 17;
+
     let processes = fs::read_dir("/proc").ok()?.flatten();
     let pids = processes.filter_map(|process| process.file_name().to_str()?.parse::<u32>().ok());
     let family = pids.filter(|&other| other == pid || stat_field(other, PARENT) == Some(pid));

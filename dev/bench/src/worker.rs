@@ -38,6 +38,7 @@ pub(crate) struct Outcome {
 pub(crate) fn build(contender: Contender) -> bool {
     let build = || Command::new(PEERS).args(["build", &contender.argument()]).status();
     let is_built = contender.is_in_rust() || build().is_ok_and(|status| status.success());
+
     if !is_built {
         let tools = if contender.needs_jvm() {
             "JDK 17 and Maven"
@@ -73,6 +74,7 @@ impl Worker {
         } else {
             (PEERS.into(), "start")
         };
+
         Self {
             process: Process::start(program, [verb, &contender.argument()]).expect("a worker starts"),
             freezes: contender.needs_jvm(),

@@ -42,28 +42,36 @@ impl Library {
     /// The command for a [`Peer`](crate::Peer) that connects to the first member of `ensemble`.
     #[must_use]
     pub fn command(self, ensemble: &Ensemble, session_timeout: Duration, jvm_options: &[&str]) -> Command {
-        let python = |driver: &str| {
-            let mut command = Command::new(format!("{FOLDER}/python/venv/bin/python"));
-            command.arg(format!("{FOLDER}/python/{driver}_driver.py"));
-            command
-        };
         let mut command = match self {
             Self::Go => Command::new(format!("{FOLDER}/etcd/target/driver")),
-            Self::Etcdctl => python("etcdctl"),
-            Self::Kazoo => python("kazoo"),
-            Self::Curator => {
-                let home = env::var_os("JAVA_HOME").filter(|home| !home.is_empty());
-                let mut java =
-                    Command::new(home.map_or(PathBuf::from("java"), |home| Path::new(&home).join("bin/java")));
-                java.current_dir(format!("{FOLDER}/curator/target")).args(jvm_options);
-                java.args(["-Xlog:disable", "-cp", ".:lib/*", "lockkeeper.interop.CuratorDriver"]);
-                java
-            }
+            Self::Etcdctl => python_driver("etcdctl"),
+            Self::Kazoo => python_driver("kazoo"),
+            Self::Curator => curator_driver(jvm_options),
         };
+
         command.args([ensemble.address(0).to_string(), session_timeout.as_secs().to_string()]);
         if self == Self::Etcdctl {
             command.arg(ensemble.etcdctl().get_program());
         }
+
         command
     }
+}
+
+fn python_driver(name: &str) -> Command {
+    let mut python = Command::new(format!("{FOLDER}/python/venv/bin/python"));
+    python.arg(format!("{FOLDER}/python/{name}_driver.py"));
+    python
+}
+
+fn curator_driver(jvm_options: &[&str]) -> Command {
+    let program = match env::var_os("JAVA_HOME") {
+        Some(home) if !home.is_empty() => Path::new(&home).join("bin/java"),
+        _ => PathBuf::from("java"),
+    };
+
+    let mut java = Command::new(program);
+    java.current_dir(format!("{FOLDER}/curator/target")).args(jvm_options);
+    java.args(["-Xlog:disable", "-cp", ".:lib/*", "lockkeeper.interop.CuratorDriver"]);
+    java
 }

@@ -69,6 +69,7 @@ impl Kind {
                 }
             }};
         }
+
         Ok(match self {
             Self::Mutex => Hold::Mutex(with_options!(keeper.mutex(name)).lock().await?),
             Self::Fenced => Hold::Mutex(with_options!(keeper.redisson_fenced_mutex(name)).lock().await?),

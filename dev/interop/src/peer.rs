@@ -60,6 +60,7 @@ impl Peer {
         let mut process = Process::from_command(command)
             .unwrap_or_else(|error| panic!("{shown} does not start: {error}. Has dev/interop/test built it?"));
         let mut lines = process.take_lines();
+
         let waiting = Arc::new(Mutex::new(Some(HashMap::new())));
         let answered = Arc::clone(&waiting);
         let (ready, is_ready) = mpsc::channel();
@@ -74,9 +75,11 @@ impl Peer {
             // Fail all outstanding requests.
             *locked(&answered) = None;
         });
+
         if is_ready.recv_timeout(START_TIMEOUT).is_err() {
             panic!("{shown} was not ready after {START_TIMEOUT:?}");
         }
+
         Self {
             process: Mutex::new(process),
             waiting,
@@ -108,9 +111,11 @@ impl Peer {
         if let Some(waiting) = locked(&self.waiting).as_mut() {
             waiting.insert(number, sender);
         }
+
         let line = format!("{number} {thread} {request}");
         // If the peer has exited, waiting for the answer reports that.
         let _ = locked(&self.process).write_line(&line);
+
         Pending { line, answer }
     }
 }
@@ -119,10 +124,10 @@ fn deliver(waiting: &Mutex<Waiting>, line: &str) {
     let (number, answer) = line.split_once(' ').expect("an answer has a number");
     let number = number.parse::<u64>().expect("an answer has a number");
     let sender = locked(waiting).as_mut().and_then(|waiting| waiting.remove(&number));
+    let sender = sender.expect("an answer to a request that was sent");
+
     // The test may have dropped the request.
-    let _ = sender
-        .expect("an answer to a request that was sent")
-        .send(answer.to_owned());
+    let _ = sender.send(answer.to_owned());
 }
 
 /// A thread of a peer.
@@ -200,6 +205,7 @@ impl Pending {
             panic!("no answer to \"{line}\" after {ANSWER_TIMEOUT:?}");
         };
         let answer = answer.unwrap_or_else(|_| panic!("the peer ended before it answered \"{line}\""));
+
         match answer.split_once(' ') {
             Some(("ok", value)) => Ok(value.to_owned()),
             Some(("error", text)) => Err(PeerError(text.to_owned())),

@@ -22,6 +22,7 @@ pub fn start(server: &RedisServer) -> Peer {
         python.exists(),
         "there is no Python with redis-py: run dev/interop/test"
     );
+
     let mut command = Command::new(python);
     command
         .arg(folder.join("driver.py"))

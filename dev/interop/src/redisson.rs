@@ -53,11 +53,8 @@ impl Default for Times {
 #[must_use]
 #[track_caller]
 pub fn start(server: &RedisServer, times: Times) -> Peer {
-    Peer::start(java(
-        server,
-        times,
-        &format!("-XX:SharedArchiveFile={}", CLASS_ARCHIVE.display()),
-    ))
+    let archive_option = format!("-XX:SharedArchiveFile={}", CLASS_ARCHIVE.display());
+    Peer::start(java(server, times, &archive_option))
 }
 
 /// The driver's classes, parsed and verified once. Each test starts a JVM, and loading classes is most of that cost.
@@ -65,15 +62,12 @@ pub fn start(server: &RedisServer, times: Times) -> Peer {
 /// A JVM that cannot use the archive loads its classes as usual.
 static CLASS_ARCHIVE: LazyLock<PathBuf> = LazyLock::new(|| {
     let archive = build_folder().join("classes.jsa");
+    let archive_option = format!("-XX:ArchiveClassesAtExit={}", archive.display());
     let server = RedisServer::start();
+
     // The driver connects, finds its input closed and exits.
-    java(
-        &server,
-        Times::default(),
-        &format!("-XX:ArchiveClassesAtExit={}", archive.display()),
-    )
-    .output()
-    .expect("a JVM that starts");
+    let mut driver = java(&server, Times::default(), &archive_option);
+    driver.output().expect("a JVM that starts");
     archive
 });
 
@@ -93,9 +87,11 @@ fn java(server: &RedisServer, times: Times, archive_option: &str) -> Command {
         driver.is_file(),
         "the driver for Redisson {version} is not built: run dev/interop/test"
     );
+
     let mut path = OsString::from(driver);
     path.push(":");
     path.push(built.join("lib").join("*"));
+
     let mut command = Command::new(env::var_os("JAVA").unwrap_or_else(|| "java".into()));
     command
         // Optimise for start-up time, since the tests are short.

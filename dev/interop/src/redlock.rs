@@ -25,23 +25,21 @@ pub enum Make {
 #[track_caller]
 pub fn start(make: Make, servers: &[RedisServer]) -> Peer {
     let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("redlock");
-    let (program, built) = match make {
-        Make::Redsync => (None, folder.join("go").join("target").join("driver")),
-        Make::NodeRedlock => (Some("node"), folder.join("node").join("driver.js")),
-    };
-    let mut command = match program {
-        Some(program) => {
+    let mut command = match make {
+        Make::Redsync => {
+            let driver = folder.join("go").join("target").join("driver");
+            assert!(driver.exists(), "redsync is not built: run dev/interop/test");
+            Command::new(driver)
+        }
+        Make::NodeRedlock => {
             let modules = folder.join("node").join("node_modules");
             assert!(modules.exists(), "there is no node-redlock: run dev/interop/test");
-            let mut command = Command::new(program);
-            command.arg(built);
-            command
-        }
-        None => {
-            assert!(built.exists(), "redsync is not built: run dev/interop/test");
-            Command::new(built)
+            let mut node = Command::new("node");
+            node.arg(folder.join("node").join("driver.js"));
+            node
         }
     };
+
     command.args(servers.iter().map(|server| server.address().to_string()));
     Peer::start(command)
 }

@@ -10,6 +10,7 @@ use lockkeeper_interop::load::{self, Order};
 async fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+
     match arguments.as_slice() {
         ["hold", url, lease, objects @ ..] => hold(url, lease, objects).await,
         ["load", url, process, file, time, seed, tasks, objects @ ..] => {
@@ -37,12 +38,14 @@ fn milliseconds(text: &str) -> Duration {
 async fn hold(url: &str, lease: &str, objects: &[&str]) {
     let keeper = Keeper::connect(url).await.expect("a server");
     let lease = Lease::renewed(milliseconds(lease));
+
     let mut holds = Vec::new();
     for object in objects {
         let (kind, name) = object.split_once(':').expect("a kind and a name");
         let kind: Kind = kind.parse().expect("a kind");
         holds.push(kind.acquire(&keeper, name, None, lease).await.expect("a grant"));
     }
+
     println!("held");
     std::future::pending::<()>().await;
 }

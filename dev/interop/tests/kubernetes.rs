@@ -3,6 +3,7 @@
 //! Those libraries can have two leaders among themselves. So the tests assert only Lockkeeper's half: it never takes a
 //! live Lease, and never outlasts its own.
 
+use std::io;
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -22,11 +23,14 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Starts a peer's driver.
 fn peer(library: &str, server: SocketAddr, namespace: &str, lease: Duration) -> Process {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/kubernetes");
-    let mut command = match library {
-        "client-go" => Command::new(format!("{folder}/go/target/driver")),
-        _ => Command::new(format!("{folder}/rust/target/debug/driver")),
+    let mut command = if library == "client-go" {
+        Command::new(format!("{folder}/go/target/driver"))
+    } else {
+        let mut driver = Command::new(format!("{folder}/rust/target/debug/driver"));
+        driver.arg(library);
+        driver
     };
-    command.args((library != "client-go").then_some(library));
+
     command.args([
         &format!("http://{server}"),
         namespace,
@@ -34,10 +38,11 @@ fn peer(library: &str, server: SocketAddr, namespace: &str, lease: Duration) -> 
         &lease.as_secs().to_string(),
     ]);
     command.stderr(Stdio::null());
+
     Process::from_command(command).expect("dev/interop/test --kubernetes builds the driver")
 }
 
-async fn leads(peer: &mut Process) {
+async fn wait_until_leading(peer: &mut Process) {
     peer.line_starting_with("leading", TIMEOUT).await.unwrap();
 }
 
@@ -46,11 +51,11 @@ fn election(server: SocketAddr, namespace: &str, lease: Duration) -> Election {
     keeper.election(NAME).lease(Lease::renewed(lease))
 }
 
-async fn elected(candidacy: &mut Candidacy) {
+async fn wait_until_elected(candidacy: &mut Candidacy) {
     while timeout(TIMEOUT, candidacy.changed()).await.unwrap().unwrap().is_none() {}
 }
 
-async fn shares_a_lease_with(library: &str) {
+async fn assert_shares_a_lease_with(library: &str) {
     const LEASE: Duration = Duration::from_secs(6);
     let cluster = KubernetesCluster::shared().await;
     let server = cluster.proxy_address();
@@ -60,27 +65,31 @@ async fn shares_a_lease_with(library: &str) {
 
     // The old replica leads, and the new one waits for its resignation.
     let mut old = peer(library, server, &namespace, LEASE);
-    leads(&mut old).await;
+    wait_until_leading(&mut old).await;
     let mut candidacy = election.stand().unwrap();
     assert!(timeout(2 * LEASE, candidacy.changed()).await.is_err(), "two holders");
+
     let leader = election.leader().await.unwrap().unwrap();
     assert_eq!(leader.candidate, format!("peer-{}", old.pid()));
     assert_eq!(leader.term, None);
+
     old.close_input();
-    elected(&mut candidacy).await;
+    wait_until_elected(&mut candidacy).await;
 
     // The deployment is rolled back, and our network falls silent.
     let mut restored = peer(library, server, &namespace, LEASE);
     sleep(2 * LEASE).await;
     let term = candidacy.term().expect("the peer waits");
+
     relay.hold();
-    leads(&mut restored).await;
+    wait_until_leading(&mut restored).await;
     assert!(!candidacy.is_leader(), "two holders");
     relay.release();
 
     // The peer is killed after a renewal that we have seen.
     sleep(LEASE).await;
     assert_eq!(election.leader().await.unwrap().unwrap().term, None);
+
     let renewal = || cluster.lease(&namespace, NAME)["spec"]["renewTime"].take();
     let mut before_renewal = Instant::now();
     let previous = renewal();
@@ -93,28 +102,30 @@ async fn shares_a_lease_with(library: &str) {
         is_renewed
     })
     .await;
+
     restored.kill().unwrap();
-    elected(&mut candidacy).await;
-    assert!(before_renewal.elapsed() >= LEASE && candidacy.term() > Some(term));
+    wait_until_elected(&mut candidacy).await;
+    assert!(before_renewal.elapsed() >= LEASE);
+    assert!(candidacy.term() > Some(term));
 
     // The peer can use the Lease that we have released.
     candidacy.resign().await.unwrap();
-    leads(&mut peer(library, server, &namespace, LEASE)).await;
+    wait_until_leading(&mut peer(library, server, &namespace, LEASE)).await;
 }
 
 #[tokio::test]
 async fn client_go() {
-    shares_a_lease_with("client-go").await;
+    assert_shares_a_lease_with("client-go").await;
 }
 
 #[tokio::test]
 async fn kube_leader_election() {
-    shares_a_lease_with("kube-leader-election").await;
+    assert_shares_a_lease_with("kube-leader-election").await;
 }
 
 #[tokio::test]
 async fn kube_lease_manager() {
-    shares_a_lease_with("kube-lease-manager").await;
+    assert_shares_a_lease_with("kube-lease-manager").await;
 }
 
 /// client-go's usual lease, which both libraries get in the comparison.
@@ -148,11 +159,11 @@ impl Measured {
     }
 
     /// Returns how long it took until this candidate led.
-    async fn leads(&mut self) -> Duration {
+    async fn wait_until_leading(&mut self) -> Duration {
         let began = Instant::now();
         match &mut self.candidate {
-            Candidate::Ours(candidacy) => elected(candidacy).await,
-            Candidate::Theirs(process) => leads(process).await,
+            Candidate::Ours(candidacy) => wait_until_elected(candidacy).await,
+            Candidate::Theirs(process) => wait_until_leading(process).await,
         }
         began.elapsed()
     }
@@ -168,33 +179,41 @@ impl Measured {
 /// Forwards plain HTTP to `server`. Returns the address for clients, and the number of their requests.
 async fn count_requests(server: SocketAddr) -> (SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let result = (listener.local_addr().unwrap(), Arc::new(AtomicUsize::new(0)));
-    let requests = Arc::clone(&result.1);
-    let forward = move |mut client: TcpStream, requests: Arc<AtomicUsize>| async move {
-        let mut upstream = TcpStream::connect(server).await?;
-        client.set_nodelay(true).and(upstream.set_nodelay(true))?;
-        let (mut from_client, mut to_client) = client.split();
-        let (mut from_server, mut to_server) = upstream.split();
-        let counting = async {
-            let mut chunk = Vec::with_capacity(1 << 16);
-            while from_client.read_buf(&mut chunk).await? > 0 {
-                let starts_request = [&b"GET /"[..], b"PUT /", b"POST /"]
-                    .iter()
-                    .any(|start| chunk.starts_with(start));
-                requests.fetch_add(starts_request.into(), Ordering::Relaxed);
-                to_server.write_all(&chunk).await?;
-                chunk.clear();
-            }
-            to_server.shutdown().await
-        };
-        tokio::try_join!(counting, tokio::io::copy(&mut from_server, &mut to_client))
-    };
+    let address = listener.local_addr().unwrap();
+    let requests = Arc::new(AtomicUsize::new(0));
+
+    let counter = Arc::clone(&requests);
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
-            tokio::spawn(forward(client, Arc::clone(&requests)));
+            tokio::spawn(forward_and_count(client, server, Arc::clone(&counter)));
         }
     });
-    result
+
+    (address, requests)
+}
+
+async fn forward_and_count(mut client: TcpStream, server: SocketAddr, requests: Arc<AtomicUsize>) -> io::Result<()> {
+    let mut upstream = TcpStream::connect(server).await?;
+    client.set_nodelay(true)?;
+    upstream.set_nodelay(true)?;
+    let (mut from_client, mut to_client) = client.split();
+    let (mut from_server, mut to_server) = upstream.split();
+
+    let counting = async {
+        let mut chunk = Vec::with_capacity(1 << 16);
+        while from_client.read_buf(&mut chunk).await? > 0 {
+            let starts_request = [&b"GET /"[..], b"PUT /", b"POST /"]
+                .iter()
+                .any(|start| chunk.starts_with(start));
+            requests.fetch_add(starts_request.into(), Ordering::Relaxed);
+            to_server.write_all(&chunk).await?;
+            chunk.clear();
+        }
+        to_server.shutdown().await
+    };
+
+    tokio::try_join!(counting, tokio::io::copy(&mut from_server, &mut to_client))?;
+    Ok(())
 }
 
 /// Returns the requests of a leader and of a standby in a minute, and the seconds to follow a resignation and a crash.
@@ -203,21 +222,25 @@ async fn measure(library: &str) -> [f64; 4] {
     let namespace = cluster.fresh_namespace();
     let start = async || Measured::start(library, cluster.proxy_address(), &namespace).await;
     let random_pause = || sleep(COMPARED_LEASE.mul_f64(0.3 + fastrand::f64()));
+
     let mut first = start().await;
-    first.leads().await;
+    first.wait_until_leading().await;
     let mut second = start().await;
     random_pause().await;
 
-    let take_counts = || [&first, &second].map(|one| one.requests.swap(0, Ordering::Relaxed) as f64);
+    let take_counts = || [&first, &second].map(|candidate| candidate.requests.swap(0, Ordering::Relaxed) as f64);
     take_counts();
     sleep(Duration::from_secs(60)).await;
     let [of_leader, of_standby] = take_counts();
 
-    let ((), after_resignation) = tokio::join!(first.resign(), second.leads());
+    let ((), after_resignation) = tokio::join!(first.resign(), second.wait_until_leading());
+
+    // A leader whose traffic is held back looks crashed.
     let mut third = start().await;
     random_pause().await;
     second.relay.hold();
-    let after_crash = third.leads().await;
+    let after_crash = third.wait_until_leading().await;
+
     [
         of_leader,
         of_standby,
@@ -232,16 +255,18 @@ async fn comparison() {
     const RUNS: usize = 9;
     let runs = |library| join_all((0..RUNS).map(move |_| measure(library)));
     let (ours, theirs) = tokio::join!(runs("Lockkeeper"), runs("client-go"));
+
     let figures = [
         "requests of the leader in a minute",
         "requests of a standby in a minute",
         "seconds to follow a resignation",
         "seconds to follow a crash",
     ];
+
     println!("| median (highest) of {RUNS} | Lockkeeper | client-go |\n|---|--:|--:|");
     for (index, figure) in figures.into_iter().enumerate() {
         let [ours, theirs] = [&ours, &theirs].map(|runs| {
-            let mut values = Vec::from_iter(runs.iter().map(|run| run[index]));
+            let mut values: Vec<f64> = runs.iter().map(|run| run[index]).collect();
             values.sort_by(f64::total_cmp);
             let decimals = if figure.starts_with("seconds") { 2 } else { 0 };
             format!("{:.decimals$} ({:.decimals$})", values[RUNS / 2], values[RUNS - 1])

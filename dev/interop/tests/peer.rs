@@ -25,6 +25,7 @@ async fn answers_find_their_requests() {
     let peer = shell();
     let first = peer.thread("a").start("mutex lock x");
     assert!(first.is_under_way());
+
     let second = peer.thread("b").attempt("mutex unlock x").await;
     assert_eq!(second, Err(PeerError("Trouble: with mutex unlock x".to_owned())));
     assert_eq!(first.value::<u64>().await, 7);
@@ -35,6 +36,7 @@ async fn answers_find_their_requests() {
 async fn a_peer_that_ends_answers_nothing() {
     let peer = shell();
     let pending = peer.thread("a").start("mutex lock x");
+
     peer.kill();
     let _ = pending.answer().await;
 }

@@ -67,7 +67,8 @@ fn this_file_has_the_code_of_the_chapter() {
         .unwrap();
     let (watch, _) = watch.split_once("\n# ShedLock").unwrap();
     let chapter = [chapter, watch].concat().replace("\nasync fn ", "\nfn ");
-    let functions = Vec::from_iter(chapter.split("\nfn ").skip(1));
+
+    let functions: Vec<_> = chapter.split("\nfn ").skip(1).collect();
     assert_eq!(functions.len(), 6);
     for function in functions {
         let (code, _) = function.split_once("\n}\n").unwrap();
@@ -80,9 +81,11 @@ async fn from_watch_and_multi() {
     let server = RedisServer::start();
     server.query::<()>(redis::cmd("SET").arg("stock:1").arg(2)).await;
     let keeper = Keeper::connect(&server.url()).await.unwrap();
+
     let mut left = futures_util::future::try_join_all([&keeper; 3].map(sell_one))
         .await
         .unwrap();
+
     left.sort_unstable();
     assert_eq!(left, [None, Some(0), Some(1)]);
 }
@@ -91,7 +94,9 @@ async fn from_watch_and_multi() {
 async fn from_rslock() {
     let servers = [(); 4].map(|()| RedisServer::start());
     let (single, quorum) = servers.split_at(1);
-    let hosts = Vec::from_iter(quorum.iter().map(|server| server.address().to_string())).join(",");
+    let hosts: Vec<_> = quorum.iter().map(|server| server.address().to_string()).collect();
+    let hosts = hosts.join(",");
+
     for (servers, url) in [
         (single, single[0].url()),
         (quorum, format!("quorum://{hosts}?durable=true")),
@@ -99,18 +104,23 @@ async fn from_rslock() {
         let locks = LockManager::new(servers.iter().map(RedisServer::url).collect());
         let keeper = connect(&url).unwrap();
         let unprepared = Keeper::connect(&url).await.unwrap();
+
+        // While rslock holds, a keeper finds the lock busy, or names the layout that it lacks.
         let as_old_holder = async {
             let error = unprepared.mutex("lock:order:1").try_lock().await.unwrap_err();
             assert!(error.to_string().contains("Layout::Plain"), "{error}");
             assert_busy(keeper.clone()).await
         };
         with_rslock(&locks, as_old_holder).await.unwrap();
+
+        // While Lockkeeper holds, rslock stays out.
         let old = locks.clone();
         let as_new_holder = async move {
             assert!(with_rslock(&old, async { Ok(()) }).await.is_err(), "two holders");
             Ok(())
         };
         with_lockkeeper(&keeper, as_new_holder).await.unwrap();
+
         with_rslock(&locks, async { Ok(()) }).await.unwrap();
     }
 }
@@ -120,15 +130,19 @@ async fn work_keeps_the_lock_after_its_caller_is_cancelled() {
     let server = RedisServer::start();
     let locks = LockManager::new(vec![server.url()]);
     let keeper = connect(&server.url()).unwrap();
+
     let (begin, has_begun) = tokio::sync::oneshot::channel();
     let work = async move {
         begin.send(()).unwrap();
         std::future::pending().await
     };
+
+    // The caller is cancelled as soon as the work has begun.
     tokio::select! {
         outcome = with_lockkeeper(&keeper, work) => panic!("{outcome:?}"),
         _ = has_begun => {}
     }
+
     assert!(with_rslock(&locks, async { Ok(()) }).await.is_err(), "two holders");
 }
 
@@ -138,6 +152,7 @@ async fn an_operator_can_free_a_lock_of_rslock() {
     let server = RedisServer::start();
     let locks = LockManager::new(vec![server.url()]);
     let keeper = connect(&server.url()).unwrap();
+
     for _ in 0..20 {
         let _lock = locks.lock("lock:order:1", Duration::from_secs(3_600)).await.unwrap();
         _ = keeper.force_unlock("lock:order:1").await.unwrap();
@@ -149,9 +164,12 @@ async fn from_set_nx() {
     let server = RedisServer::start();
     let mut redis = server.connection().await;
     let keeper = connect(&server.url()).unwrap();
+
     for value in ["1", "", "web-7 4211", "8f0c5b1e-21a4-4be0-9cf1-0c8a5c2d7e11"] {
         assert!(set_nx(&mut redis, value).await.unwrap());
         assert_busy(keeper.clone()).await.unwrap();
+
+        // The old holder's key expires, and Lockkeeper takes over.
         server
             .query::<()>(redis::cmd("PEXPIRE").arg("lock:order:1").arg(50))
             .await;
@@ -172,18 +190,22 @@ async fn from_advisory_locks() {
     let (mut client, driver) = Config::new().user("postgres").connect_raw(stream, NoTls).await.unwrap();
     tokio::spawn(driver);
     let url = server.url() + "?connect-timeout=20s";
-    // One process of each release.
+
+    // One process of each release: the first has only the advisory lock, the second both, the third only Lockkeeper.
     let first = server.client().await;
     let second = Keeper::connect(&url).await.unwrap();
     let third = Keeper::connect(&url).await.unwrap();
 
     let try_advisory = async || first.sql("SELECT pg_try_advisory_lock(42)").await == ["t"];
     assert!(try_advisory().await);
+
+    // The second process waits for the first, and then keeps both others out.
     let release_when_awaited = async {
         let waiters = "SELECT count(*) FROM pg_locks WHERE objid = 42 AND NOT granted";
         server.wait_for_rows(waiters, &["1"]).await;
         first.sql("SELECT pg_advisory_unlock(42)").await;
     };
+
     let work = async {
         assert!(!try_advisory().await, "two holders");
         // A migration waits for all open snapshots.
@@ -193,8 +215,10 @@ async fn from_advisory_locks() {
         first.sql("CREATE INDEX CONCURRENTLY ON orders (id)").await;
         assert_busy(third.clone()).await
     };
+
     let (done, ()) = tokio::join!(with_both(&second, &mut client, work), release_when_awaited);
     done.unwrap();
+
     assert!(try_advisory().await);
     with_lockkeeper(&third, assert_busy(second)).await.unwrap();
 }

@@ -89,9 +89,11 @@ impl Browser {
             return None;
         }
         let (browser, driver) = programs?;
+
         let permit = BROWSERS_AT_ONCE.acquire().await.expect("it is never closed");
         let profile = tempfile::tempdir().expect("a folder");
         let (driver, port) = start_driver(&driver).await;
+
         let mut arguments = OPTIONS.map(str::to_owned).to_vec();
         arguments.push(format!("--window-size={},{}", window.width, window.height));
         arguments.push(format!("--user-data-dir={}", profile.path().display()));
@@ -101,6 +103,7 @@ impl Browser {
             "goog:loggingPrefs": {"browser": "ALL"},
         }))
         .expect("an object");
+
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -108,14 +111,10 @@ impl Browser {
             .expect("a runtime");
         let connecting = runtime.spawn(async move {
             let mut builder = ClientBuilder::new(HttpConnector::new());
-            reply(
-                "a session",
-                builder
-                    .capabilities(capabilities)
-                    .connect(&format!("http://127.0.0.1:{port}")),
-            )
-            .await
+            let driver_url = format!("http://127.0.0.1:{port}");
+            reply("a session", builder.capabilities(capabilities).connect(&driver_url)).await
         });
+
         let opened = Self {
             client: connecting.await.expect("a session"),
             runtime: Some(runtime),
@@ -134,6 +133,7 @@ impl Browser {
             "width": window.width, "height": window.height, "deviceScaleFactor": 1, "mobile": window.width < 600,
         });
         self.dev_tools("Emulation.setDeviceMetricsOverride", size).await;
+
         let scheme = if window.dark { "dark" } else { "light" };
         // Without a GPU, an animation keeps a core busy.
         let media = json!({"features": [
@@ -229,6 +229,7 @@ impl Browser {
             "for (const one of document.getAnimations()) if (one.effect.getComputedTiming().endTime !== Infinity) one.finish()",
         )
         .await;
+
         let height = self
             .run("return Math.max(document.documentElement.scrollHeight, window.innerHeight)")
             .await;
@@ -238,6 +239,7 @@ impl Browser {
             "clip": {"x": 0, "y": 0, "width": width, "height": height, "scale": 1},
         });
         let shot = self.dev_tools("Page.captureScreenshot", options).await;
+
         let bytes = BASE64_STANDARD
             .decode(shot["data"].as_str().expect("a picture"))
             .expect("base64");

@@ -40,11 +40,14 @@ impl Authority {
         let mut params = CertificateParams::new([]).expect("no names are valid names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, "Lockkeeper's tests");
+
         let key = KeyPair::generate().expect("a key");
         let certificate = params.self_signed(&key).expect("a certificate");
+
         let folder = Arc::new(folder());
         let file = folder.path().join("ca.pem");
         fs::write(&file, certificate.pem()).expect("the folder can be written to");
+
         Self {
             issuer: Issuer::new(params, key),
             folder,

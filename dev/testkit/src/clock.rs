@@ -14,6 +14,7 @@ pub fn boot_time_ns() -> u64 {
     let clock = rustix::time::ClockId::Boottime;
     #[cfg(not(target_os = "linux"))]
     let clock = rustix::time::ClockId::Monotonic;
+
     let now = rustix::time::clock_gettime(clock);
     let seconds = u64::try_from(now.tv_sec).expect("the boot clock is never negative");
     let nanoseconds = u64::try_from(now.tv_nsec).expect("nanoseconds are never negative");

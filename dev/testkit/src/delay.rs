@@ -24,6 +24,7 @@ pub fn delayed(server: SocketAddr, delay: Duration) -> SocketAddr {
 fn relay(mut client: &TcpStream, mut server: &TcpStream, delay: Duration) -> io::Result<()> {
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
+
     let (sender, requests) = mpsc::channel::<(Instant, Vec<u8>)>();
     thread::scope(move |scope| {
         scope.spawn(move || io::copy(&mut server, &mut client));
@@ -34,11 +35,16 @@ fn relay(mut client: &TcpStream, mut server: &TcpStream, delay: Duration) -> io:
             }
             server.shutdown(Shutdown::Both)
         });
+
         let mut buffer = [0; 16 * 1024];
-        while let Ok(length @ 1..) = client.read(&mut buffer)
-            && sender.send((Instant::now() + delay, buffer[..length].to_vec())).is_ok()
-        {}
+        while let Ok(length @ 1..) = client.read(&mut buffer) {
+            let due = Instant::now() + delay;
+            if sender.send((due, buffer[..length].to_vec())).is_err() {
+                break;
+            }
+        }
         drop(sender);
     });
+
     Ok(())
 }

@@ -66,6 +66,7 @@ impl KubernetesCluster {
     /// Starts this many API servers, and waits until each is ready.
     pub async fn start(servers: usize) -> Self {
         crate::lanes::before_a_server_starts(Self::is_available);
+
         let server = |_| ApiServer {
             address: free_address(),
             proxy_address: free_address(),
@@ -78,8 +79,10 @@ impl KubernetesCluster {
             certificates: Certificates::new(&["127.0.0.1", "::1"]),
             folder: TempDir::with_prefix("lockkeeper-kubernetes-").expect("a temporary folder"),
         };
+
         let tokens = format!("{},admin,admin,system:masters\n", Self::ADMIN_TOKEN);
         fs::write(cluster.folder.path().join("tokens.csv"), tokens).expect("the folder is writable");
+
         for (index, server) in cluster.servers.iter().enumerate() {
             let mut proxy = cluster.kubectl_for(index);
             proxy.args(["proxy", &format!("--port={}", server.proxy_address.port())]);
@@ -97,6 +100,7 @@ impl KubernetesCluster {
     /// Kills a server if it runs, starts it, and waits until it is ready.
     pub async fn restart(&self, index: usize) {
         self.kill(index);
+
         let server = &self.servers[index];
         let identity = &self.certificates.server;
         let mut command = Command::new(stores_folder().join("kube-apiserver"));
@@ -119,6 +123,7 @@ impl KubernetesCluster {
         ] {
             command.arg(flag).arg(file);
         }
+
         let log = format!("server-{index}.log");
         let running = self.spawn(command, &log);
         wait_until("the API server", READY_TIMEOUT, async || {
@@ -129,6 +134,7 @@ impl KubernetesCluster {
             matches!(self.request_to(index, "GET", "/readyz", &Value::Null), Ok((200, _)))
         })
         .await;
+
         *server.process.lock().expect("no panic") = Some(running);
     }
 
@@ -185,17 +191,20 @@ impl KubernetesCluster {
         let address = SocketAddr::new(ip, free_address().port());
         let listener = std::net::TcpListener::bind(address)?;
         listener.set_nonblocking(true)?;
-        let mut servers = Vec::from_iter(self.servers.iter().map(|server| server.address));
+
+        let mut servers: Vec<_> = self.servers.iter().map(|server| server.address).collect();
         RUNTIME.spawn(async move {
             let listener = tokio::net::TcpListener::from_std(listener).expect("a runtime with sockets");
             while let Ok((mut client, _)) = listener.accept().await {
                 servers.rotate_left(1);
                 if let Ok(mut server) = tokio::net::TcpStream::connect(&*servers).await {
-                    drop([&client, &server].map(|stream| stream.set_nodelay(true)));
+                    let _ = client.set_nodelay(true);
+                    let _ = server.set_nodelay(true);
                     tokio::spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut server).await });
                 }
             }
         });
+
         Ok(address)
     }
 
@@ -230,6 +239,7 @@ impl KubernetesCluster {
     fn request_to(&self, index: usize, method: &str, path: &str, body: &Value) -> io::Result<(u16, Value)> {
         let mut stream = TcpStream::connect(self.servers[index].proxy_address)?;
         stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
+
         let body = if body.is_null() {
             String::new()
         } else {
@@ -237,8 +247,9 @@ impl KubernetesCluster {
         };
         let format = if method == "PATCH" { "merge-patch+json" } else { "json" };
         let headers = format!("Content-Type: application/{format}\r\nContent-Length: {}", body.len());
-        stream
-            .write_all(format!("{method} {path} HTTP/1.0\r\nHost: localhost\r\n{headers}\r\n\r\n{body}").as_bytes())?;
+        let request = format!("{method} {path} HTTP/1.0\r\nHost: localhost\r\n{headers}\r\n\r\n{body}");
+        stream.write_all(request.as_bytes())?;
+
         let mut reply = String::new();
         stream.read_to_string(&mut reply)?;
         let (head, body) = reply.split_once("\r\n\r\n").unwrap_or_default();
@@ -273,18 +284,21 @@ impl KubernetesCluster {
         let metadata = json!({ "name": account });
         let accounts = format!("/api/v1/namespaces/{namespace}/serviceaccounts");
         self.request("POST", &accounts, &json!({ "metadata": metadata }));
+
         let rbac = format!("/apis/rbac.authorization.k8s.io/v1/namespaces/{namespace}");
         let rule = json!({
             "apiGroups": ["coordination.k8s.io"], "resources": ["leases"], "verbs": verbs, "resourceNames": names,
         });
         let role = json!({ "metadata": metadata, "rules": [rule] });
         self.request("POST", &format!("{rbac}/roles"), &role);
+
         let binding = json!({
             "metadata": metadata,
             "roleRef": { "kind": "Role", "name": account },
             "subjects": [{ "kind": "ServiceAccount", "name": account }],
         });
         self.request("POST", &format!("{rbac}/rolebindings"), &binding);
+
         self.token_of(namespace, account, verbs[0], names.first().unwrap_or(&""))
             .await
     }
@@ -300,6 +314,7 @@ impl KubernetesCluster {
         let reviews = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
         let is_allowed = async || self.request("POST", reviews, &review)["status"]["allowed"] == true;
         wait_until("the permission", READY_TIMEOUT, is_allowed).await;
+
         let tokens = format!("/api/v1/namespaces/{namespace}/serviceaccounts/{account}/token");
         let issued = self.request("POST", &tokens, &json!({ "spec": {} }));
         issued["status"]["token"].as_str().expect("a token").to_owned()

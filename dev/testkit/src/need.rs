@@ -64,6 +64,7 @@ fn clock_stops() -> bool {
     const AT: (u64, u64) = (2_000_000_000, 0);
     let server = crate::RedisServer::builder().own_clock().start();
     server.stop_clock(AT.0 * 1_000_000);
+
     let client = redis::Client::open(server.url()).expect("a valid URL");
     let mut connection = client.get_connection().expect("the server answers");
     (0..100).all(|_| {

@@ -55,9 +55,15 @@ impl Process {
                 return Err(error);
             }
         };
+
         if let Some(stderr) = child.stderr.take() {
-            std::thread::spawn(|| BufReader::new(stderr).lines().map_while(Result::ok).for_each(add_note));
+            std::thread::spawn(|| {
+                for line in BufReader::new(stderr).lines().map_while(Result::ok) {
+                    add_note(line);
+                }
+            });
         }
+
         let stdin = child.stdin.take();
         let stdout = child
             .stdout
@@ -73,6 +79,7 @@ impl Process {
                     }
                 }
             })?;
+
         Ok(Self {
             child,
             stdin,

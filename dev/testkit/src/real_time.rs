@@ -73,6 +73,7 @@ fn ring_when_due(receiver: &mpsc::Receiver<Alarm>) {
                 let _ = alarm.ring.send(());
             }
         }
+
         let next = match alarms.peek() {
             Some(Reverse(first)) => receiver.recv_timeout(first.due.saturating_duration_since(Instant::now())),
             None => receiver.recv().map_err(|_| mpsc::RecvTimeoutError::Disconnected),

@@ -21,12 +21,19 @@ pub(crate) static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
     runtime.expect("a runtime for the relays")
 });
 
+/// From the request that contains `text` on, one direction is held.
+#[derive(Clone, Copy, Debug)]
+struct Trigger {
+    text: &'static str,
+    /// Otherwise the replies are held.
+    holds_requests: bool,
+}
+
 #[derive(Clone, Debug, Default)]
 struct Controls {
     hold_requests: bool,
     hold_replies: bool,
-    /// The text of the request from which on a direction is held, and whether that is the direction of the requests.
-    trigger: Option<(&'static str, bool)>,
+    trigger: Option<Trigger>,
     /// Processes whose connections are held in both directions.
     held_processes: Vec<u32>,
     /// A connection goes silent for good at a request that contains this text.
@@ -91,12 +98,20 @@ impl Relay {
 
     /// Holds back the next request that contains `text`, and all later ones.
     pub fn hold_requests_from(&self, text: &'static str) {
-        self.change(|controls| controls.trigger = Some((text, true)));
+        let trigger = Trigger {
+            text,
+            holds_requests: true,
+        };
+        self.change(|controls| controls.trigger = Some(trigger));
     }
 
     /// Delivers the next request that contains `text`, and holds back all replies from then on.
     pub fn hold_replies_from(&self, text: &'static str) {
-        self.change(|controls| controls.trigger = Some((text, false)));
+        let trigger = Trigger {
+            text,
+            holds_requests: false,
+        };
+        self.change(|controls| controls.trigger = Some(trigger));
     }
 
     /// Silences for good each connection that carries a request with `text`. The others keep working.
@@ -134,7 +149,8 @@ impl Relay {
     /// Holds back all connections, or only those opened by `processes`.
     pub(crate) fn partition(&self, all: bool, processes: &[u32]) {
         self.change(|controls| {
-            (controls.hold_requests, controls.hold_replies) = (all, all);
+            controls.hold_requests = all;
+            controls.hold_replies = all;
             controls.held_processes = processes.to_vec();
         });
     }
@@ -148,7 +164,8 @@ impl Relay {
     /// Delivers what was held back, and stops holding.
     pub fn release(&self) {
         self.change(|controls| {
-            (controls.hold_requests, controls.hold_replies) = (false, false);
+            controls.hold_requests = false;
+            controls.hold_replies = false;
             controls.releases += 1;
         });
         self.state.held.store(0, Ordering::SeqCst);
@@ -164,7 +181,8 @@ impl Relay {
     /// The requests that were held back reach the server late, at the next [`release`](Self::release).
     pub fn strand(&self) {
         self.change(|controls| {
-            (controls.hold_requests, controls.hold_replies) = (false, false);
+            controls.hold_requests = false;
+            controls.hold_replies = false;
             controls.strandings += 1;
         });
     }
@@ -210,16 +228,23 @@ async fn serve(mut client: TcpStream, server: SocketAddr, state: Arc<State>) -> 
     let mut changes = state.controls.subscribe();
     let first = changes.borrow().clone();
     state.accepted.fetch_add(1, Ordering::SeqCst);
+
     if first.to_refuse > 0 {
-        (state.controls).send_modify(|controls| controls.to_refuse = first.to_refuse - 1);
+        state
+            .controls
+            .send_modify(|controls| controls.to_refuse = first.to_refuse - 1);
         return Ok(());
     }
     if first.to_swallow > 0 {
-        (state.controls).send_modify(|controls| controls.to_swallow = first.to_swallow - 1);
+        state
+            .controls
+            .send_modify(|controls| controls.to_swallow = first.to_swallow - 1);
     }
+
     let mut server = connect(server).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
+
     let mut requests = Vec::new();
     let mut replies = Vec::new();
     let mut releases = first.releases;
@@ -233,24 +258,28 @@ async fn serve(mut client: TcpStream, server: SocketAddr, state: Arc<State>) -> 
             break;
         }
         releases = now.releases;
-        silent |= (now.jam).is_some_and(|text| requests.windows(text.len()).any(|part| part == text.as_bytes()));
-        if let Some((text, holds_requests)) = now.trigger
-            && requests.windows(text.len()).any(|part| part == text.as_bytes())
+
+        silent |= now.jam.is_some_and(|text| contains(&requests, text));
+        if let Some(Trigger { text, holds_requests }) = now.trigger
+            && contains(&requests, text)
         {
             state.controls.send_modify(|controls| {
-                (controls.trigger, controls.hold_requests, controls.hold_replies) =
-                    (None, holds_requests, !holds_requests);
+                controls.trigger = None;
+                controls.hold_requests = holds_requests;
+                controls.hold_replies = !holds_requests;
             });
             if holds_requests {
                 state.held.fetch_add(requests.len(), Ordering::SeqCst);
             }
             continue;
         }
+
         if processes != now.held_processes {
             processes = now.held_processes;
             // Listing the sockets is slow, and must not stall the relays of other tests.
             silent = tokio::task::block_in_place(|| processes.iter().any(|pid| was_opened_by(&client, *pid)));
         }
+
         let held = |direction: bool| (silent || direction).then_some(&state.held);
         let (from_client, to_client) = client.split();
         let (from_server, to_server) = server.split();
@@ -261,17 +290,24 @@ async fn serve(mut client: TcpStream, server: SocketAddr, state: Arc<State>) -> 
             ended = forward(from_client, &mut requests, to_server, held(now.hold_requests)) => ended?,
             ended = forward(from_server, &mut replies, to_client, held(now.hold_replies)) => ended?,
         };
+
         let received = replies.len().saturating_sub(undelivered);
         state.reply_bytes.fetch_add(received, Ordering::SeqCst);
         if ended {
             return Ok(());
         }
     }
+
+    // The connection is stranded: the client's side closes, and its requests wait for the next release.
     drop(client);
     let _ = changes.wait_for(|now| now.releases != releases).await;
     server.write_all(&requests).await?;
     // The connection stays open, or the server would cancel the requests.
     tokio::io::copy(&mut server, &mut tokio::io::sink()).await.map(drop)
+}
+
+fn contains(bytes: &[u8], text: &str) -> bool {
+    bytes.windows(text.len()).any(|part| part == text.as_bytes())
 }
 
 /// Reads or writes once, and returns whether the sender has closed. A held direction only reads, and never returns.
@@ -288,6 +324,7 @@ async fn forward(
         }
         return std::future::pending().await;
     }
+
     if buffer.is_empty() {
         return Ok(from.read_buf(buffer).await? == 0);
     }
@@ -301,6 +338,7 @@ fn was_opened_by(client: &TcpStream, pid: u32) -> bool {
     let (Ok(from), Ok(to)) = (client.peer_addr(), client.local_addr()) else {
         return false;
     };
+
     let [from, to] = [from, to].map(|address| format!(":{:04X}", address.port()));
     // The kernel can skip a line while the table changes.
     let socket = (0..5).find_map(|_| {
@@ -310,6 +348,7 @@ fn was_opened_by(client: &TcpStream, pid: u32) -> bool {
             (fields[1].ends_with(&from) && fields[2].ends_with(&to)).then(|| format!("socket:[{}]", fields[9]))
         })
     });
+
     let mut files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
     socket.is_some_and(|socket| {
         files.any(|file| fs::read_link(file.path()).is_ok_and(|link| link.as_os_str() == &*socket))

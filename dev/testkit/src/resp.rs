@@ -51,6 +51,7 @@ pub(crate) fn elements(value: &[u8]) -> Vec<&[u8]> {
     let Ok(Some(count)) = number(line) else {
         return found;
     };
+
     for _ in 0..count {
         let Ok(Some(end)) = value_end(value, at, 0) else {
             break;
@@ -96,6 +97,7 @@ fn value_end(bytes: &[u8], at: usize, depth: usize) -> Result<Option<usize>, Mal
     let Some((kind, line, start)) = header(bytes, at) else {
         return Ok(None);
     };
+
     let (count, then) = match kind {
         b'+' | b'-' | b':' | b'_' | b'#' | b',' | b'(' => return Ok(Some(start)),
         b'$' | b'=' | b'!' => {
@@ -108,6 +110,7 @@ fn value_end(bytes: &[u8], at: usize, depth: usize) -> Result<Option<usize>, Mal
         b'|' => (number(line)?.unwrap_or(0).checked_mul(2).ok_or(Malformed)?, 1),
         _ => return Err(Malformed),
     };
+
     let mut end = start;
     for _ in 0..count.checked_add(then).ok_or(Malformed)? {
         match value_end(bytes, end, depth + 1)? {
@@ -142,6 +145,7 @@ mod tests {
             b">3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\nm\r\n",
             b"|1\r\n+ttl\r\n:3\r\n=8\r\ntxt:abcd\r\n",
         ];
+
         for value in values {
             assert_eq!(value_length(value), Ok(Some(value.len())), "{value:?}");
             for cut in 0..value.len() {

@@ -47,6 +47,7 @@ pub(crate) fn wait_for_state(pid: Pid, wanted: &str, reached: impl Fn(char) -> b
         if states.iter().all(|state| reached(*state)) {
             return;
         }
+
         assert!(
             start.elapsed() < TIMEOUT,
             "process {pid} is not {wanted} after {TIMEOUT:?}: {states:?}"

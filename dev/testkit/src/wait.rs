@@ -80,13 +80,15 @@ pub async fn wait_until<O: Observation>(
         // Give each check a minimum time, or a short timeout might allow no check at all.
         let Ok(seen) = real_time::timeout(left.max(POLL_INTERVAL), check()).await else {
             panic!(
-                "{TIMEOUT_PREFIX}waited {timeout:?} for {description}: the last check did not end; the previous one returned: {last:?}"
+                "{TIMEOUT_PREFIX}waited {timeout:?} for {description}: the last check did not end; \
+                 the previous one returned: {last:?}"
             );
         };
         let seen = match seen.reached() {
             Ok(reached) => return reached,
             Err(seen) => seen,
         };
+
         assert!(
             start.elapsed() < timeout,
             "{TIMEOUT_PREFIX}waited {timeout:?} for {description}: last seen {seen:?}"

@@ -33,17 +33,18 @@ impl Contended {
     #[must_use]
     pub fn read(text: &str) -> Vec<Self> {
         let parts: Vec<&str> = text.split(':').collect();
-        let one = |word: &str, limit| Self {
+        let entry = |word: &str, limit| Self {
             kind: word.parse().unwrap_or_else(|error| panic!("{text}: {error}")),
             name: parts[1].to_owned(),
             limit,
         };
+
         match parts[..] {
-            ["rwlock", _] => vec![one("read", Limit::Readers), one("write", Limit::One)],
-            [kind, _] => vec![one(kind, Limit::One)],
+            ["rwlock", _] => vec![entry("read", Limit::Readers), entry("write", Limit::One)],
+            [kind, _] => vec![entry(kind, Limit::One)],
             [kind, _, permits] => {
                 let permits = permits.parse().unwrap_or_else(|error| panic!("{text}: {error}"));
-                vec![one(kind, Limit::Permits(permits))]
+                vec![entry(kind, Limit::Permits(permits))]
             }
             _ => panic!("no object: {text}"),
         }

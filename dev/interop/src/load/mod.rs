@@ -52,6 +52,7 @@ pub async fn run(order: Order) -> u64 {
     let keeper = Keeper::connect(&order.url).await.expect("a server");
     let recorder = Recorder::open(Path::new(&order.file), &order.process).expect("a file for the history");
     let client = redis::Client::open(order.url.as_str()).expect("a server's address");
+
     let end = Instant::now() + order.time;
     let mut tasks = tokio::task::JoinSet::new();
     for task in 0..order.tasks {
@@ -68,10 +69,12 @@ pub async fn run(order: Order) -> u64 {
         };
         tasks.spawn(worker.work(end));
     }
+
     let mut grants = 0;
     while let Some(done) = tasks.join_next().await {
         grants += done.expect("a worker without a fault");
     }
+
     let report = keeper.close().await;
     assert!(report.unconfirmed.is_empty(), "{report:?}");
     grants
@@ -95,6 +98,7 @@ impl Worker {
         grants
     }
 
+    /// Acquires the object once, works under it and releases it. Returns whether it was granted.
     async fn round(&mut self, contended: &Contended) -> bool {
         let waits_long = self.random.u8(0..4) > 0;
         let wait = if waits_long {
@@ -102,6 +106,7 @@ impl Worker {
         } else {
             Duration::from_millis(self.random.u64(0..20))
         };
+
         let sharing = match contended.limit {
             Limit::One => Sharing::Exclusive,
             _ => Sharing::Shared,
@@ -111,11 +116,12 @@ impl Worker {
             .into_iter()
             .map(|name| self.recorder.call(name, sharing))
             .collect();
-        let hold = match contended
+
+        let acquired = contended
             .kind
             .acquire(&self.keeper, &contended.name, Some(wait), LEASE)
-            .await
-        {
+            .await;
+        let hold = match acquired {
             Ok(hold) => hold,
             Err(error) if error.is_busy() || matches!(error, Error::TimedOut { .. }) => {
                 for attempt in attempts {
@@ -132,11 +138,13 @@ impl Worker {
             }
             Err(error) => panic!("{contended:?}: {error}"),
         };
+
         let recorded: Vec<_> = attempts
             .into_iter()
             .map(|attempt| attempt.granted(hold.owner(), hold.token(), deadline(&hold)))
             .collect();
         self.section.run(contended).await;
+
         for hold in &recorded {
             hold.release_called();
         }

@@ -3,7 +3,7 @@
 use lockkeeper::Observation;
 
 use crate::shared_object::Side::{Ours, Theirs};
-use crate::shared_object::{SharedObject, served_in_order, soon};
+use crate::shared_object::{SharedObject, assert_served_in_order, soon};
 
 async fn next_leader(observation: &mut Observation) -> Option<String> {
     soon(observation.changed())
@@ -19,14 +19,22 @@ pub(crate) async fn both_sides_name_the_same_leader(shared: SharedObject) {
     assert_eq!(next_leader(&mut observation).await, Some(shared.caller(0)));
     assert!(election.try_campaign().await.unwrap_err().is_busy());
 
-    for (caller, waiter) in [(1, shared.enqueue(Ours, 1).await), (2, shared.enqueue(Theirs, 2).await)] {
+    // Our candidate succeeds the peer, and another of the peer's succeeds ours.
+    let ours = shared.enqueue(Ours, 1).await;
+    let theirs = shared.enqueue(Theirs, 2).await;
+    for (caller, waiter) in [(1, ours), (2, theirs)] {
         held.release().await;
-        held = waiter.granted().await;
+        held = waiter.wait_for_grant().await;
+
         assert_eq!(next_leader(&mut observation).await, Some(shared.caller(caller)));
         assert_eq!(shared.ask(0, "leader").await, shared.caller(caller));
         let term = election.leader().await.unwrap().expect("a leader").term.unwrap().get();
-        assert_eq!(term, held.token.unwrap_or(term));
+        // Not every peer reports a token.
+        if let Some(token) = held.token {
+            assert_eq!(term, token);
+        }
     }
+
     held.release().await;
     assert_eq!(next_leader(&mut observation).await, None);
 }
@@ -35,7 +43,9 @@ pub(crate) async fn both_sides_name_the_same_leader(shared: SharedObject) {
 pub(crate) async fn a_new_proclamation_keeps_the_leader(shared: SharedObject) {
     let theirs = shared.acquire(Theirs, 0).await;
     let ours = shared.enqueue(Ours, 1).await;
+
     shared.ask(0, "proclaim").await;
+
     let leader = shared
         .keeper()
         .await
@@ -46,5 +56,6 @@ pub(crate) async fn a_new_proclamation_keeps_the_leader(shared: SharedObject) {
         .expect("a leader");
     assert_eq!(leader.candidate, format!("{}-again", shared.caller(0)));
     assert_eq!(leader.term.map(u64::from), theirs.token);
-    served_in_order(theirs, vec![ours]).await;
+
+    assert_served_in_order(theirs, vec![ours]).await;
 }

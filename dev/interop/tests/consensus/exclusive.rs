@@ -8,7 +8,7 @@ use lockkeeper::Error;
 use tokio::time::sleep;
 
 use crate::shared_object::Side::{Ours, Theirs};
-use crate::shared_object::{SOON, SharedObject, served_in_order};
+use crate::shared_object::{SOON, SharedObject, assert_served_in_order};
 
 pub(crate) async fn both_sides_exclude_wake_and_keep_order(shared: SharedObject) {
     for sides in [[Theirs, Ours, Theirs, Theirs, Ours], [Ours, Theirs, Ours, Ours, Theirs]] {
@@ -17,7 +17,8 @@ pub(crate) async fn both_sides_exclude_wake_and_keep_order(shared: SharedObject)
         for (position, side) in sides.into_iter().enumerate().skip(1) {
             waiters.push(shared.enqueue(side, position).await);
         }
-        served_in_order(held, waiters).await;
+
+        assert_served_in_order(held, waiters).await;
     }
 }
 
@@ -25,14 +26,17 @@ pub(crate) async fn a_waiter_that_leaves_lets_no_later_one_in(shared: SharedObje
     let held = shared.acquire(Theirs, 0).await;
     let leaving = shared.enqueue(Ours, 1).await;
     let waiters = vec![shared.enqueue(Theirs, 2).await, shared.enqueue(Ours, 3).await];
+
     leaving.cancel();
-    shared.has_waiters(2).await;
-    served_in_order(held, waiters).await;
+    shared.wait_for_waiters(2).await;
+
+    assert_served_in_order(held, waiters).await;
 }
 
 pub(crate) async fn attempts_fail_only_while_the_other_side_holds(shared: SharedObject) {
     let keeper = shared.keeper().await;
     let attempt = async || shared.acquire_with(keeper.clone(), 0, Duration::ZERO).await;
+
     let ours = attempt().await.expect("a free lock");
     assert_eq!(shared.ask(0, "try").await, "false");
     ours.release().await;
@@ -41,6 +45,7 @@ pub(crate) async fn attempts_fail_only_while_the_other_side_holds(shared: Shared
     let busy = attempt().await.err();
     assert!(busy.as_ref().is_some_and(Error::is_busy), "{busy:?}");
     theirs.release().await;
+
     attempt().await.expect("no attempt left an entry").release().await;
 }
 
@@ -48,6 +53,7 @@ pub(crate) async fn racing_holders_never_overlap(shared: SharedObject) {
     let is_held = Cell::new(false);
     let last_token = Cell::new(0);
     let keepers = [shared.keeper().await, shared.keeper().await];
+
     let race = async |(caller, side): (usize, _)| {
         for _ in 0..10 {
             let held = match side {
@@ -57,16 +63,20 @@ pub(crate) async fn racing_holders_never_overlap(shared: SharedObject) {
                     .expect("a grant"),
                 Theirs => shared.acquire(Theirs, caller).await,
             };
+
             assert!(!is_held.replace(true), "two holders");
-            assert!(
-                held.token.is_none_or(|token| last_token.replace(token) < token),
-                "a token did not rise"
-            );
+            if let Some(token) = held.token {
+                let previous = last_token.replace(token);
+                assert!(previous < token, "a token did not rise");
+            }
             sleep(Duration::from_millis(2)).await;
+
             is_held.set(false);
             held.release().await;
             sleep(Duration::from_millis(caller as u64 * 5)).await;
         }
     };
-    join_all([Ours, Theirs, Ours, Ours, Theirs].into_iter().enumerate().map(race)).await;
+
+    let sides = [Ours, Theirs, Ours, Ours, Theirs];
+    join_all(sides.into_iter().enumerate().map(race)).await;
 }

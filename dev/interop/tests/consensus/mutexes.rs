@@ -11,16 +11,18 @@ use lockkeeper_testkit::wait_until;
 use tokio::task::yield_now;
 
 use crate::shared_object::Side::{Ours, Theirs};
-use crate::shared_object::{SOON, SharedObject, TOKENS_PER_NUMBER, keep_waiting, served_in_order, soon};
+use crate::shared_object::{SOON, SharedObject, TOKENS_PER_NUMBER, assert_served_in_order, assert_still_waiting, soon};
 
 pub(crate) async fn a_killed_peer_frees_the_lock(shared: SharedObject) {
     let peer = shared.start_peer(Duration::from_secs(4));
     let token: u64 = peer.thread("holder").ask(shared.request("acquire")).await;
     let _queued = peer.thread("waiter").start(shared.request("acquire"));
-    shared.has_waiters(1).await;
+    shared.wait_for_waiters(1).await;
     let ours = shared.enqueue(Ours, 2).await;
+
     peer.kill();
-    assert!(ours.granted().await.token > Some(token * TOKENS_PER_NUMBER));
+    let ours = ours.wait_for_grant().await;
+    assert!(ours.token > Some(token * TOKENS_PER_NUMBER));
 }
 
 pub(crate) async fn a_forced_unlock_wakes_the_next_peer(shared: SharedObject) {
@@ -28,11 +30,13 @@ pub(crate) async fn a_forced_unlock_wakes_the_next_peer(shared: SharedObject) {
     let _stuck = shared.acquire(Theirs, 0).await;
     let next = shared.enqueue(Theirs, 1).await;
     let last = shared.enqueue(Ours, 2).await;
+
     let found = keeper.inspect(shared.name).await.unwrap();
     assert_eq!(found.kind, Some(ObjectKind::Mutex));
     assert_eq!(found.holders.len(), 1);
+
     assert!(keeper.force_unlock(shared.name).await.unwrap());
-    served_in_order(next.granted().await, vec![last]).await;
+    assert_served_in_order(next.wait_for_grant().await, vec![last]).await;
 }
 
 pub(crate) async fn a_waiting_peer_follows_the_current_run_of_local_handoffs(shared: SharedObject) {
@@ -40,6 +44,8 @@ pub(crate) async fn a_waiting_peer_follows_the_current_run_of_local_handoffs(sha
     let tokens = RefCell::new(Vec::new());
     let handoffs = Cell::new(0);
     let is_over = Cell::new(false);
+
+    // Our eight callers share one keeper, so they hand the lock off locally.
     let ours = async |_| {
         while !is_over.get() {
             let guard = mutex.lock().await.unwrap();
@@ -49,7 +55,9 @@ pub(crate) async fn a_waiting_peer_follows_the_current_run_of_local_handoffs(sha
             handoffs.set(handoffs.get() + u32::from(is_local));
         }
     };
+
     let theirs = async {
+        // The peer gets the lock three times, although our callers never pause.
         for _ in 0..3 {
             let before = handoffs.get();
             wait_until("local hand-offs", SOON, async || handoffs.get() > before + 64).await;
@@ -57,39 +65,50 @@ pub(crate) async fn a_waiting_peer_follows_the_current_run_of_local_handoffs(sha
             tokens.borrow_mut().extend(held.token);
             held.release().await;
         }
+
         // Once the peer is in the queue and the hand-off budget has ended, none of our callers overtakes it.
         let guard = mutex.lock().await.unwrap();
         let waiter = shared.enqueue(Theirs, 1).await;
         let served = tokens.borrow().len();
-        keep_waiting([&waiter]).await;
+        assert_still_waiting([&waiter]).await;
+
         assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
-        let held = waiter.granted().await;
+        let held = waiter.wait_for_grant().await;
         assert_eq!(tokens.borrow().len(), served);
         held.release().await;
         is_over.set(true);
     };
+
     tokio::join!(join_all((0..8).map(ours)), theirs);
+
     assert!(tokens.borrow().is_sorted_by(|a, b| a < b), "{tokens:?}");
 }
 
 pub(crate) async fn a_forced_unlock_passes_a_run_of_local_handoffs_to_the_peer(shared: SharedObject) {
     let keeper = shared.keeper().await;
     let mutex = keeper.mutex(shared.name);
+
+    // Two callers wait behind a holder of the same keeper, and the first of them takes over.
     let direct = mutex.lock().await.unwrap();
     let mut first = Box::pin(mutex.lock());
     let mut second = Box::pin(mutex.lock());
-    assert!((&mut first).now_or_never().is_none() && (&mut second).now_or_never().is_none());
+    assert!((&mut first).now_or_never().is_none());
+    assert!((&mut second).now_or_never().is_none());
     direct.unlock().await.unwrap();
     let first = soon(first).await.unwrap();
+
     let waiter = shared.enqueue(Theirs, 1).await;
     assert!(keeper.force_unlock(shared.name).await.unwrap());
-    let theirs = waiter.granted().await;
+    let theirs = waiter.wait_for_grant().await;
     assert!(theirs.token >= Some(first.token().get() + TOKENS_PER_NUMBER));
+
+    // The second caller does not get the lost lock, and waits behind the peer.
     lockkeeper_testkit::assert_lost!(first.unlock().await, LossReason::GoneOnServer);
-    shared.has_waiters(1).await;
+    shared.wait_for_waiters(1).await;
     let token = theirs.token;
     theirs.release().await;
-    assert!(Some(soon(second).await.unwrap().token().get()) > token);
+    let second = soon(second).await.unwrap();
+    assert!(Some(second.token().get()) > token);
 }
 
 pub(crate) async fn other_mutexes_exclude_the_peer(shared: SharedObject) {
@@ -99,18 +118,19 @@ pub(crate) async fn other_mutexes_exclude_the_peer(shared: SharedObject) {
 
     let guard = fair.lock().await.unwrap();
     let waiter = shared.enqueue(Theirs, 1).await;
-    keep_waiting([&waiter]).await;
+    assert_still_waiting([&waiter]).await;
     guard.unlock().await.unwrap();
-    let theirs = waiter.granted().await;
+    let theirs = waiter.wait_for_grant().await;
+
     assert!(fair.try_lock().await.unwrap_err().is_busy());
     assert!(multi.try_lock().await.unwrap_err().is_busy());
     theirs.release().await;
 
     let guard = multi.lock().await.unwrap();
     let waiter = shared.enqueue(Theirs, 1).await;
-    keep_waiting([&waiter]).await;
+    assert_still_waiting([&waiter]).await;
     guard.unlock().await.unwrap();
-    waiter.granted().await.release().await;
+    waiter.wait_for_grant().await.release().await;
 }
 
 pub(crate) async fn a_job_excludes_the_peer_only_while_it_runs(shared: SharedObject) {
@@ -119,18 +139,15 @@ pub(crate) async fn a_job_excludes_the_peer_only_while_it_runs(shared: SharedObj
         .await
         .job(shared.name)
         .once_per(Duration::from_secs(3_600));
+
     let run = job.run(async |_| {
         let waiter = shared.enqueue(Theirs, 1).await;
-        keep_waiting([&waiter]).await;
+        assert_still_waiting([&waiter]).await;
         Ok::<_, Error>(waiter)
     });
-    run.await
-        .unwrap()
-        .expect("no other run")
-        .granted()
-        .await
-        .release()
-        .await;
+    let waiter = run.await.unwrap().expect("no other run");
+
+    waiter.wait_for_grant().await.release().await;
 }
 
 pub(crate) async fn names_map_to_the_peers_paths(shared: SharedObject) {
@@ -138,7 +155,7 @@ pub(crate) async fn names_map_to_the_peers_paths(shared: SharedObject) {
         let name = format!("{}{suffix}", shared.name).leak();
         let shared = shared.at(root, name);
         let held = shared.acquire(Ours, 0).await;
-        served_in_order(held, vec![shared.enqueue(Theirs, 1).await]).await;
+        assert_served_in_order(held, vec![shared.enqueue(Theirs, 1).await]).await;
     }
 }
 
@@ -146,7 +163,8 @@ pub(crate) async fn names_map_to_the_peers_paths(shared: SharedObject) {
 pub(crate) async fn an_unmodified_lock_is_respected_but_ignores_ours(shared: SharedObject) {
     let shared = shared.with("unmodified");
     let theirs = shared.acquire(Theirs, 0).await;
-    served_in_order(theirs, vec![shared.enqueue(Ours, 1).await]).await;
+    assert_served_in_order(theirs, vec![shared.enqueue(Ours, 1).await]).await;
+
     let _ours = shared.acquire(Ours, 0).await;
     assert_eq!(shared.ask(0, "try").await, "true");
 }
@@ -160,5 +178,6 @@ pub(crate) async fn curator_shares_the_same_queue(kazoo: SharedObject) {
         kazoo.enqueue(Ours, 3).await,
         curator.enqueue(Theirs, 4).await,
     ];
-    served_in_order(held, waiters).await;
+
+    assert_served_in_order(held, waiters).await;
 }

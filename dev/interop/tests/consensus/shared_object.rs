@@ -24,6 +24,7 @@ pub(crate) async fn soon<F: Future>(future: F) -> F::Output {
     timeout(SOON, future).await.expect("a result in time")
 }
 
+/// Who makes a call: Lockkeeper, or the peer's library.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Side {
     Ours,
@@ -49,6 +50,7 @@ impl SharedObject {
             Ok("3") => Ensemble::shared_three(library.store()).await,
             Ok(other) => panic!("LOCKKEEPER_INTEROP_MEMBERS is {other}, and not 1 or 3"),
         };
+
         let shared = Self {
             library,
             ensemble,
@@ -56,6 +58,7 @@ impl SharedObject {
             name,
             root: "/locks",
         };
+
         // Starts the peer outside the timeouts of the test.
         shared.peer();
         shared
@@ -66,6 +69,7 @@ impl SharedObject {
         Self { object, ..self }
     }
 
+    /// The same kind of object under another root and name.
     pub(crate) const fn at(self, root: &'static str, name: &'static str) -> Self {
         Self { name, root, ..self }
     }
@@ -75,6 +79,7 @@ impl SharedObject {
         Peer::start(self.library.command(self.ensemble, session_timeout, &quick_start))
     }
 
+    /// The library's process, which all tests share.
     pub(crate) fn peer(self) -> &'static Peer {
         static STARTED: [OnceLock<Peer>; 4] = [const { OnceLock::new() }; 4];
         STARTED[self.library as usize].get_or_init(|| self.start_peer(Duration::from_secs(40)))
@@ -93,6 +98,7 @@ impl SharedObject {
             .expect("a server")
     }
 
+    /// The line that makes the peer call `method` on this object.
     pub(crate) fn request(self, method: &str) -> String {
         let is_bare = self.root.is_empty() && self.library.store() == Store::Etcd;
         let separator = if is_bare { "" } else { "/" };
@@ -105,6 +111,7 @@ impl SharedObject {
         format!("{}-{number}", self.name)
     }
 
+    /// Calls `method` on a thread of the peer, and returns the answer.
     pub(crate) async fn ask(self, caller: usize, method: &str) -> String {
         soon(self.peer().thread(self.caller(caller)).ask(self.request(method))).await
     }
@@ -113,6 +120,8 @@ impl SharedObject {
     pub(crate) async fn acquire_with(self, keeper: Keeper, caller: usize, wait: Duration) -> Result<Held, Error> {
         // With the longer lease, a waiter on etcd moves its key to another session.
         let lease = lockkeeper::Lease::renewed(Duration::from_secs([30, 600][caller % 2]));
+
+        /// Acquires with the handle's method `$acquire`. `$token` names the guard's method for its token, if any.
         macro_rules! held {
             ($handle:expr, $acquire:ident $(, $token:ident)?) => {{
                 let guard = $handle.lease(lease).max_wait(wait).$acquire().await?;
@@ -124,6 +133,7 @@ impl SharedObject {
                 }
             }};
         }
+
         Ok(match self.object {
             "read" => held!(keeper.rwlock(self.name), read),
             "write" => held!(keeper.rwlock(self.name), write, token),
@@ -148,6 +158,7 @@ impl SharedObject {
                     .await
                     .expect("a grant");
             }
+
             let token: String = self
                 .peer()
                 .thread(self.caller(caller))
@@ -161,17 +172,17 @@ impl SharedObject {
     }
 
     pub(crate) async fn acquire(self, side: Side, caller: usize) -> Held {
-        self.start(side, caller).granted().await
+        self.start(side, caller).wait_for_grant().await
     }
 
     /// Starts a caller, and returns once it is waiter number `position`, counted from one.
     pub(crate) async fn enqueue(self, side: Side, position: usize) -> Waiter {
         let waiter = self.start(side, position);
-        self.has_waiters(position).await;
+        self.wait_for_waiters(position).await;
         waiter
     }
 
-    pub(crate) async fn has_waiters(self, count: usize) {
+    pub(crate) async fn wait_for_waiters(self, count: usize) {
         let keeper = self.keeper().await;
         wait_until(&format!("{count} waiters"), SOON, async || {
             let found = keeper.inspect(self.name).await.expect("an inspection");
@@ -201,7 +212,7 @@ impl Held {
 pub(crate) struct Waiter(JoinHandle<Held>);
 
 impl Waiter {
-    pub(crate) async fn granted(self) -> Held {
+    pub(crate) async fn wait_for_grant(self) -> Held {
         soon(self.0).await.expect("a caller that succeeds")
     }
 
@@ -211,21 +222,22 @@ impl Waiter {
     }
 }
 
-pub(crate) async fn keep_waiting<'a>(waiters: impl IntoIterator<Item = &'a Waiter>) {
+pub(crate) async fn assert_still_waiting<'a>(waiters: impl IntoIterator<Item = &'a Waiter>) {
     sleep(WRONG_GRANT_WINDOW).await;
     let ended = waiters.into_iter().position(|waiter| waiter.0.is_finished());
     assert_eq!(ended, None, "a waiter was granted out of turn");
 }
 
 /// Releases `held`, and checks that the waiters hold one at a time, in order and with rising tokens.
-pub(crate) async fn served_in_order(mut held: Held, mut waiters: Vec<Waiter>) {
-    let mut tokens = Vec::from_iter(held.token);
+pub(crate) async fn assert_served_in_order(mut held: Held, mut waiters: Vec<Waiter>) {
+    let mut tokens: Vec<u64> = held.token.into_iter().collect();
     while !waiters.is_empty() {
-        keep_waiting(&waiters).await;
+        assert_still_waiting(&waiters).await;
         held.release().await;
-        held = waiters.remove(0).granted().await;
+        held = waiters.remove(0).wait_for_grant().await;
         tokens.extend(held.token);
     }
+
     held.release().await;
     assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
 }

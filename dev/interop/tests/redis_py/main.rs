@@ -1,4 +1,6 @@
 //! The plain layout, shared with redis-py's `Lock`, which polls and publishes no messages.
+//!
+//! The request `lock acquire NAME LEASE [WAIT]` has its times in milliseconds.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -41,10 +43,12 @@ async fn soon<F: Future>(what: &str, future: F) -> F::Output {
 async fn python_holds_and_rust_finds_it_busy() {
     let python = SHARED.python.thread("refused-rust");
     let mutex = mutex("refused-rust").await;
+
     assert!(python.ask::<bool>("lock acquire refused-rust 60000").await);
     assert!(matches!(mutex.try_lock().await, Err(Error::Busy { .. })));
     let waited = mutex.clone().max_wait(Duration::from_millis(300)).lock().await;
     assert!(matches!(waited, Err(Error::TimedOut { .. })), "{waited:?}");
+
     python.tell("lock release refused-rust").await;
     mutex.try_lock().await.expect("a free lock").unlock().await.unwrap();
 }
@@ -53,10 +57,12 @@ async fn python_holds_and_rust_finds_it_busy() {
 async fn rust_holds_and_python_finds_it_busy() {
     let python = SHARED.python.thread("refused-python");
     let guard = mutex("refused-python").await.lock().await.unwrap();
+
     assert!(!python.ask::<bool>("lock acquire refused-python 60000 0").await);
     assert!(!python.ask::<bool>("lock acquire refused-python 60000 300").await);
     assert!(python.ask::<bool>("lock locked refused-python").await);
     assert!(!python.ask::<bool>("lock owned refused-python").await);
+
     guard.unlock().await.unwrap();
     assert!(python.ask::<bool>("lock acquire refused-python 60000 0").await);
     python.tell("lock release refused-python").await;
@@ -66,6 +72,7 @@ async fn rust_holds_and_python_finds_it_busy() {
 async fn rust_waits_for_python() {
     let python = SHARED.python.thread("waiting-rust");
     assert!(python.ask::<bool>("lock acquire waiting-rust 60000").await);
+
     let mutex = mutex("waiting-rust").await;
     let waiting = tokio::spawn(async move { mutex.lock().await });
     // Our waiter subscribes anyway, because Lockkeeper holders do publish in this layout.
@@ -75,6 +82,7 @@ async fn rust_waits_for_python() {
     })
     .await;
     assert!(!waiting.is_finished());
+
     python.tell("lock release waiting-rust").await;
     let guard = soon("a grant by a retry", waiting).await.unwrap().unwrap();
     guard.unlock().await.unwrap();
@@ -89,10 +97,12 @@ async fn python_waits_for_rust() {
     let keeper = Keeper::connect(&server.url()).await.unwrap();
     let mutex = keeper.mutex("waiting-python").layout(Layout::Plain);
     let guard = mutex.lease(Lease::fixed(LONG)).lock().await.unwrap();
+
     let before = server.calls("set").await;
     let waiting = python.start("lock acquire waiting-python 60000");
     wait_until("two attempts", SOON, async || server.calls("set").await >= before + 2).await;
     assert!(waiting.is_under_way());
+
     guard.unlock().await.unwrap();
     assert!(soon("a grant by a retry", waiting.value::<bool>()).await);
     python.tell("lock release waiting-python").await;
@@ -106,10 +116,13 @@ async fn both_extend_what_the_other_waits_for() {
         let found = keeper.inspect("extended").await.unwrap();
         found.holders[0].time_left.expect("a lifetime")
     };
+
     assert!(python.ask::<bool>("lock acquire extended 20000").await);
     assert!(time_left().await <= Duration::from_secs(20));
+
     assert!(python.ask::<bool>("lock extend extended 60000").await);
     assert!(time_left().await > Duration::from_secs(20));
+
     assert!(matches!(
         mutex("extended").await.try_lock().await,
         Err(Error::Busy { .. })
@@ -132,13 +145,14 @@ async fn neither_frees_the_others() {
     assert!(python.ask::<bool>("lock acquire foreign 200").await);
     let mutex = mutex("foreign").await;
     let guard = soon("the end of Python's lifetime", mutex.lock()).await.unwrap();
-    for method in ["release", "extend foreign 60000", "reacquire"] {
-        let (method, rest) = method.split_once(' ').unwrap_or((method, "foreign"));
-        let failed = python.attempt(format!("lock {method} {rest}")).await;
+
+    for request in ["release foreign", "extend foreign 60000", "reacquire foreign"] {
+        let failed = python.attempt(format!("lock {request}")).await;
         // redis-py's release clears its token first, so later calls raise another error class.
         let failed = failed.expect_err("a lock of ours").0;
         assert!(failed.contains("lock"), "{failed}");
     }
+
     assert!(guard.remaining() > Duration::from_secs(20));
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 
@@ -155,15 +169,13 @@ async fn neither_frees_the_others() {
 #[tokio::test]
 async fn a_killed_python_holder_is_survived() {
     let python = redis_py::start(&SHARED.server);
-    assert!(
-        python
-            .thread("holder")
-            .ask::<bool>("lock acquire killed-python 1500")
-            .await
-    );
+    let holder = python.thread("holder");
+    assert!(holder.ask::<bool>("lock acquire killed-python 1500").await);
     let mutex = mutex("killed-python").await;
+
     python.kill();
     assert!(matches!(mutex.try_lock().await, Err(Error::Busy { .. })));
+
     let guard = soon("the end of a dead process's lifetime", mutex.lock())
         .await
         .unwrap();
@@ -175,10 +187,12 @@ async fn we_report_pythons_holder() {
     let python = SHARED.python.thread("shown");
     let keeper = Keeper::connect(&SHARED.server.url()).await.unwrap();
     assert!(python.ask::<bool>("lock acquire shown 60000").await);
+
     let found = keeper.inspect("shown").await.unwrap();
     let stored: String = SHARED.server.query(cmd("GET").arg("shown")).await;
     assert_eq!(found.layout, Some(Layout::Plain));
     assert_eq!(found.holders[0].owner, stored);
+
     python.tell("lock release shown").await;
     assert!(!keeper.inspect("shown").await.unwrap().is_held());
 }
@@ -189,6 +203,7 @@ async fn no_update_is_lost() {
     const ROUNDS: u64 = 40;
     let server = &SHARED.server;
     let python = SHARED.python.thread("counted");
+
     let increment = async |connection: &mut redis::aio::MultiplexedConnection| {
         let seen: Option<u64> = cmd("GET").arg("counter").query_async(connection).await.unwrap();
         tokio::task::yield_now().await;
@@ -199,6 +214,7 @@ async fn no_update_is_lost() {
             .await
             .unwrap();
     };
+
     let theirs = async {
         let mut connection = server.connection().await;
         for _ in 0..ROUNDS {
@@ -207,6 +223,7 @@ async fn no_update_is_lost() {
             python.tell("lock release counted").await;
         }
     };
+
     let ours = async {
         let mut connection = server.connection().await;
         let mutex = mutex("counted").await;
@@ -216,6 +233,7 @@ async fn no_update_is_lost() {
             guard.unlock().await.unwrap();
         }
     };
+
     tokio::join!(theirs, ours);
     let counter: u64 = server.query(cmd("GET").arg("counter")).await;
     assert_eq!(counter, 2 * ROUNDS);

@@ -1,4 +1,6 @@
 //! Processes that are killed while they hold or wait for every kind of object.
+//!
+//! Java's requests are `KIND lock NAME [LEASE]` and `KIND tryLock NAME [WAIT [LEASE]]`, with times in milliseconds.
 
 use std::time::Duration;
 
@@ -18,10 +20,21 @@ const PAIRS: [(&str, &str); 7] = [
     ("spin", "spin"),
 ];
 
-fn pairs(test: &str) -> impl Iterator<Item = (&'static str, &'static str, Kind, String)> {
-    PAIRS.into_iter().map(move |(theirs, ours)| {
-        let name = format!("{test}-{theirs}-{ours}");
-        (theirs, ours, ours.parse().unwrap(), name)
+/// One of [`PAIRS`], with a lock name of its own.
+struct Pair {
+    theirs: &'static str,
+    ours: &'static str,
+    /// `ours`, parsed.
+    kind: Kind,
+    name: String,
+}
+
+fn pairs(test: &str) -> impl Iterator<Item = Pair> {
+    PAIRS.into_iter().map(move |(theirs, ours)| Pair {
+        theirs,
+        ours,
+        kind: ours.parse().unwrap(),
+        name: format!("{test}-{theirs}-{ours}"),
     })
 }
 
@@ -30,31 +43,32 @@ async fn killed_java_holders_are_survived() {
     let redis = RedisWithJava::new();
     let java = redis.another_java();
     let keeper = redis.keeper().await;
-    let mut waiting = Vec::new();
-    for (theirs, _, kind, name) in pairs("java-holder") {
+
+    // While Java lives, its watchdog keeps each lock for longer than one watchdog time.
+    let mut attempts = Vec::new();
+    for Pair { theirs, kind, name, .. } in pairs("java-holder") {
         java.thread("holder").tell(format!("{theirs} lock {name}")).await;
         let keeper = keeper.clone();
-        waiting.push(tokio::spawn(async move {
-            // While it lives, its watchdog keeps the lock for longer than one watchdog time.
+        attempts.push(tokio::spawn(async move {
             let wait = Some(Duration::from_secs(4));
             let failed = kind.acquire(&keeper, &name, wait, Lease::fixed(LONG)).await;
             assert!(failed.as_ref().is_err_and(lockkeeper::Error::is_busy), "{failed:?}");
-            name
         }));
     }
-    let mut names = Vec::new();
-    for failed in waiting {
-        names.push(failed.await.unwrap());
+    for attempt in attempts {
+        attempt.await.unwrap();
     }
-    let granted: Vec<_> = pairs("java-holder")
-        .map(|(_, _, kind, name)| {
-            let keeper = keeper.clone();
-            tokio::spawn(async move { kind.acquire(&keeper, &name, None, Lease::fixed(LONG)).await })
-        })
-        .collect();
+
+    let mut waiters = Vec::new();
+    for Pair { kind, name, .. } in pairs("java-holder") {
+        let keeper = keeper.clone();
+        let acquiring = async move { kind.acquire(&keeper, &name, None, Lease::fixed(LONG)).await };
+        waiters.push(tokio::spawn(acquiring));
+    }
     java.kill();
-    for (name, granted) in names.iter().zip(granted) {
-        let hold = soon(&format!("the end of a dead process's lease of {name}"), granted).await;
+
+    for (Pair { name, .. }, waiter) in pairs("java-holder").zip(waiters) {
+        let hold = soon(&format!("the end of a dead process's lease of {name}"), waiter).await;
         hold.unwrap().unwrap().release().await.unwrap();
     }
 }
@@ -63,25 +77,27 @@ async fn killed_java_holders_are_survived() {
 async fn killed_rust_holders_are_survived() {
     let redis = RedisWithJava::new();
     let objects: Vec<String> = pairs("rust-holder")
-        .map(|(_, ours, _, name)| format!("{ours}:{name}"))
+        .map(|pair| format!("{}:{}", pair.ours, pair.name))
         .collect();
     let mut rust = redis.another_rust(&objects).await;
-    let mut failed = Vec::new();
-    for (theirs, _, _, name) in pairs("rust-holder") {
-        // While it lives, its leases are renewed for longer than one lease.
-        failed.push(redis.thread(&name).start(format!("{theirs} tryLock {name} 3000")));
+
+    // While the process lives, its leases are renewed for longer than one lease.
+    let mut attempts = Vec::new();
+    for Pair { theirs, name, .. } in pairs("rust-holder") {
+        attempts.push(redis.thread(&name).start(format!("{theirs} tryLock {name} 3000")));
     }
-    for failed in failed {
-        assert!(!failed.value::<bool>().await);
+    for attempt in attempts {
+        assert!(!attempt.value::<bool>().await);
     }
+
     let mut waiting = Vec::new();
-    for (theirs, _, _, name) in pairs("rust-holder") {
-        waiting.push((
-            redis.thread(&name).start(format!("{theirs} lock {name}")),
-            redis.thread(&name).start(format!("{theirs} unlock {name}")),
-        ));
+    for Pair { theirs, name, .. } in pairs("rust-holder") {
+        let lock = redis.thread(&name).start(format!("{theirs} lock {name}"));
+        let unlock = redis.thread(&name).start(format!("{theirs} unlock {name}"));
+        waiting.push((lock, unlock));
     }
     assert!(waiting.iter().all(|(lock, _)| lock.is_under_way()));
+
     rust.kill().unwrap();
     for (lock, unlock) in waiting {
         soon("the end of a dead process's lease", lock.value::<String>()).await;
@@ -94,23 +110,22 @@ async fn killed_java_waiters_are_survived() {
     let redis = RedisWithJava::new();
     let java = redis.another_java();
     let keeper = redis.keeper().await;
+
     let mut holds = Vec::new();
-    for (theirs, _, kind, name) in pairs("java-waiter") {
+    for Pair { theirs, kind, name, .. } in pairs("java-waiter") {
         // Use a short lease, because a fair queue keeps an entry for the remaining lease plus the waiter's timeout.
         let lease = Lease::renewed(Duration::from_secs(3));
         holds.push(kind.acquire(&keeper, &name, None, lease).await.unwrap());
         let _waiting = java.thread(&name).start(format!("{theirs} lock {name}"));
-        redis.waiting(theirs, &name, 1).await;
+        redis.wait_for_waiters(theirs, &name, 1).await;
     }
+
     java.kill();
-    for (hold, (_, _, kind, name)) in holds.into_iter().zip(pairs("java-waiter")) {
+
+    for (hold, Pair { kind, name, .. }) in holds.into_iter().zip(pairs("java-waiter")) {
         hold.release().await.unwrap();
         let next = kind.acquire(&keeper, &name, None, Lease::fixed(LONG));
-        soon("a grant past a dead waiter", next)
-            .await
-            .unwrap()
-            .release()
-            .await
-            .unwrap();
+        let next = soon("a grant past a dead waiter", next).await.unwrap();
+        next.release().await.unwrap();
     }
 }

@@ -1,5 +1,7 @@
 //! For each pair of conflicting objects, a holder in Java or Rust blocks the other side, and its release wakes that
 //! side.
+//!
+//! Java's requests are `KIND lock NAME [LEASE]` and `KIND tryLock NAME [WAIT [LEASE]]`, with times in milliseconds.
 
 use std::time::Duration;
 
@@ -104,25 +106,29 @@ async fn each_wakes_the_other(redis: &RedisWithJava, pair: Pair) {
     let waiter = keeper.clone();
     let waited = name.clone();
     let waiting = tokio::spawn(async move { pair.acquire(&waiter, &waited, None).await });
-    redis.waiting(pair.ours, name, 1).await;
+    redis.wait_for_waiters(pair.ours, name, 1).await;
     assert!(!waiting.is_finished());
+
     java.tell(format!("{theirs} unlock {name}")).await;
     let mut hold = soon("a grant by Java's unlock", waiting).await.unwrap().unwrap();
 
+    // Now Java waits for us. We release once explicitly, and once by a drop.
     for dropped in [false, true] {
-        redis.waiting_is_over(pair.ours, name).await;
+        redis.wait_for_no_waiters(pair.ours, name).await;
         let waiting = java.start(format!("{theirs} lock {name} 60000"));
-        redis.waiting(theirs, name, 1).await;
+        redis.wait_for_waiters(theirs, name, 1).await;
         if theirs != "spin" {
-            redis.asleep(name).await;
+            redis.wait_until_asleep(name).await;
         }
         assert!(waiting.is_under_way());
+
         if dropped {
             drop(hold);
         } else {
             hold.release().await.unwrap();
         }
         soon("a grant by our unlock", waiting.value::<String>()).await;
+
         java.tell(format!("{theirs} unlock {name}")).await;
         hold = pair.acquire(&keeper, name, None).await.unwrap();
     }
@@ -140,11 +146,9 @@ async fn each_reports_the_holder(redis: &RedisWithJava, pair: Pair) {
     assert_eq!(found.holders.len(), 1, "{found:?}");
     assert!(found.holders[0].owner.starts_with(&owner), "{found:?}, held by {owner}");
     assert_eq!(found.holders[0].holds, 1);
-    assert!(
-        found.holders[0]
-            .time_left
-            .is_some_and(|left| left <= Duration::from_secs(30))
-    );
+    let time_left = found.holders[0].time_left;
+    assert!(time_left.is_some_and(|left| left <= Duration::from_secs(30)));
+
     java.tell(format!("{theirs} unlock {name}")).await;
     assert!(!keeper.inspect(name).await.unwrap().is_held());
 
@@ -153,6 +157,7 @@ async fn each_reports_the_holder(redis: &RedisWithJava, pair: Pair) {
     assert_eq!(found.holders[0].owner, hold.owner());
     let left: u64 = java.ask(format!("{theirs} remainTimeToLive {name}")).await;
     assert!((30_001..=60_000).contains(&left), "{left}");
+
     let rejected = java.attempt(format!("{theirs} unlock {name}")).await.unwrap_err();
     assert!(rejected.0.starts_with("IllegalMonitorStateException"), "{rejected}");
     hold.release().await.unwrap();

@@ -1,4 +1,6 @@
 //! The fair lock: Java and Rust waiters share one queue on the server.
+//!
+//! Java's requests are `KIND lock NAME [LEASE]` and `KIND tryLock NAME [WAIT [LEASE]]`, with times in milliseconds.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -18,9 +20,11 @@ async fn queue_entries(name: &str) -> Vec<String> {
 
 #[tokio::test]
 async fn first_come_first_served_across_both() {
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let keeper = redis.keeper().await;
     let mutex = keeper.fair_mutex("fair-1").lease(Lease::fixed(LONG));
     let guard = mutex.lock().await.unwrap();
+
     let served = Arc::new(Mutex::new(Vec::new()));
     let mut waiters = Vec::new();
     for place in 0..6_u64 {
@@ -28,69 +32,72 @@ async fn first_come_first_served_across_both() {
         if place % 2 == 0 {
             // A Java waiter. The test records its grant before letting it unlock.
             let name = format!("fair-1-{place}");
-            let waiting = shared_redis().thread(&name).start("fair lock fair-1 60000");
+            let waiting = redis.thread(&name).start("fair lock fair-1 60000");
             waiters.push(tokio::spawn(async move {
                 waiting.value::<String>().await;
                 served.lock().unwrap().push(place);
-                shared_redis().thread(&name).tell("fair unlock fair-1").await;
+                redis.thread(&name).tell("fair unlock fair-1").await;
             }));
         } else {
             // Each Rust waiter has its own keeper.
-            let mutex = shared_redis()
-                .keeper()
-                .await
-                .fair_mutex("fair-1")
-                .lease(Lease::fixed(LONG));
+            let mutex = redis.keeper().await.fair_mutex("fair-1").lease(Lease::fixed(LONG));
             waiters.push(tokio::spawn(async move {
                 let guard = mutex.lock().await.unwrap();
                 served.lock().unwrap().push(place);
                 guard.unlock().await.unwrap();
             }));
         }
-        shared_redis().queued("fair-1", place + 1).await;
+        redis.wait_for_queue_length("fair-1", place + 1).await;
     }
-    // Both sides see the same order, and a try overtakes no waiter.
+
+    // Both sides see the same order.
     let found = keeper.inspect("fair-1").await.unwrap();
     assert_eq!(found.kind, Some(lockkeeper::ObjectKind::FairMutex));
     let shown: Vec<String> = found.waiting.into_iter().map(|waiter| waiter.owner).collect();
     assert_eq!(shown, queue_entries("fair-1").await);
     assert_eq!(shown.len(), 6);
+
     guard.unlock().await.unwrap();
     for waiter in waiters {
         soon("a turn", waiter).await.unwrap();
     }
+
     assert_eq!(*served.lock().unwrap(), [0, 1, 2, 3, 4, 5]);
     assert_eq!(queue_entries("fair-1").await, Vec::<String>::new());
 }
 
 #[tokio::test]
 async fn a_waiter_that_gives_up_leaves_no_entry() {
-    let java = shared_redis().thread("fair-2");
-    let other = shared_redis().thread("fair-2-other");
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let java = redis.thread("fair-2");
+    let other = redis.thread("fair-2-other");
+    let keeper = redis.keeper().await;
     java.tell("fair lock fair-2 60000").await;
 
     // One Rust waiter times out, one is dropped, and a Java waiter gives up.
     let timed_out = keeper.fair_mutex("fair-2").max_wait(ms(300)).lock().await;
     assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
-    shared_redis().queued("fair-2", 0).await;
+    redis.wait_for_queue_length("fair-2", 0).await;
+
     let dropped = keeper.fair_mutex("fair-2");
     let waiting = tokio::spawn(async move { dropped.lock().await });
-    shared_redis().queued("fair-2", 1).await;
+    redis.wait_for_queue_length("fair-2", 1).await;
     waiting.abort();
-    shared_redis().queued("fair-2", 0).await;
+    redis.wait_for_queue_length("fair-2", 0).await;
+
     assert!(!other.ask::<bool>("fair tryLock fair-2 300").await);
-    shared_redis().queued("fair-2", 0).await;
+    redis.wait_for_queue_length("fair-2", 0).await;
 
     // A waiter in the middle leaves, and the next one is still served in order.
     let first = keeper.fair_mutex("fair-2").max_wait(Duration::from_secs(2));
     let first = tokio::spawn(async move { first.lock().await });
-    shared_redis().queued("fair-2", 1).await;
+    redis.wait_for_queue_length("fair-2", 1).await;
     let second = other.start("fair lock fair-2 60000");
-    shared_redis().queued("fair-2", 2).await;
+    redis.wait_for_queue_length("fair-2", 2).await;
     assert!(matches!(first.await.unwrap(), Err(Error::TimedOut { .. })));
-    shared_redis().queued("fair-2", 1).await;
+    redis.wait_for_queue_length("fair-2", 1).await;
     assert!(second.is_under_way());
+
     java.tell("fair unlock fair-2").await;
     soon("Java's turn", second.value::<String>()).await;
     other.tell("fair unlock fair-2").await;
@@ -99,19 +106,23 @@ async fn a_waiter_that_gives_up_leaves_no_entry() {
 /// The lock ends without a message. With only Redisson waiters, the head would keep sleeping.
 #[tokio::test]
 async fn a_lock_that_ends_without_a_message_strands_nobody() {
-    let java = shared_redis().thread("fair-3");
-    let head = shared_redis().thread("fair-3-head");
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let java = redis.thread("fair-3");
+    let head = redis.thread("fair-3-head");
+    let keeper = redis.keeper().await;
+
     java.tell("fair lock fair-3 60000").await;
     let first = head.start("fair lock fair-3 60000");
-    shared_redis().queued("fair-3", 1).await;
+    redis.wait_for_queue_length("fair-3", 1).await;
     let mutex = keeper.fair_mutex("fair-3");
     let second = tokio::spawn(async move { mutex.lock().await });
-    shared_redis().queued("fair-3", 2).await;
-    let () = shared_redis().server.query(cmd("DEL").arg("fair-3")).await;
-    // Our waiter retries behind a Java head, and that request wakes the head.
+    redis.wait_for_queue_length("fair-3", 2).await;
+
+    // The lock ends silently. Our waiter retries behind a Java head, and that request wakes the head.
+    let () = redis.server.query(cmd("DEL").arg("fair-3")).await;
     soon("a call to Java's head", first.value::<String>()).await;
     assert!(!second.is_finished());
+
     head.tell("fair unlock fair-3").await;
     soon("our turn", second).await.unwrap().unwrap().unlock().await.unwrap();
 }
@@ -119,18 +130,23 @@ async fn a_lock_that_ends_without_a_message_strands_nobody() {
 /// A Java head that gives up wakes no one. Our waiter behind it gets the lock anyway.
 #[tokio::test]
 async fn a_java_head_that_gave_up_strands_nobody_of_ours() {
-    let java = shared_redis().thread("fair-7");
-    let head = shared_redis().thread("fair-7-head");
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let java = redis.thread("fair-7");
+    let head = redis.thread("fair-7-head");
+    let keeper = redis.keeper().await;
+
     java.tell("fair lock fair-7 60000").await;
     let giving_up = head.start("fair tryLock fair-7 1500");
-    shared_redis().queued("fair-7", 1).await;
+    redis.wait_for_queue_length("fair-7", 1).await;
     let mutex = keeper.fair_mutex("fair-7");
     let waiting = tokio::spawn(async move { mutex.lock().await });
-    shared_redis().queued("fair-7", 2).await;
+    redis.wait_for_queue_length("fair-7", 2).await;
+
     assert!(!giving_up.value::<bool>().await, "it is held");
-    shared_redis().queued("fair-7", 1).await;
-    let () = shared_redis().server.query(cmd("DEL").arg("fair-7")).await;
+    redis.wait_for_queue_length("fair-7", 1).await;
+
+    // The lock ends without a message.
+    let () = redis.server.query(cmd("DEL").arg("fair-7")).await;
     let guard = soon("a grant by a retry", waiting).await.unwrap().unwrap();
     guard.unlock().await.unwrap();
 }
@@ -138,17 +154,20 @@ async fn a_java_head_that_gave_up_strands_nobody_of_ours() {
 /// When our head gives up, the same step wakes the Java waiter behind it.
 #[tokio::test]
 async fn a_head_of_ours_that_gives_up_on_a_free_lock_calls_javas() {
-    let java = shared_redis().thread("fair-4");
-    let behind = shared_redis().thread("fair-4-behind");
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let java = redis.thread("fair-4");
+    let behind = redis.thread("fair-4-behind");
+    let keeper = redis.keeper().await;
+
     java.tell("fair lock fair-4 60000").await;
     let mutex = keeper.fair_mutex("fair-4").max_wait(Duration::from_secs(20));
     let head = tokio::spawn(async move { mutex.lock().await });
-    shared_redis().queued("fair-4", 1).await;
+    redis.wait_for_queue_length("fair-4", 1).await;
     let waiting = behind.start("fair lock fair-4 60000");
-    shared_redis().queued("fair-4", 2).await;
+    redis.wait_for_queue_length("fair-4", 2).await;
+
     // Freed without a message, and then the head is dropped.
-    let () = shared_redis().server.query(cmd("DEL").arg("fair-4")).await;
+    let () = redis.server.query(cmd("DEL").arg("fair-4")).await;
     head.abort();
     soon("a call to Java", waiting.value::<String>()).await;
     behind.tell("fair unlock fair-4").await;
@@ -156,13 +175,16 @@ async fn a_head_of_ours_that_gives_up_on_a_free_lock_calls_javas() {
 
 #[tokio::test]
 async fn a_dead_waiter_of_ours_costs_java_one_grace() {
-    let java = shared_redis().thread("fair-5");
-    let behind = shared_redis().thread("fair-5-behind");
+    let redis = shared_redis();
+    let java = redis.thread("fair-5");
+    let behind = redis.thread("fair-5-behind");
+
     java.tell("fair lock fair-5 3000").await;
-    let mut dead = shared_redis().start_rust(&["fair:fair-5".to_owned()]);
-    shared_redis().queued("fair-5", 1).await;
+    let mut dead = redis.start_rust(&["fair:fair-5".to_owned()]);
+    redis.wait_for_queue_length("fair-5", 1).await;
     let waiting = behind.start("fair lock fair-5 60000");
-    shared_redis().queued("fair-5", 2).await;
+    redis.wait_for_queue_length("fair-5", 2).await;
+
     dead.kill().unwrap();
     // Three seconds of lease and five of grace; Java alone would keep the dead one for five minutes.
     let timeout = Duration::from_secs(30);
@@ -173,34 +195,42 @@ async fn a_dead_waiter_of_ours_costs_java_one_grace() {
 
 #[tokio::test]
 async fn a_try_overtakes_no_waiter() {
-    let java = shared_redis().thread("fair-6");
-    let keeper = shared_redis().keeper().await;
-    let waiter = shared_redis().another_java();
+    let redis = shared_redis();
+    let java = redis.thread("fair-6");
+    let keeper = redis.keeper().await;
+    let waiter = redis.another_java();
+
     java.tell("fair lock fair-6 60000").await;
     let _waiting = waiter.thread("waiter").start("fair lock fair-6 60000");
-    shared_redis().queued("fair-6", 1).await;
+    redis.wait_for_queue_length("fair-6", 1).await;
+
     // The lock is free but the head is dead. Its entry counts until it expires.
     waiter.kill();
-    let () = shared_redis().server.query(cmd("DEL").arg("fair-6")).await;
+    let () = redis.server.query(cmd("DEL").arg("fair-6")).await;
+
     let busy = keeper.fair_mutex("fair-6").try_lock().await;
     assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
     assert!(!java.ask::<bool>("fair tryLock fair-6").await);
-    shared_redis().queued("fair-6", 1).await;
+    redis.wait_for_queue_length("fair-6", 1).await;
 }
 
 /// Java's grants subtract five minutes from the timeouts of our waiters, of which only the first polls.
 #[tokio::test]
 async fn sleeping_waiters_of_one_process_keep_their_order_among_javas() {
-    let mutex = shared_redis().keeper().await.fair_mutex("fair-8");
+    let redis = shared_redis();
+    let mutex = redis.keeper().await.fair_mutex("fair-8");
     let guard = mutex.lock().await.unwrap();
+
     let served = Arc::new(Mutex::new(Vec::new()));
     let mut waiters = tokio::task::JoinSet::new();
+
+    // Each letter enqueues one waiter: `r` in Rust, `j` in Java.
     for (position, side) in (0..).zip("rrjjrrrjrjjjrr".chars()) {
         let served = Arc::clone(&served);
         let mutex = mutex.clone();
         waiters.spawn(async move {
             if side == 'j' {
-                let java = shared_redis().thread(&format!("fair-8-{position}"));
+                let java = redis.thread(&format!("fair-8-{position}"));
                 java.tell("fair lock fair-8 60000").await;
                 served.lock().unwrap().push(position);
                 java.tell("fair unlock fair-8").await;
@@ -209,9 +239,10 @@ async fn sleeping_waiters_of_one_process_keep_their_order_among_javas() {
                 served.lock().unwrap().push(position);
             }
         });
-        shared_redis().queued("fair-8", position + 1).await;
+        redis.wait_for_queue_length("fair-8", position + 1).await;
     }
+
     guard.unlock().await.unwrap();
     soon("all turns", waiters.join_all()).await;
-    assert_eq!(*served.lock().unwrap(), Vec::from_iter(0..14));
+    assert_eq!(*served.lock().unwrap(), (0..14).collect::<Vec<_>>());
 }

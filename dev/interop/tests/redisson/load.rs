@@ -8,7 +8,7 @@ use lockkeeper::Keeper;
 use lockkeeper_interop::holding::Kind;
 use lockkeeper_interop::load::{Contended, Limit};
 use lockkeeper_interop::redisson::{self, Times};
-use lockkeeper_testkit::history::{Ending, History};
+use lockkeeper_testkit::history::{Ending, History, Sharing};
 use lockkeeper_testkit::{Process, RedisServer, wait_until};
 use redis::cmd;
 use rustix::time::{ClockId, clock_gettime};
@@ -43,9 +43,11 @@ fn clock_offset() -> i64 {
         let now = clock_gettime(clock);
         now.tv_sec * 1_000_000_000 + now.tv_nsec
     };
+
     if cfg!(not(target_os = "linux")) {
         return 0;
     }
+
     let before = nanoseconds(ClockId::Monotonic);
     let boot = nanoseconds(ClockId::Boottime);
     let offset = boot - before;
@@ -58,6 +60,7 @@ async fn two_of_each() {
     let seconds = std::env::var(SECONDS).map_or(8, |text| text.parse().expect("a number of seconds"));
     let seed = lockkeeper_testkit::first_seed();
     println!("seed {seed}, {seconds} s");
+
     let server = RedisServer::start();
     let folder = tempfile::tempdir().unwrap();
     let file = |name: &str| folder.path().join(format!("{name}.jsonl"));
@@ -65,24 +68,15 @@ async fn two_of_each() {
     let milliseconds = (seconds * 1000).to_string();
 
     let keeper = Keeper::connect(&server.url()).await.unwrap();
-    for (contended, permits) in with_permits() {
-        let set = match contended.kind {
-            Kind::Permit => keeper.semaphore(&contended.name).try_set_permits(permits).await,
-            _ => {
-                keeper
-                    .counting_semaphore(&contended.name)
-                    .try_set_permits(permits)
-                    .await
-            }
-        };
-        assert!(set.unwrap());
-    }
+    set_permits(&keeper).await;
+
     // A third of the longest wait, like the Rust leases.
     let times = Times {
         watchdog: Duration::from_secs(10),
         ..Times::default()
     };
     let javas: Vec<_> = (0..PROCESSES).map(|_| redisson::start(&server, times)).collect();
+
     let mut files: Vec<PathBuf> = Vec::new();
     let mut theirs = Vec::new();
     for (number, java) in javas.iter().enumerate() {
@@ -97,6 +91,7 @@ async fn two_of_each() {
             )));
         }
     }
+
     let mut ours = Vec::new();
     for number in 0..PROCESSES {
         let name = format!("rust-{number}");
@@ -123,22 +118,18 @@ async fn two_of_each() {
     for pending in theirs {
         grants.push(pending.value().await);
     }
+
     println!("grants {grants:?}");
     assert!(
         grants.iter().all(|grants| *grants > 0),
         "somebody never had a turn: {grants:?}"
     );
-    judge(&server, &files).await;
-    // All permits are back.
-    for (contended, permits) in with_permits() {
-        let available = match contended.kind {
-            Kind::Permit => keeper.semaphore(&contended.name).available_permits().await,
-            _ => keeper.counting_semaphore(&contended.name).available_permits().await,
-        };
-        assert_eq!(available.unwrap(), i64::from(permits), "{contended:?}");
-    }
+    assert_history_is_sound(&server, &files).await;
+
+    assert_all_permits_are_back(&keeper).await;
+
     drop(keeper);
-    nothing_is_held(&server).await;
+    assert_nothing_held(&server).await;
 }
 
 fn contended() -> Vec<Contended> {
@@ -147,15 +138,39 @@ fn contended() -> Vec<Contended> {
 
 /// The objects whose number of permits has to be set first.
 fn with_permits() -> Vec<(Contended, u32)> {
-    let permits = |contended: Contended| match contended.limit {
-        Limit::Permits(permits) => Some((contended, u32::try_from(permits).unwrap())),
-        _ => None,
-    };
-    contended().into_iter().filter_map(permits).collect()
+    let mut objects = Vec::new();
+    for contended in contended() {
+        if let Limit::Permits(permits) = contended.limit {
+            objects.push((contended, u32::try_from(permits).unwrap()));
+        }
+    }
+    objects
 }
 
-async fn judge(server: &RedisServer, files: &[PathBuf]) {
+async fn set_permits(keeper: &Keeper) {
+    for (Contended { kind, name, .. }, permits) in with_permits() {
+        let set = match kind {
+            Kind::Permit => keeper.semaphore(&name).try_set_permits(permits).await,
+            _ => keeper.counting_semaphore(&name).try_set_permits(permits).await,
+        };
+        assert!(set.unwrap());
+    }
+}
+
+async fn assert_all_permits_are_back(keeper: &Keeper) {
+    for (contended, permits) in with_permits() {
+        let available = match contended.kind {
+            Kind::Permit => keeper.semaphore(&contended.name).available_permits().await,
+            _ => keeper.counting_semaphore(&contended.name).available_permits().await,
+        };
+        assert_eq!(available.unwrap(), i64::from(permits), "{contended:?}");
+    }
+}
+
+/// Asserts that no limit on holders was exceeded, no long wait failed, and no update was lost.
+async fn assert_history_is_sound(server: &RedisServer, files: &[PathBuf]) {
     let history = History::read(files).unwrap();
+
     let mut counted: BTreeMap<&str, u64> = BTreeMap::new();
     let mut not_granted: BTreeMap<&str, u64> = BTreeMap::new();
     for entry in history.entries() {
@@ -166,12 +181,14 @@ async fn judge(server: &RedisServer, files: &[PathBuf]) {
         }
     }
     println!("grants {counted:?}, refused {not_granted:?}");
+
     history.assert_sound();
     assert_eq!(
         not_granted.get("stuck"),
         None,
         "a wait of 30 seconds ended without a grant"
     );
+
     for contended in contended() {
         for name in &contended.names() {
             match contended.limit {
@@ -181,7 +198,7 @@ async fn judge(server: &RedisServer, files: &[PathBuf]) {
                         .entries()
                         .iter()
                         .filter(|entry| entry.object == *name && entry.grant().is_some())
-                        .filter(|entry| entry.sharing == lockkeeper_testkit::history::Sharing::Exclusive)
+                        .filter(|entry| entry.sharing == Sharing::Exclusive)
                         .count() as u64;
                     assert_eq!(counter, writes, "updates of {name} were lost");
                 }
@@ -195,22 +212,25 @@ async fn judge(server: &RedisServer, files: &[PathBuf]) {
 /// Asserts that only the load's data, Redisson's tokens and latches, and our expiring records remain.
 ///
 /// Subscriptions are not checked, because Redisson may leak one if it gives up while subscribing.
-async fn nothing_is_held(server: &RedisServer) {
-    const LEFT: [&str; 4] = ["counter:", "inside:", "redisson_lock_token:", "redisson_unlock_latch:"];
+async fn assert_nothing_held(server: &RedisServer) {
+    const MAY_REMAIN: [&str; 4] = ["counter:", "inside:", "redisson_lock_token:", "redisson_unlock_latch:"];
     let objects = with_permits();
-    let is_left = |key: &String| {
-        LEFT.iter().any(|left| key.starts_with(left)) || objects.iter().any(|(contended, _)| contended.name == *key)
+    let may_remain = |key: &String| {
+        MAY_REMAIN.iter().any(|prefix| key.starts_with(prefix))
+            || objects.iter().any(|(contended, _)| contended.name == *key)
     };
+
     let ours = wait_until("an end of all holds", SOON, async || {
         let (ours, others): (Vec<_>, Vec<_>) = server
             .keys()
             .await
             .into_iter()
-            .filter(|key| !is_left(key))
+            .filter(|key| !may_remain(key))
             .partition(|key| key.starts_with("lockkeeper_"));
         if others.is_empty() { Ok(ours) } else { Err(others) }
     })
     .await;
+
     for key in ours {
         let left: i64 = server.query(cmd("PTTL").arg(&key)).await;
         // The key may have expired meanwhile.

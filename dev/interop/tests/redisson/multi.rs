@@ -1,4 +1,6 @@
 //! `RedissonMultiLock` and the multi lock, whose mutexes are each an `RLock`. The Java driver writes a set as `a+b`.
+//!
+//! Java's requests are `KIND lock NAME [LEASE]` and `KIND tryLock NAME [WAIT [LEASE]]`, with times in milliseconds.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +11,7 @@ use lockkeeper_testkit::{RedisServer, wait_until};
 
 use super::redis_with_java::{LONG, SOON, key, ms, shared_redis, soon};
 
-fn several(keeper: &Keeper, names: &[&str]) -> MultiLock {
+fn multi_lock(keeper: &Keeper, names: &[&str]) -> MultiLock {
     keeper.multi_lock(names).lease(Lease::fixed(LONG))
 }
 
@@ -19,9 +21,11 @@ async fn is_free(keeper: &Keeper, name: &str) -> bool {
 
 #[tokio::test]
 async fn one_name_that_java_holds_keeps_us_out_of_all() {
-    let java = shared_redis().thread("multi-1");
-    let keeper = shared_redis().keeper().await;
-    let all = several(&keeper, &["multi-1-a", "multi-1-b", "multi-1-c"]);
+    let redis = shared_redis();
+    let java = redis.thread("multi-1");
+    let keeper = redis.keeper().await;
+    let all = multi_lock(&keeper, &["multi-1-a", "multi-1-b", "multi-1-c"]);
+
     for name in ["multi-1-a", "multi-1-b", "multi-1-c"] {
         java.tell(format!("mutex lock {name} 60000")).await;
         let failed = all.try_lock().await.unwrap_err();
@@ -32,11 +36,15 @@ async fn one_name_that_java_holds_keeps_us_out_of_all() {
         for other in ["multi-1-a", "multi-1-b", "multi-1-c"] {
             assert_eq!(is_free(&keeper, other).await, other != name);
         }
+
         let waiting = tokio::spawn({
             let all = all.clone();
             async move { all.lock().await }
         });
-        shared_redis().listening(&key("redisson_lock__channel", name), 1).await;
+        redis
+            .wait_for_subscribers(&key("redisson_lock__channel", name), 1)
+            .await;
+
         java.tell(format!("mutex unlock {name}")).await;
         let guard = soon("a grant by Java's unlock", waiting).await.unwrap().unwrap();
         assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
@@ -45,11 +53,13 @@ async fn one_name_that_java_holds_keeps_us_out_of_all() {
 
 #[tokio::test]
 async fn javas_multi_lock_is_a_lock_of_each_name() {
-    let java = shared_redis().thread("multi-2");
-    let keeper = shared_redis().keeper().await;
-    let one = "multi-2-a+multi-2-b";
+    let redis = shared_redis();
+    let java = redis.thread("multi-2");
+    let keeper = redis.keeper().await;
+    let set = "multi-2-a+multi-2-b";
     let names = ["multi-2-a", "multi-2-b"];
-    java.tell(format!("multi lock {one} 60000")).await;
+
+    java.tell(format!("multi lock {set} 60000")).await;
     let owner: String = java.ask("client owner -").await;
     for name in names {
         let found = keeper.inspect(name).await.unwrap();
@@ -57,19 +67,22 @@ async fn javas_multi_lock_is_a_lock_of_each_name() {
         let busy = keeper.mutex(name).try_lock().await;
         assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
     }
+
     // Sets that have one name in common, and the same set in another order.
-    for set in [&["multi-2-b", "multi-2-a"][..], &["multi-2-b", "multi-2-c"]] {
-        let busy = several(&keeper, set).try_lock().await;
+    for others in [&["multi-2-b", "multi-2-a"][..], &["multi-2-b", "multi-2-c"]] {
+        let busy = multi_lock(&keeper, others).try_lock().await;
         assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
     }
+
     let waiting = tokio::spawn({
-        let all = several(&keeper, &names);
+        let all = multi_lock(&keeper, &names);
         async move { all.lock().await }
     });
-    shared_redis()
-        .listening(&key("redisson_lock__channel", names[0]), 1)
+    redis
+        .wait_for_subscribers(&key("redisson_lock__channel", names[0]), 1)
         .await;
-    java.tell(format!("multi unlock {one}")).await;
+
+    java.tell(format!("multi unlock {set}")).await;
     let guard = soon("a grant by Java's unlock", waiting).await.unwrap().unwrap();
     let tokens: Vec<_> = guard.tokens().map(|(_, token)| token.unwrap().get()).collect();
     assert!(tokens.iter().all(|token| *token > 0), "{tokens:?}");
@@ -78,56 +91,66 @@ async fn javas_multi_lock_is_a_lock_of_each_name() {
 
 #[tokio::test]
 async fn what_we_hold_keeps_javas_locks_and_multi_locks_out() {
-    let java = shared_redis().thread("multi-3");
-    let keeper = shared_redis().keeper().await;
-    let one = "multi-3-a+multi-3-b";
+    let redis = shared_redis();
+    let java = redis.thread("multi-3");
+    let keeper = redis.keeper().await;
+    let set = "multi-3-a+multi-3-b";
     let names = ["multi-3-a", "multi-3-b"];
-    let guard = several(&keeper, &names).lock().await.unwrap();
+
+    let guard = multi_lock(&keeper, &names).lock().await.unwrap();
     for name in names {
         assert!(java.ask::<bool>(format!("mutex isLocked {name}")).await);
         assert!(!java.ask::<bool>(format!("mutex tryLock {name}")).await);
         let left: u64 = java.ask(format!("mutex remainTimeToLive {name}")).await;
         assert!((30_001..=60_000).contains(&left), "{left}");
     }
-    assert!(!java.ask::<bool>(format!("multi tryLock {one}")).await);
+
+    assert!(!java.ask::<bool>(format!("multi tryLock {set}")).await);
     assert!(!java.ask::<bool>("multi tryLock multi-3-c+multi-3-b").await);
     assert!(
         !java.ask::<bool>("mutex isLocked multi-3-c").await,
         "Java's gave back what it had"
     );
-    let waiting = java.start(format!("multi lock {one} 60000"));
-    shared_redis()
-        .listening(&key("redisson_lock__channel", names[0]), 1)
+
+    let waiting = java.start(format!("multi lock {set} 60000"));
+    redis
+        .wait_for_subscribers(&key("redisson_lock__channel", names[0]), 1)
         .await;
     assert!(waiting.is_under_way());
+
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     soon("a grant by our unlock", waiting.value::<String>()).await;
-    assert!(java.ask::<bool>(format!("multi isHeldByCurrentThread {one}")).await);
-    java.tell(format!("multi unlock {one}")).await;
+    assert!(java.ask::<bool>(format!("multi isHeldByCurrentThread {set}")).await);
+    java.tell(format!("multi unlock {set}")).await;
 
     // A single mutex of ours keeps Java's multi-lock out as well.
     let guard = keeper.mutex(names[1]).lock().await.unwrap();
-    assert!(!java.ask::<bool>(format!("multi tryLock {one}")).await);
+    assert!(!java.ask::<bool>(format!("multi tryLock {set}")).await);
     assert!(is_free(&keeper, names[0]).await);
+
     guard.unlock().await.unwrap();
-    assert!(java.ask::<bool>(format!("multi tryLock {one}")).await);
-    java.tell(format!("multi unlock {one}")).await;
+    assert!(java.ask::<bool>(format!("multi tryLock {set}")).await);
+    java.tell(format!("multi unlock {set}")).await;
 }
 
 /// Redisson's unlock stops at the first lost name and leaves the others locked. Ours releases them and reports the
 /// loss.
 #[tokio::test]
 async fn a_name_that_java_frees_by_force_is_the_loss_of_all() {
-    let java = shared_redis().thread("multi-4");
-    let keeper = shared_redis().keeper().await;
-    let guard = several(&keeper, &["multi-4-a", "multi-4-b"]).lock().await.unwrap();
+    let redis = shared_redis();
+    let java = redis.thread("multi-4");
+    let keeper = redis.keeper().await;
+    let guard = multi_lock(&keeper, &["multi-4-a", "multi-4-b"]).lock().await.unwrap();
+
     assert!(java.ask::<bool>("mutex forceUnlock multi-4-a").await);
     assert!(java.ask::<bool>("mutex tryLock multi-4-a").await);
+
     lockkeeper_testkit::assert_lost!(guard.unlock().await, lockkeeper::LossReason::GoneOnServer);
     assert!(java.ask::<bool>("mutex tryLock multi-4-b").await, "freed all the same");
     let owner: String = java.ask("client owner -").await;
     let found = keeper.inspect("multi-4-a").await.unwrap();
     assert_eq!(found.holders[0].owner, owner, "what is Java's now is left alone");
+
     for name in ["multi-4-a", "multi-4-b"] {
         java.tell(format!("mutex unlock {name}")).await;
     }
@@ -137,37 +160,39 @@ async fn a_name_that_java_frees_by_force_is_the_loss_of_all() {
 #[tokio::test]
 async fn sets_in_different_orders_never_wait_in_a_ring() {
     const ROUNDS: usize = 15;
+    let redis = shared_redis();
     let inside = Arc::new(AtomicU64::new(0));
-    let ours: Vec<_> = [["multi-5-b", "multi-5-a"], ["multi-5-c", "multi-5-b"]]
-        .into_iter()
-        .map(|names| {
-            let inside = Arc::clone(&inside);
-            tokio::spawn(async move {
-                let keeper = shared_redis().keeper().await;
-                for _ in 0..ROUNDS {
-                    let guard = several(&keeper, &names).lock().await.unwrap();
-                    // Each set has the name b.
-                    assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0, "somebody else is inside");
-                    tokio::task::yield_now().await;
-                    inside.fetch_sub(1, Ordering::SeqCst);
-                    guard.unlock().await.unwrap();
-                }
-            })
-        })
-        .collect();
+
+    let mut our_tasks = Vec::new();
+    for names in [["multi-5-b", "multi-5-a"], ["multi-5-c", "multi-5-b"]] {
+        let inside = Arc::clone(&inside);
+        our_tasks.push(tokio::spawn(async move {
+            let keeper = redis.keeper().await;
+            for _ in 0..ROUNDS {
+                let guard = multi_lock(&keeper, &names).lock().await.unwrap();
+                // Each set has the name b.
+                assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0, "somebody else is inside");
+                tokio::task::yield_now().await;
+                inside.fetch_sub(1, Ordering::SeqCst);
+                guard.unlock().await.unwrap();
+            }
+        }));
+    }
+
     let theirs = async {
-        let java = shared_redis().thread("multi-5");
+        let java = redis.thread("multi-5");
         let sets = ["multi-5-a+multi-5-b", "multi-5-b+multi-5-a", "multi-5-c+multi-5-b"];
-        for one in sets.into_iter().cycle().take(ROUNDS) {
-            java.tell(format!("multi lock {one}")).await;
+        for set in sets.into_iter().cycle().take(ROUNDS) {
+            java.tell(format!("multi lock {set}")).await;
             assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0, "somebody else is inside");
             inside.fetch_sub(1, Ordering::SeqCst);
-            java.tell(format!("multi unlock {one}")).await;
+            java.tell(format!("multi unlock {set}")).await;
         }
     };
+
     tokio::time::timeout(SOON * 3, theirs).await.expect("Java gets on");
-    for ours in ours {
-        tokio::time::timeout(SOON * 3, ours).await.expect("we get on").unwrap();
+    for task in our_tasks {
+        tokio::time::timeout(SOON * 3, task).await.expect("we get on").unwrap();
     }
 }
 
@@ -184,10 +209,12 @@ async fn on_two_servers(name: &str, far: &RedisServer) -> (MultiLock, String) {
 /// Each side holds one member and waits for the other. Java would do so for a minute, so we must give way.
 #[tokio::test]
 async fn we_resolve_a_deadlock_with_java_on_two_servers() {
-    let java = shared_redis().thread("multi-6");
+    let redis = shared_redis();
+    let java = redis.thread("multi-6");
     let far = RedisServer::start();
-    let keeper = shared_redis().keeper().await;
+    let keeper = redis.keeper().await;
     let (ours, theirs) = on_two_servers("multi-6", &far).await;
+
     // A holder that has had to wait hands the lock off without freeing it.
     let mutex = keeper.mutex("multi-6-a");
     let first = mutex.lock().await.unwrap();
@@ -195,13 +222,16 @@ async fn we_resolve_a_deadlock_with_java_on_two_servers() {
     assert!(poll_immediate(&mut blocker).await.is_none());
     first.unlock().await.unwrap();
     let blocker = blocker.await.unwrap();
+
+    // Java holds `b` and waits for `a`. Then our multi lock enqueues for `a` too.
     let locking = java.start(format!("multi tryLock {theirs} 60000"));
-    shared_redis().waiting("mutex", "multi-6-a", 1).await;
+    redis.wait_for_waiters("mutex", "multi-6-a", 1).await;
     let waiting = tokio::spawn(async move { ours.lock().await });
     wait_until("our queue entry", SOON, async || {
         !keeper.inspect("multi-6-a").await.unwrap().waiting.is_empty()
     })
     .await;
+
     // This hands the lock off to our waiter, past Java.
     let token = blocker.token();
     blocker.unlock().await.unwrap();
@@ -213,9 +243,11 @@ async fn we_resolve_a_deadlock_with_java_on_two_servers() {
         !observer.inspect("multi-6-b").await.unwrap().waiting.is_empty()
     })
     .await;
+
     java.tell(format!("multi unlock {theirs}")).await;
     let guard = soon("both", waiting).await.unwrap().unwrap();
     assert!(guard.token_of("multi-6-a") > Some(token));
+
     assert!(!java.ask::<bool>(format!("multi tryLock {theirs}")).await);
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     assert!(java.ask::<bool>(format!("multi tryLock {theirs}")).await);
@@ -227,23 +259,25 @@ async fn crowds_in_opposite_orders_on_two_servers_all_finish() {
     const ROUNDS: usize = 10;
     let far = RedisServer::start();
     let inside = tokio::sync::Mutex::new(());
+
     let work = async || {
         let _alone = inside.try_lock().expect("one holder");
         tokio::time::sleep(ms(2)).await;
     };
+
     let callers = (0..6).map(async |caller| {
         let (ours, theirs) = on_two_servers("multi-7", &far).await;
         let java = shared_redis().thread(&format!("multi-7-{caller}"));
         // Both sides start once Java has connected to the second server.
         java.ask::<bool>(format!("multi isHeldByCurrentThread {theirs}")).await;
+
         for _ in 0..ROUNDS {
             if caller % 2 == 0 {
-                ours.run(async |_| {
+                let run = ours.run(async |_| {
                     work().await;
                     Ok::<_, Error>(())
-                })
-                .await
-                .unwrap();
+                });
+                run.await.unwrap();
             } else {
                 let locking = java.start(format!("multi lock {theirs}"));
                 locking.value::<String>().await;
@@ -252,6 +286,7 @@ async fn crowds_in_opposite_orders_on_two_servers_all_finish() {
             }
         }
     });
+
     tokio::time::timeout(LONG * 2, join_all(callers))
         .await
         .expect("both sides get on");

@@ -1,4 +1,6 @@
 //! `RLock` and the mutex.
+//!
+//! Java's requests are `KIND lock NAME [LEASE]` and `KIND tryLock NAME [WAIT [LEASE]]`, with times in milliseconds.
 
 use std::time::Duration;
 
@@ -18,14 +20,17 @@ const NAMES: [&str; 4] = ["wake:plain", "{wake}:tag", "wake:{in}:the:{middle}", 
 
 #[tokio::test]
 async fn rust_waits_and_is_woken_by_java() {
-    let java = shared_redis().thread("mutex-3");
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let java = redis.thread("mutex-3");
+    let keeper = redis.keeper().await;
+
     for name in NAMES {
         java.tell(format!("mutex lock {name}-r 60000")).await;
         let mutex = keeper.mutex(format!("{name}-r")).lease(Lease::fixed(LONG));
         let waiting = tokio::spawn(async move { mutex.lock().await });
-        shared_redis().listening(&channel(&format!("{name}-r")), 1).await;
+        redis.wait_for_subscribers(&channel(&format!("{name}-r")), 1).await;
         assert!(!waiting.is_finished());
+
         java.tell(format!("mutex unlock {name}-r")).await;
         let guard = soon("a grant by Java's message", waiting).await.unwrap().unwrap();
         guard.unlock().await.unwrap();
@@ -34,14 +39,17 @@ async fn rust_waits_and_is_woken_by_java() {
 
 #[tokio::test]
 async fn java_waits_and_is_woken_by_rust() {
-    let java = shared_redis().thread("mutex-4");
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let java = redis.thread("mutex-4");
+    let keeper = redis.keeper().await;
+
     for (round, name) in NAMES.into_iter().enumerate() {
         let mutex = keeper.mutex(format!("{name}-j")).lease(Lease::fixed(LONG));
         let guard = mutex.lock().await.unwrap();
         let waiting = java.start(format!("mutex lock {name}-j"));
-        shared_redis().listening(&channel(&format!("{name}-j")), 1).await;
+        redis.wait_for_subscribers(&channel(&format!("{name}-j")), 1).await;
         assert!(waiting.is_under_way());
+
         if round % 2 == 0 {
             guard.unlock().await.unwrap();
         } else {
@@ -54,10 +62,12 @@ async fn java_waits_and_is_woken_by_rust() {
 
 #[tokio::test]
 async fn re_entry_counts_agree() {
-    let java = shared_redis().thread("mutex-5");
-    let other = shared_redis().thread("mutex-5-other");
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let java = redis.thread("mutex-5");
+    let other = redis.thread("mutex-5-other");
+    let keeper = redis.keeper().await;
     let mutex = keeper.mutex("mutex-5");
+
     for count in 1..=3_u64 {
         java.tell("mutex lock mutex-5 60000").await;
         assert_eq!(java.ask::<u64>("mutex getHoldCount mutex-5").await, count);
@@ -67,6 +77,8 @@ async fn re_entry_counts_agree() {
         assert_eq!(found.holders[0].holds, count);
         assert_eq!(found.holders[0].owner, java.ask::<String>("client owner -").await);
     }
+
+    // Only the third unlock frees the lock.
     for _ in 0..2 {
         java.tell("mutex unlock mutex-5").await;
         assert!(matches!(mutex.try_lock().await, Err(Error::Busy { .. })));
@@ -78,11 +90,9 @@ async fn re_entry_counts_agree() {
     let scope = lockkeeper::Scope::new();
     let guard = scope.lock(&mutex).await.unwrap();
     let again = scope.lock(&mutex).await.unwrap();
-    let holds: u64 = shared_redis()
-        .server
-        .query(cmd("HGET").arg("mutex-5").arg(guard.owner()))
-        .await;
+    let holds: u64 = redis.server.query(cmd("HGET").arg("mutex-5").arg(guard.owner())).await;
     assert_eq!(holds, 1);
+
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::StillHeld);
     assert!(!other.ask::<bool>("mutex tryLock mutex-5").await);
     assert_eq!(again.unlock().await.unwrap(), Unlocked::Freed);
@@ -93,14 +103,11 @@ async fn re_entry_counts_agree() {
 /// Redisson has no second field in a lock's hash.
 #[tokio::test]
 async fn the_grant_record_does_not_disturb_java() {
-    let java = shared_redis().thread("mutex-record");
-    let keeper = shared_redis().keeper().await;
-    let fields = async || {
-        shared_redis()
-            .server
-            .query::<u64>(cmd("HLEN").arg("mutex-record"))
-            .await
-    };
+    let redis = shared_redis();
+    let java = redis.thread("mutex-record");
+    let keeper = redis.keeper().await;
+    let fields = async || redis.server.query::<u64>(cmd("HLEN").arg("mutex-record")).await;
+
     let mutex = keeper.mutex("mutex-record").lease(Lease::fixed(LONG));
     let guard = mutex.lock().await.unwrap();
     assert_eq!(fields().await, 2);
@@ -125,10 +132,12 @@ async fn the_grant_record_does_not_disturb_java() {
 
 #[tokio::test]
 async fn remaining_times_agree() {
-    let java = shared_redis().thread("mutex-6");
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let java = redis.thread("mutex-6");
+    let keeper = redis.keeper().await;
+
     // Each reading must lie between the readings before and after it.
-    let seen = async || -> u64 {
+    let agreed_time_left = async || -> u64 {
         let before: u64 = java.ask("mutex remainTimeToLive mutex-6").await;
         let found = keeper.inspect("mutex-6").await.unwrap();
         let left = found.holders[0].time_left.expect("a lease").as_millis();
@@ -137,33 +146,43 @@ async fn remaining_times_agree() {
         assert!((after..=before).contains(&left), "{before} {left} {after}");
         after
     };
+
     java.tell("mutex lock mutex-6 40000").await;
-    assert!((20_000..=40_000).contains(&seen().await));
+    assert!((20_000..=40_000).contains(&agreed_time_left().await));
     java.tell("mutex lock mutex-6 50000").await;
-    assert!((40_001..=50_000).contains(&seen().await), "a re-entry sets the lease");
+    assert!(
+        (40_001..=50_000).contains(&agreed_time_left().await),
+        "a re-entry sets the lease"
+    );
     java.tell("mutex unlock mutex-6").await;
     java.tell("mutex unlock mutex-6").await;
 
     let mutex = keeper.mutex("mutex-6").lease(Lease::fixed(Duration::from_secs(40)));
     let guard = mutex.lock().await.unwrap();
-    let left = seen().await;
+    let left = agreed_time_left().await;
     assert!((20_000..=40_000).contains(&left));
     assert!(
         guard.remaining() <= ms(left),
         "our deadline is not after the key's expiry"
     );
+
     guard.extend(LONG).await.unwrap();
-    assert!((40_001..=60_000).contains(&seen().await));
+    assert!((40_001..=60_000).contains(&agreed_time_left().await));
+
     guard.unlock().await.unwrap();
+    // `-2` stands for a key that does not exist.
     assert_eq!(java.ask::<i64>("mutex remainTimeToLive mutex-6").await, -2);
 }
 
 #[tokio::test]
 async fn java_frees_ours_by_force() {
-    let java = shared_redis().thread("mutex-7");
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let java = redis.thread("mutex-7");
+    let keeper = redis.keeper().await;
+
     let renewed = keeper.mutex("mutex-7").lease(Lease::renewed(Duration::from_secs(3)));
     let guard = renewed.lock().await.unwrap();
+
     assert!(java.ask::<bool>("mutex forceUnlock mutex-7").await);
     assert!(!java.ask::<bool>("mutex forceUnlock mutex-7").await);
     soon("the loss to be noticed", guard.lost()).await;
@@ -173,9 +192,10 @@ async fn java_frees_ours_by_force() {
     // A holder with a fixed lease notices at its next request. Our waiter is woken.
     let fixed = keeper.mutex("mutex-7").lease(Lease::fixed(LONG));
     let guard = fixed.lock().await.unwrap();
-    let other = shared_redis().keeper().await;
+    let other = redis.keeper().await;
     let waiting = tokio::spawn(async move { other.mutex("mutex-7").lock().await });
-    shared_redis().listening(&channel("mutex-7"), 1).await;
+    redis.wait_for_subscribers(&channel("mutex-7"), 1).await;
+
     assert!(java.ask::<bool>("mutex forceUnlock mutex-7").await);
     let next = soon("a grant by Java's message", waiting).await.unwrap().unwrap();
     lockkeeper_testkit::assert_lost!(guard.unlock().await, lockkeeper::LossReason::GoneOnServer);
@@ -185,14 +205,18 @@ async fn java_frees_ours_by_force() {
 
 #[tokio::test]
 async fn we_free_javas_by_force() {
-    let java = shared_redis().thread("mutex-8");
-    let other = shared_redis().thread("mutex-8-other");
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let java = redis.thread("mutex-8");
+    let other = redis.thread("mutex-8-other");
+    let keeper = redis.keeper().await;
+
     java.tell("mutex lock mutex-8 60000").await;
     let waiting = other.start("mutex lock mutex-8");
-    shared_redis().listening(&channel("mutex-8"), 1).await;
+    redis.wait_for_subscribers(&channel("mutex-8"), 1).await;
+
     assert!(keeper.force_unlock("mutex-8").await.unwrap());
     soon("a grant by our message", waiting.value::<String>()).await;
+
     let rejected = java.attempt("mutex unlock mutex-8").await.unwrap_err();
     assert!(rejected.0.starts_with("IllegalMonitorStateException"), "{rejected}");
     other.tell("mutex unlock mutex-8").await;
@@ -200,15 +224,18 @@ async fn we_free_javas_by_force() {
 
 #[tokio::test]
 async fn tokens_rise_over_holds_of_java() {
-    let java = shared_redis().thread("mutex-9");
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let java = redis.thread("mutex-9");
+    let keeper = redis.keeper().await;
     let mutex = keeper.mutex("mutex-9");
+
     let mut last = 0;
     for _ in 0..5 {
         let guard = mutex.lock().await.unwrap();
         assert!(guard.token().get() > last, "{} after {last}", guard.token());
         last = guard.token().get();
         guard.unlock().await.unwrap();
+
         java.tell("mutex lock mutex-9").await;
         java.tell("mutex unlock mutex-9").await;
     }
@@ -216,28 +243,31 @@ async fn tokens_rise_over_holds_of_java() {
 
 #[tokio::test]
 async fn many_wait_on_both_sides_and_each_gets_its_turn() {
-    let java = shared_redis().thread("mutex-10");
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let java = redis.thread("mutex-10");
+    let keeper = redis.keeper().await;
     java.tell("mutex lock mutex-10 60000").await;
+
     let names: Vec<String> = (0..5).map(|number| format!("mutex-10-{number}")).collect();
-    let threads: Vec<_> = names.iter().map(|name| shared_redis().thread(name)).collect();
-    let theirs: Vec<_> = threads
-        .iter()
-        .map(|thread| {
-            (
-                thread.start("mutex lock mutex-10 60000"),
-                thread.start("mutex unlock mutex-10"),
-            )
-        })
-        .collect();
-    let ours: Vec<_> = (0..5)
-        .map(|_| {
-            let mutex = keeper.mutex("mutex-10").lease(Lease::fixed(LONG));
-            tokio::spawn(async move { mutex.lock().await.unwrap().unlock().await.unwrap() })
-        })
-        .collect();
+    let threads: Vec<_> = names.iter().map(|name| redis.thread(name)).collect();
+    let mut theirs = Vec::new();
+    for thread in &threads {
+        let lock = thread.start("mutex lock mutex-10 60000");
+        let unlock = thread.start("mutex unlock mutex-10");
+        theirs.push((lock, unlock));
+    }
+
+    let mut ours = Vec::new();
+    for _ in 0..5 {
+        let mutex = keeper.mutex("mutex-10").lease(Lease::fixed(LONG));
+        ours.push(tokio::spawn(async move {
+            mutex.lock().await.unwrap().unlock().await.unwrap()
+        }));
+    }
+
     // One subscription in each process, however many wait in it.
-    shared_redis().listening(&channel("mutex-10"), 2).await;
+    redis.wait_for_subscribers(&channel("mutex-10"), 2).await;
+
     java.tell("mutex unlock mutex-10").await;
     for (lock, unlock) in theirs {
         soon("a turn of Java's", lock.value::<String>()).await;
@@ -246,57 +276,61 @@ async fn many_wait_on_both_sides_and_each_gets_its_turn() {
     for waiter in ours {
         soon("a turn of ours", waiter).await.unwrap();
     }
-    shared_redis().listening(&channel("mutex-10"), 0).await;
+
+    redis.wait_for_subscribers(&channel("mutex-10"), 0).await;
 }
 
 #[tokio::test]
 async fn a_key_of_another_kind_is_reported_as_such() {
-    let java = shared_redis().thread("mutex-11");
-    let keeper = shared_redis().keeper().await;
-    let () = shared_redis()
-        .server
-        .query(cmd("SET").arg("mutex-11").arg("a value"))
-        .await;
-    assert!(matches!(
-        keeper.mutex("mutex-11").try_lock().await,
-        Err(Error::WrongKind { .. })
-    ));
+    let redis = shared_redis();
+    let java = redis.thread("mutex-11");
+    let keeper = redis.keeper().await;
+
+    let () = redis.server.query(cmd("SET").arg("mutex-11").arg("a value")).await;
+
+    let locked = keeper.mutex("mutex-11").try_lock().await;
+    assert!(matches!(locked, Err(Error::WrongKind { .. })));
+
     let failed = java.attempt("mutex tryLock mutex-11").await.unwrap_err();
     assert!(failed.0.contains("WRONGTYPE"), "{failed}");
-    assert!(matches!(
-        keeper.force_unlock("mutex-11").await,
-        Err(Error::WrongKind { .. })
-    ));
+
+    let forced = keeper.force_unlock("mutex-11").await;
+    assert!(matches!(forced, Err(Error::WrongKind { .. })));
 }
 
 #[tokio::test]
 async fn unlock_latches_do_not_disturb() {
     const ROUNDS: usize = 50;
-    let java = shared_redis().thread("mutex-12");
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let java = redis.thread("mutex-12");
+    let keeper = redis.keeper().await;
+
     for _ in 0..ROUNDS {
         java.tell("mutex lock mutex-12").await;
         java.tell("mutex unlock mutex-12").await;
     }
+
     let latches = async || -> usize {
-        let keys = shared_redis().server.keys().await;
-        let mine = |key: &&String| key.starts_with("redisson_unlock_latch:{mutex-12}");
-        keys.iter().filter(mine).count()
+        let keys = redis.server.keys().await;
+        keys.iter()
+            .filter(|key| key.starts_with("redisson_unlock_latch:{mutex-12}"))
+            .count()
     };
     if redisson::leaves_latches() {
         assert_eq!(latches().await, ROUNDS);
     } else {
         wait_until("the last latch to go", SOON, async || latches().await == 0).await;
     }
+
     let before = latches().await;
     let found = keeper.inspect("mutex-12").await.unwrap();
     assert_eq!(found.kind, None);
     assert_eq!(found.holders.len(), 0);
+
     let guard = keeper.mutex("mutex-12").lock().await.unwrap();
-    assert_eq!(
-        keeper.inspect("mutex-12").await.unwrap().holders[0].owner,
-        guard.owner()
-    );
+    let found = keeper.inspect("mutex-12").await.unwrap();
+    assert_eq!(found.holders[0].owner, guard.owner());
     guard.unlock().await.unwrap();
+
     assert_eq!(latches().await, before, "we neither make nor remove any");
 }

@@ -1,4 +1,7 @@
 //! `RPermitExpirableSemaphore` and the semaphore: permits that are leased, and known by ids.
+//!
+//! Java's requests end in `acquire NAME PERMITS [LEASE]` or `tryAcquire NAME PERMITS WAIT LEASE`.
+//! The times are in milliseconds.
 
 use std::time::Duration;
 
@@ -14,8 +17,10 @@ async fn semaphore(keeper: &Keeper, name: &str, permits: u32) -> Semaphore {
 
 #[tokio::test]
 async fn java_uses_the_declared_number() {
-    let java = shared_redis().thread("declared");
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let java = redis.thread("declared");
+    let keeper = redis.keeper().await;
+
     assert!(java.ask::<bool>("permits trySetPermits declared 2").await);
     let theirs: String = java.ask("permits acquire declared 2 60000").await;
     let _ours = keeper.semaphore("declared").permits(3).try_acquire().await.unwrap();
@@ -32,9 +37,12 @@ async fn java_uses_the_declared_number() {
 
 #[tokio::test]
 async fn numbers_agree() {
-    let java = shared_redis().thread("permits-1");
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let java = redis.thread("permits-1");
+    let keeper = redis.keeper().await;
     let semaphore = semaphore(&keeper, "permits-1", 3).await;
+
+    // Asserts that both sides read the same numbers, and returns them: available, acquired and total permits.
     let agreed = async || {
         let java: (i64, u32, i64) = (
             java.ask("permits availablePermits permits-1").await,
@@ -49,12 +57,15 @@ async fn numbers_agree() {
         assert_eq!(ours, java);
         ours
     };
+
     assert!(!java.ask::<bool>("permits trySetPermits permits-1 9").await);
     assert_eq!(agreed().await, (3, 0, 3));
+
     let theirs: String = java.ask("permits acquire permits-1 2 60000").await;
     assert_eq!(agreed().await, (1, 2, 3));
     let ours = semaphore.acquire().await.unwrap();
     assert_eq!(agreed().await, (0, 3, 3));
+
     assert!(matches!(semaphore.try_acquire().await, Err(Error::Busy { .. })));
     assert_eq!(
         java.ask::<String>("permits tryAcquire permits-1 1 0 60000").await,
@@ -65,6 +76,7 @@ async fn numbers_agree() {
         "null"
     );
 
+    // Both sides change the total, even to fewer permits than are held.
     java.tell("permits addPermits permits-1 2").await;
     assert_eq!(agreed().await, (2, 3, 5));
     semaphore.set_permits(4).await.unwrap();
@@ -73,11 +85,13 @@ async fn numbers_agree() {
     assert_eq!(agreed().await, (3, 3, 6));
     semaphore.add_permits(-4).await.unwrap();
     assert_eq!(agreed().await, (-1, 3, 2));
+
     semaphore.add_permits(1).await.unwrap();
     ours.unlock().await.unwrap();
     assert_eq!(agreed().await, (1, 2, 3));
     java.tell(format!("permits release permits-1 {theirs}")).await;
     assert_eq!(agreed().await, (3, 0, 3));
+
     assert_eq!(semaphore.drain_permits().await.unwrap(), 3);
     assert_eq!(agreed().await, (0, 0, 0));
     assert!(java.ask::<bool>("permits delete permits-1").await);
@@ -86,24 +100,31 @@ async fn numbers_agree() {
 
 #[tokio::test]
 async fn each_wakes_the_other() {
-    let java = shared_redis().thread("permits-2");
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let java = redis.thread("permits-2");
+    let keeper = redis.keeper().await;
+
     for name in ["permits-2", "{permits}-2"] {
         let semaphore = semaphore(&keeper, name, 1).await;
+
         // A permit without an expiry, so that no timer can wake the waiter.
         let id: String = java.ask(format!("permits acquire {name} 1")).await;
         let ours = semaphore.clone();
         let waiting = tokio::spawn(async move { ours.acquire().await });
-        shared_redis().waiting("permits", name, 1).await;
+        redis.wait_for_waiters("permits", name, 1).await;
         assert!(!waiting.is_finished());
+
         java.tell(format!("permits release {name} {id}")).await;
         let mut permit = soon("a grant by Java's message", waiting).await.unwrap().unwrap();
+
+        // Now Java waits for us. We release once explicitly, and once by a drop.
         for dropped in [false, true] {
-            shared_redis().waiting("permits", name, 0).await;
+            redis.wait_for_waiters("permits", name, 0).await;
             let waiting = java.start(format!("permits acquire {name} 1 60000"));
-            shared_redis().waiting("permits", name, 1).await;
-            shared_redis().asleep("permits-2").await;
+            redis.wait_for_waiters("permits", name, 1).await;
+            redis.wait_until_asleep("permits-2").await;
             assert!(waiting.is_under_way());
+
             if dropped {
                 drop(permit);
             } else {
@@ -118,18 +139,22 @@ async fn each_wakes_the_other() {
 
 #[tokio::test]
 async fn a_release_of_many_wakes_every_eligible_waiter() {
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let keeper = redis.keeper().await;
     let semaphore = semaphore(&keeper, "permits-3", 4).await;
     let all = semaphore.acquire_many(4).await.unwrap();
+
     let names = ["permits-3-a", "permits-3-b", "permits-3-c"];
-    let theirs = names.map(|name| shared_redis().thread(name).start("permits acquire permits-3 1 60000"));
-    shared_redis().waiting("permits", "permits-3", 1).await;
+    let theirs = names.map(|name| redis.thread(name).start("permits acquire permits-3 1 60000"));
+    redis.wait_for_waiters("permits", "permits-3", 1).await;
     for name in names {
-        shared_redis().asleep(name).await;
+        redis.wait_until_asleep(name).await;
     }
-    let one = semaphore.clone();
-    let ours = tokio::spawn(async move { one.acquire().await.unwrap() });
-    shared_redis().waiting("permits", "permits-3", 2).await;
+
+    let handle = semaphore.clone();
+    let ours = tokio::spawn(async move { handle.acquire().await.unwrap() });
+    redis.wait_for_waiters("permits", "permits-3", 2).await;
+
     all.unlock().await.unwrap();
     let mut ids = Vec::new();
     for waiting in theirs {
@@ -139,46 +164,48 @@ async fn a_release_of_many_wakes_every_eligible_waiter() {
     assert_eq!(semaphore.available_permits().await.unwrap(), 0);
 
     // And the other way round, by Java's release of several at once.
-    let waiting: Vec<_> = (0..3)
-        .map(|_| {
-            let one = semaphore.clone();
-            tokio::spawn(async move { one.acquire().await.unwrap() })
-        })
-        .collect();
-    shared_redis().waiting("permits", "permits-3", 1).await;
-    shared_redis()
+    let mut waiters = Vec::new();
+    for _ in 0..3 {
+        let handle = semaphore.clone();
+        waiters.push(tokio::spawn(async move { handle.acquire().await.unwrap() }));
+    }
+    redis.wait_for_waiters("permits", "permits-3", 1).await;
+
+    redis
         .thread(names[0])
         .tell(format!("permits release permits-3 {}", ids.join(",")))
         .await;
     let mut permits = vec![ours];
-    for waiting in waiting {
-        permits.push(soon("a permit for us", waiting).await.unwrap());
+    for waiter in waiters {
+        permits.push(soon("a permit for us", waiter).await.unwrap());
     }
     assert_eq!(semaphore.acquired_permits().await.unwrap(), 4);
 }
 
 #[tokio::test]
 async fn ids_and_leases_are_known_to_both() {
-    let java = shared_redis().thread("permits-4");
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let java = redis.thread("permits-4");
+    let keeper = redis.keeper().await;
     let semaphore = semaphore(&keeper, "permits-4", 3).await;
+
     let permit = semaphore.acquire_many(2).await.unwrap();
     let ids: Vec<String> = permit.ids().map(str::to_owned).collect();
     for id in &ids {
         let left: u64 = java.ask(format!("permits getLeaseTime permits-4 {id}")).await;
         assert!((30_001..=60_000).contains(&left), "{left}");
     }
+
     let theirs: String = java.ask("permits acquire permits-4 1 20000").await;
     let found = keeper.inspect("permits-4").await.unwrap();
     assert_eq!(found.kind, Some(lockkeeper::ObjectKind::Semaphore));
     let holder = found.holders.iter().find(|holder| holder.owner == theirs);
     let left = holder.and_then(|holder| holder.time_left).expect("Java's permit");
     assert!(left <= Duration::from_secs(20), "{left:?}");
-    assert!(
-        ids.iter()
-            .all(|id| found.holders.iter().any(|holder| holder.owner == *id)),
-        "{found:?}"
-    );
+
+    for id in &ids {
+        assert!(found.holders.iter().any(|holder| holder.owner == *id), "{found:?}");
+    }
     assert_eq!(found.holders.len(), 3);
 
     // Java can release our permit by its id. Our guard then reports it as gone.
@@ -194,14 +221,18 @@ async fn ids_and_leases_are_known_to_both() {
 
 #[tokio::test]
 async fn a_permit_of_java_that_ran_out_is_ours() {
-    let java = shared_redis().thread("permits-5");
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let java = redis.thread("permits-5");
+    let keeper = redis.keeper().await;
     let semaphore = semaphore(&keeper, "permits-5", 1).await;
+
     let id: String = java.ask("permits acquire permits-5 1 500").await;
     let permit = soon("the end of Java's lease", semaphore.acquire()).await.unwrap();
+
     assert!(!java.ask::<bool>(format!("permits tryRelease permits-5 {id}")).await);
     let failed = java.attempt(format!("permits release permits-5 {id}")).await;
     assert!(failed.is_err(), "a permit that ran out cannot be released");
+
     assert_eq!(semaphore.available_permits().await.unwrap(), 0);
     permit.unlock().await.unwrap();
     assert_eq!(semaphore.available_permits().await.unwrap(), 1);
@@ -209,26 +240,31 @@ async fn a_permit_of_java_that_ran_out_is_ours() {
 
 #[tokio::test]
 async fn killed_holders_are_survived() {
-    let java = shared_redis().thread("permits-6");
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let java = redis.thread("permits-6");
+    let keeper = redis.keeper().await;
     let semaphore = semaphore(&keeper, "permits-6", 1).await;
-    let dead = shared_redis().another_java();
+
+    let dead = redis.another_java();
     dead.thread("holder").tell("permits acquire permits-6 1 2000").await;
     dead.kill();
+
     let permit = soon("the end of a dead process's lease", semaphore.acquire())
         .await
         .unwrap();
     permit.unlock().await.unwrap();
 
-    let mut dead = shared_redis().another_rust(&["permits:permits-6".to_owned()]).await;
+    let mut dead = redis.another_rust(&["permits:permits-6".to_owned()]).await;
     // While it lives, it is renewed for longer than one lease.
     assert_eq!(
         java.ask::<String>("permits tryAcquire permits-6 1 3000 60000").await,
         "null"
     );
-    shared_redis().waiting("permits", "permits-6", 0).await;
+
+    redis.wait_for_waiters("permits", "permits-6", 0).await;
     let waiting = java.start("permits acquire permits-6 1 60000");
-    shared_redis().waiting("permits", "permits-6", 1).await;
+    redis.wait_for_waiters("permits", "permits-6", 1).await;
+
     dead.kill().unwrap();
     let id: String = soon("the end of a dead process's lease", waiting.value()).await;
     java.tell(format!("permits release permits-6 {id}")).await;
@@ -236,18 +272,17 @@ async fn killed_holders_are_survived() {
 
 #[tokio::test]
 async fn a_killed_waiter_takes_nothing_along() {
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let keeper = redis.keeper().await;
     let semaphore = semaphore(&keeper, "permits-7", 1).await;
     let permit = semaphore.acquire().await.unwrap();
-    let dead = shared_redis().another_java();
+
+    let dead = redis.another_java();
     let _waiting = dead.thread("waiter").start("permits acquire permits-7 1 60000");
-    shared_redis().waiting("permits", "permits-7", 1).await;
+    redis.wait_for_waiters("permits", "permits-7", 1).await;
     dead.kill();
+
     permit.unlock().await.unwrap();
-    soon("a permit", semaphore.acquire())
-        .await
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
+    let next = soon("a permit", semaphore.acquire()).await.unwrap();
+    next.unlock().await.unwrap();
 }

@@ -1,3 +1,5 @@
+//! The fixture: a Redis server with a Java process, and waits for what both sides do on it.
+
 use std::pin::Pin;
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -81,7 +83,7 @@ impl RedisWithJava {
     }
 
     /// Waits until `channel` has `count` subscribers.
-    pub(crate) async fn listening(&self, channel: &str, count: u64) {
+    pub(crate) async fn wait_for_subscribers(&self, channel: &str, count: u64) {
         wait_until(&format!("{count} on {channel}"), SOON, async || {
             let (_, listening): (String, u64) = self.server.query(cmd("PUBSUB").arg("NUMSUB").arg(channel)).await;
             if listening == count { Ok(()) } else { Err(listening) }
@@ -90,19 +92,22 @@ impl RedisWithJava {
     }
 
     /// Waits until `count` processes wait for the object.
-    pub(crate) async fn waiting(&self, kind: &str, name: &str, count: u64) {
+    pub(crate) async fn wait_for_waiters(&self, kind: &str, name: &str, count: u64) {
         match kind {
-            "mutex" | "fenced" => self.listening(&key("redisson_lock__channel", name), count).await,
-            "read" | "write" => self.listening(&key("redisson_rwlock", name), count).await,
-            "permits" | "semaphore" => self.listening(&key("redisson_sc", name), count).await,
-            "fair" => self.queued(name, count).await,
-            "spin" => self.asking_again().await,
+            "mutex" | "fenced" => {
+                self.wait_for_subscribers(&key("redisson_lock__channel", name), count)
+                    .await
+            }
+            "read" | "write" => self.wait_for_subscribers(&key("redisson_rwlock", name), count).await,
+            "permits" | "semaphore" => self.wait_for_subscribers(&key("redisson_sc", name), count).await,
+            "fair" => self.wait_for_queue_length(name, count).await,
+            "spin" => self.wait_for_polls().await,
             other => panic!("no way to see who waits for the kind {other}"),
         }
     }
 
     /// Waits until this Java thread is parked. A thread that has only subscribed may still miss a message.
-    pub(crate) async fn asleep(&self, thread: &str) {
+    pub(crate) async fn wait_until_asleep(&self, thread: &str) {
         let observer = self.java.thread("observer");
         wait_until(&format!("{thread} to sleep"), SOON, async || {
             observer.ask::<bool>(format!("client isAsleep {thread}")).await
@@ -111,7 +116,7 @@ impl RedisWithJava {
     }
 
     /// Waits until a fair lock's queue has `count` entries.
-    pub(crate) async fn queued(&self, name: &str, count: u64) {
+    pub(crate) async fn wait_for_queue_length(&self, name: &str, count: u64) {
         let queue = key("redisson_lock_queue", name);
         wait_until(&format!("{count} in {queue}"), SOON, async || {
             let waiting: u64 = self.server.query(cmd("LLEN").arg(&queue)).await;
@@ -121,14 +126,14 @@ impl RedisWithJava {
     }
 
     /// Waits until the object has no waiters, so that the next waiter can be detected.
-    pub(crate) async fn waiting_is_over(&self, kind: &str, name: &str) {
+    pub(crate) async fn wait_for_no_waiters(&self, kind: &str, name: &str) {
         if kind != "spin" {
-            self.waiting(kind, name, 0).await;
+            self.wait_for_waiters(kind, name, 0).await;
         }
     }
 
     /// Waits for several polls. No other client may be using this server.
-    async fn asking_again(&self) {
+    async fn wait_for_polls(&self) {
         let before = self.server.calls("evalsha").await;
         wait_until("several attempts", SOON, async || {
             self.server.calls("evalsha").await >= before + 3

@@ -1,4 +1,6 @@
 //! `RReadWriteLock` and the read-write lock.
+//!
+//! Java's requests are `KIND lock NAME [LEASE]` and `KIND tryLock NAME [WAIT [LEASE]]`, with times in milliseconds.
 
 use std::time::Duration;
 
@@ -7,6 +9,9 @@ use lockkeeper_testkit::wait_until;
 use redis::cmd;
 
 use super::redis_with_java::{LONG, SOON, key, ms, shared_redis, soon};
+
+/// What `PTTL` returns for a key that does not exist.
+const NO_KEY: i64 = -2;
 
 const fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
@@ -22,31 +27,32 @@ async fn time_left(name: &str) -> i64 {
 
 #[tokio::test]
 async fn readers_of_both_come_in_together() {
-    let java = shared_redis().thread("rwlock-1");
-    let other = shared_redis().thread("rwlock-1-other");
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let java = redis.thread("rwlock-1");
+    let other = redis.thread("rwlock-1-other");
+    let keeper = redis.keeper().await;
     let lock = handle(&keeper, "rwlock-1");
+
     java.tell("read lock rwlock-1 30000").await;
     java.tell("read lock rwlock-1 30000").await;
     let guard = lock.read().await.unwrap();
+
     let found = keeper.inspect("rwlock-1").await.unwrap();
     assert_eq!(found.kind, Some(lockkeeper::ObjectKind::RwLock));
     assert!(found.holders.iter().all(|holder| !holder.writes));
+
     let mut holders: Vec<(String, u64)> = found
         .holders
         .into_iter()
         .map(|holder| (holder.owner, holder.holds))
         .collect();
     holders.sort();
-    let mut expected = [
-        (
-            java.ask::<String>("client owner -").await,
-            java.ask("read getHoldCount rwlock-1").await,
-        ),
-        (guard.owner().to_owned(), 1),
-    ];
+    let java_owner: String = java.ask("client owner -").await;
+    let java_holds: u64 = java.ask("read getHoldCount rwlock-1").await;
+    let mut expected = [(java_owner, java_holds), (guard.owner().to_owned(), 1)];
     expected.sort();
     assert_eq!(holders, expected);
+
     assert!(other.ask::<bool>("read isLocked rwlock-1").await);
 
     // Each writer is kept out until the last reader of either side has gone.
@@ -62,14 +68,17 @@ async fn readers_of_both_come_in_together() {
 
 #[tokio::test]
 async fn no_reader_shortens_anothers_lease() {
-    let java = shared_redis().thread("rwlock-2");
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let java = redis.thread("rwlock-2");
+    let keeper = redis.keeper().await;
+
     // Ours is the longer one, and then Java's.
     java.tell("read lock rwlock-2 20000").await;
     let guard = handle(&keeper, "rwlock-2").read().await.unwrap();
     assert!(time_left("rwlock-2").await > 20_000);
     java.tell("read unlock rwlock-2").await;
     assert!(time_left("rwlock-2").await > 20_000, "ours lasts on");
+
     java.tell("read lock rwlock-2 90000").await;
     guard.unlock().await.unwrap();
     assert!(time_left("rwlock-2").await > 60_000, "Java's lasts on");
@@ -85,66 +94,73 @@ async fn no_reader_shortens_anothers_lease() {
         "a reader that has gone keeps no writer out: {left}"
     );
     java.tell("read unlock rwlock-2").await;
-    assert_eq!(time_left("rwlock-2").await, -2);
+    assert_eq!(time_left("rwlock-2").await, NO_KEY);
 }
 
 #[tokio::test]
 async fn a_writer_of_ours_wakes_all_readers_of_java() {
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let keeper = redis.keeper().await;
     let guard = handle(&keeper, "rwlock-3").write().await.unwrap();
+
     let names = ["rwlock-3-a", "rwlock-3-b", "rwlock-3-c"];
-    let waiting = names.map(|name| shared_redis().thread(name).start("read lock rwlock-3 60000"));
-    shared_redis().waiting("read", "rwlock-3", 1).await;
+    let waiting = names.map(|name| redis.thread(name).start("read lock rwlock-3 60000"));
+    redis.wait_for_waiters("read", "rwlock-3", 1).await;
     for name in names {
-        shared_redis().asleep(name).await;
+        redis.wait_until_asleep(name).await;
     }
     assert!(waiting.iter().all(lockkeeper_interop::Pending::is_under_way));
+
     guard.unlock().await.unwrap();
     for (name, waiting) in names.into_iter().zip(waiting) {
         soon("a read lock", waiting.value::<String>()).await;
-        assert!(
-            shared_redis()
-                .thread(name)
-                .ask::<bool>("read isHeldByCurrentThread rwlock-3")
-                .await
-        );
+        let java = redis.thread(name);
+        assert!(java.ask::<bool>("read isHeldByCurrentThread rwlock-3").await);
     }
+
     for name in names {
-        shared_redis().thread(name).tell("read unlock rwlock-3").await;
+        redis.thread(name).tell("read unlock rwlock-3").await;
     }
 }
 
 #[tokio::test]
 async fn a_writer_of_java_wakes_all_readers_of_ours() {
-    let java = shared_redis().thread("rwlock-4");
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let java = redis.thread("rwlock-4");
+    let keeper = redis.keeper().await;
+
     java.tell("write lock rwlock-4 60000").await;
-    let waiting: Vec<_> = (0..3)
-        .map(|_| {
-            let lock = handle(&keeper, "rwlock-4");
-            tokio::spawn(async move { lock.read().await.unwrap() })
-        })
-        .collect();
-    shared_redis().waiting("read", "rwlock-4", 1).await;
+    let mut readers = Vec::new();
+    for _ in 0..3 {
+        let lock = handle(&keeper, "rwlock-4");
+        readers.push(tokio::spawn(async move { lock.read().await.unwrap() }));
+    }
+    redis.wait_for_waiters("read", "rwlock-4", 1).await;
+
     java.tell("write unlock rwlock-4").await;
     let mut guards = Vec::new();
-    for waiting in waiting {
-        guards.push(soon("a read lock", waiting).await.unwrap());
+    for reader in readers {
+        guards.push(soon("a read lock", reader).await.unwrap());
     }
     assert_eq!(keeper.inspect("rwlock-4").await.unwrap().holders.len(), 3);
 }
 
 #[tokio::test]
 async fn our_downgrade_wakes_javas_readers() {
-    let java = shared_redis().thread("rwlock-5");
-    let other = shared_redis().thread("rwlock-5-other");
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let java = redis.thread("rwlock-5");
+    let other = redis.thread("rwlock-5-other");
+    let keeper = redis.keeper().await;
+
     let writer = handle(&keeper, "rwlock-5").write().await.unwrap();
     let waiting = java.start("read lock rwlock-5 60000");
-    shared_redis().waiting("read", "rwlock-5", 1).await;
-    shared_redis().asleep("rwlock-5").await;
+    redis.wait_for_waiters("read", "rwlock-5", 1).await;
+    redis.wait_until_asleep("rwlock-5").await;
+
     let reader = writer.downgrade().await.unwrap();
     soon("a call to Java", waiting.value::<String>()).await;
+
+    // A writer stays out until both readers have gone.
     assert!(!other.ask::<bool>("write tryLock rwlock-5").await);
     reader.unlock().await.unwrap();
     assert!(!other.ask::<bool>("write tryLock rwlock-5").await);
@@ -156,20 +172,25 @@ async fn our_downgrade_wakes_javas_readers() {
 /// Redisson's downgrade publishes nothing, so our reader enters when it next asks.
 #[tokio::test]
 async fn javas_downgrade_lets_our_readers_in() {
-    let java = shared_redis().thread("rwlock-6");
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let java = redis.thread("rwlock-6");
+    let keeper = redis.keeper().await;
+
     java.tell("write lock rwlock-6 60000").await;
     java.tell("read lock rwlock-6 60000").await;
     let lock = handle(&keeper, "rwlock-6");
     for busy in [lock.try_read().await.err(), lock.try_write().await.err()] {
         assert!(matches!(busy, Some(Error::Busy { .. })), "{busy:?}");
     }
+
     let reading = lock.clone().polling(Polling::every(seconds(1)));
     let waiting = tokio::spawn(async move { reading.read().await });
     wait_until("the reader", SOON, async || keeper.stats().waiting == 1).await;
+
     java.tell("write unlock rwlock-6").await;
     let guard = soon("a read lock by a retry", waiting).await.unwrap().unwrap();
     guard.unlock().await.unwrap();
+
     assert!(
         matches!(lock.try_write().await, Err(Error::Busy { .. })),
         "Java still reads"
@@ -180,16 +201,20 @@ async fn javas_downgrade_lets_our_readers_in() {
 
 #[tokio::test]
 async fn a_reader_becomes_the_writer_when_java_has_gone() {
-    let java = shared_redis().thread("rwlock-7");
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let java = redis.thread("rwlock-7");
+    let keeper = redis.keeper().await;
+
     java.tell("read lock rwlock-7 60000").await;
     let guard = handle(&keeper, "rwlock-7").read().await.unwrap();
     let (guard, error) = guard.try_upgrade().await.expect_err("Java reads too").into_parts();
     assert!(matches!(error, Error::Busy { .. }), "{error:?}");
+
     java.tell("read unlock rwlock-7").await;
     let writer = guard.try_upgrade().await.unwrap();
     assert!(java.ask::<bool>("write isLocked rwlock-7").await);
     assert!(!java.ask::<bool>("read tryLock rwlock-7").await);
+
     writer.unlock().await.unwrap();
     assert!(java.ask::<bool>("read tryLock rwlock-7").await);
     java.tell("read unlock rwlock-7").await;
@@ -197,14 +222,17 @@ async fn a_reader_becomes_the_writer_when_java_has_gone() {
 
 #[tokio::test]
 async fn force_from_either_side() {
-    let java = shared_redis().thread("rwlock-8");
-    let other = shared_redis().thread("rwlock-8-other");
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let java = redis.thread("rwlock-8");
+    let other = redis.thread("rwlock-8-other");
+    let keeper = redis.keeper().await;
     let lock = keeper.rwlock("rwlock-8").lease(Lease::renewed(seconds(3)));
+
     let writer = lock.write().await.unwrap();
     assert!(!java.ask::<bool>("read forceUnlock rwlock-8").await, "nobody reads");
     assert!(java.ask::<bool>("write forceUnlock rwlock-8").await);
     soon("the loss to be noticed", writer.lost()).await;
+
     let reader = lock.read().await.unwrap();
     assert!(!java.ask::<bool>("write forceUnlock rwlock-8").await, "nobody writes");
     assert!(java.ask::<bool>("read forceUnlock rwlock-8").await);
@@ -212,8 +240,9 @@ async fn force_from_either_side() {
 
     java.tell("write lock rwlock-8 60000").await;
     let waiting = other.start("read lock rwlock-8 60000");
-    shared_redis().waiting("read", "rwlock-8", 1).await;
-    shared_redis().asleep("rwlock-8-other").await;
+    redis.wait_for_waiters("read", "rwlock-8", 1).await;
+    redis.wait_until_asleep("rwlock-8-other").await;
+
     assert!(keeper.force_unlock("rwlock-8").await.unwrap());
     soon("a call to Java", waiting.value::<String>()).await;
     let rejected = java.attempt("write unlock rwlock-8").await.unwrap_err();
@@ -224,8 +253,11 @@ async fn force_from_either_side() {
 /// A live reader of one side must not keep a dead one of the other alive.
 #[tokio::test]
 async fn a_dead_reader_is_forgotten_beside_a_live_one() {
-    let keeper = shared_redis().keeper().await;
-    let theirs = shared_redis().another_java();
+    let redis = shared_redis();
+    let keeper = redis.keeper().await;
+
+    // The dead reader is Java's.
+    let theirs = redis.another_java();
     theirs.thread("dead").tell("read lock rwlock-9").await;
     let ours = keeper
         .rwlock("rwlock-9")
@@ -233,6 +265,7 @@ async fn a_dead_reader_is_forgotten_beside_a_live_one() {
         .read()
         .await
         .unwrap();
+
     theirs.kill();
     wait_until("the end of Java's read hold", SOON, async || {
         let found = keeper.inspect("rwlock-9").await.unwrap();
@@ -241,36 +274,38 @@ async fn a_dead_reader_is_forgotten_beside_a_live_one() {
         if live.len() == 1 { Ok(()) } else { Err(live) }
     })
     .await;
+
     ours.unlock().await.unwrap();
-    let java = shared_redis().thread("rwlock-9");
+    let java = redis.thread("rwlock-9");
     assert!(
         java.ask::<bool>("write tryLock rwlock-9").await,
         "only the dead one is left"
     );
     java.tell("write unlock rwlock-9").await;
 
-    let live = shared_redis().another_java();
+    // The dead reader is ours.
+    let live = redis.another_java();
     live.thread("live").tell("read lock rwlock-9").await;
-    let mut dead = shared_redis().another_rust(&["read:rwlock-9".to_owned()]).await;
+    let mut dead = redis.another_rust(&["read:rwlock-9".to_owned()]).await;
     dead.kill().unwrap();
+
     // The live reader holds for two of the dead reader's leases. After its release a writer enters soon. Old Redisson
     // versions keep the dead reader for one more watchdog timeout of three seconds.
     let timed_out = handle(&keeper, "rwlock-9").max_wait(seconds(4)).write().await;
     assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
+
     live.thread("live").tell("read unlock rwlock-9").await;
-    let writer = handle(&keeper, "rwlock-9");
-    soon("a writer past a dead reader", writer.write())
-        .await
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
+    let lock = handle(&keeper, "rwlock-9");
+    let writer = soon("a writer past a dead reader", lock.write()).await.unwrap();
+    writer.unlock().await.unwrap();
 }
 
 #[tokio::test]
 async fn locks_of_the_other_kind_are_reported_as_such() {
-    let java = shared_redis().thread("rwlock-10");
-    let keeper = shared_redis().keeper().await;
+    let redis = shared_redis();
+    let java = redis.thread("rwlock-10");
+    let keeper = redis.keeper().await;
+
     java.tell("mutex lock rwlock-10 60000").await;
     let lock = handle(&keeper, "rwlock-10");
     for rejected in [lock.try_read().await.err(), lock.try_write().await.err()] {
@@ -279,6 +314,7 @@ async fn locks_of_the_other_kind_are_reported_as_such() {
             "{rejected:?}: Java's would come in"
         );
     }
+
     java.tell("mutex unlock rwlock-10").await;
     java.tell("read lock rwlock-10 60000").await;
     let rejected = keeper.mutex("rwlock-10").try_lock().await;
@@ -290,41 +326,36 @@ async fn locks_of_the_other_kind_are_reported_as_such() {
 #[tokio::test]
 async fn nobody_is_starved_by_the_other_side() {
     const ROUNDS: usize = 20;
-    let keeper = shared_redis().keeper().await;
-    let java: Vec<_> = (0..3)
-        .map(|number| {
-            let kind = if number == 0 { "write" } else { "read" };
-            tokio::spawn(async move {
-                let name = format!("rwlock-11-{number}");
-                for _ in 0..ROUNDS {
-                    shared_redis()
-                        .thread(&name)
-                        .tell(format!("{kind} lock rwlock-11"))
-                        .await;
-                    shared_redis()
-                        .thread(&name)
-                        .tell(format!("{kind} unlock rwlock-11"))
-                        .await;
-                }
-            })
-        })
-        .collect();
-    let writer = keeper.rwlock("rwlock-11").lease(Lease::renewed(seconds(3)));
-    for _ in 0..ROUNDS {
-        let guard = soon("a turn of our writer", writer.write()).await.unwrap();
-        tokio::time::sleep(ms(1)).await;
-        guard.unlock().await.unwrap();
-        soon("a turn of our reader", writer.read())
-            .await
-            .unwrap()
-            .unlock()
-            .await
-            .unwrap();
+    let redis = shared_redis();
+    let keeper = redis.keeper().await;
+
+    let mut java_tasks = Vec::new();
+    for (number, kind) in ["write", "read", "read"].into_iter().enumerate() {
+        java_tasks.push(tokio::spawn(async move {
+            let java = redis.thread(&format!("rwlock-11-{number}"));
+            for _ in 0..ROUNDS {
+                java.tell(format!("{kind} lock rwlock-11")).await;
+                java.tell(format!("{kind} unlock rwlock-11")).await;
+            }
+        }));
     }
-    for java in java {
+
+    let lock = keeper.rwlock("rwlock-11").lease(Lease::renewed(seconds(3)));
+    for _ in 0..ROUNDS {
+        let writer = soon("a turn of our writer", lock.write()).await.unwrap();
+        tokio::time::sleep(ms(1)).await;
+        writer.unlock().await.unwrap();
+
+        let reader = soon("a turn of our reader", lock.read()).await.unwrap();
+        reader.unlock().await.unwrap();
+    }
+
+    for task in java_tasks {
         // A reader that misses the Java writer's message sleeps until that writer's lease expires.
-        let ended = tokio::time::timeout(LONG, java).await;
+        let ended = tokio::time::timeout(LONG, task).await;
         ended.expect("an end of Java's rounds").unwrap();
     }
-    shared_redis().listening(&key("redisson_rwlock", "rwlock-11"), 0).await;
+    redis
+        .wait_for_subscribers(&key("redisson_rwlock", "rwlock-11"), 0)
+        .await;
 }

@@ -1,4 +1,6 @@
 //! A quorum in the plain layout, shared with redsync or node-redlock. `LOCKKEEPER_REDLOCK` selects the peer.
+//!
+//! The request `lock acquire NAME LEASE WAIT` has its times in milliseconds.
 
 use std::env;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -49,7 +51,7 @@ impl QuorumWithPeer {
     }
 
     /// Waits until exactly `wanted` running nodes store the lock.
-    async fn records(&self, name: &str, wanted: usize) {
+    async fn wait_for_records(&self, name: &str, wanted: usize) {
         wait_until("a number of records", SOON, async || {
             let mut count = 0;
             for server in self.servers.iter().filter(|server| server.is_running()) {
@@ -68,6 +70,7 @@ async fn soon<F: Future>(what: &str, future: F) -> F::Output {
     }
 }
 
+/// Whether the peer acquires the lock within `wait` milliseconds.
 async fn acquires(peer: &PeerThread<'_>, name: &str, wait: u64) -> bool {
     peer.ask(format!("lock acquire {name} 60000 {wait}")).await
 }
@@ -77,23 +80,27 @@ async fn each_holds_and_the_other_finds_it_busy() {
     let quorum = QuorumWithPeer::new();
     let peer = quorum.peer.thread("one");
     let mutex = quorum.mutex("a").await;
+
     assert!(acquires(&peer, "a", 0).await);
     let busy = mutex.try_lock().await;
     assert!(matches!(busy, Err(Error::Busy { time_left: Some(_), .. })), "{busy:?}");
     let waited = mutex.clone().max_wait(Duration::from_millis(300)).lock().await;
     assert!(matches!(waited, Err(Error::TimedOut { .. })), "{waited:?}");
+
     let value: String = peer.ask("lock value a").await;
     let found = quorum.keeper().await.inspect("a").await.unwrap();
     assert_eq!(found.holders[0].owner, value);
+
     assert!(peer.ask::<bool>("lock extend a 60000").await);
     assert!(peer.ask::<bool>("lock release a").await);
-    quorum.records("a", 0).await;
+    quorum.wait_for_records("a", 0).await;
 
     let guard = mutex.try_lock().await.expect("a free lock");
     assert!(!acquires(&peer, "a", 0).await);
     assert!(!acquires(&peer, "a", 300).await);
     assert_eq!(guard.state(), HoldState::Held);
-    quorum.records("a", 3).await;
+    quorum.wait_for_records("a", 3).await;
+
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     assert!(acquires(&peer, "a", 0).await);
     peer.tell("lock release a").await;
@@ -104,11 +111,13 @@ async fn each_waits_for_the_other() {
     let quorum = QuorumWithPeer::new();
     let peer = quorum.peer.thread("one");
     let mutex = quorum.mutex("a").await;
+
     let guard = mutex.lock().await.unwrap();
     let waiting = peer.start("lock acquire a 60000 30000");
     assert!(waiting.is_under_way());
     guard.unlock().await.unwrap();
     assert!(soon("their turn", waiting.value::<bool>()).await);
+
     let ours = tokio::spawn(async move { mutex.lock().await });
     peer.tell("lock release a").await;
     let guard = soon("our turn", ours).await.unwrap().unwrap();
@@ -122,11 +131,13 @@ async fn two_of_three_keep_the_other_out() {
     let peer = quorum.peer.thread("one");
     let mutex = quorum.mutex("a").await;
     quorum.servers[0].kill();
+
     let guard = soon("a majority", mutex.lock()).await.unwrap();
-    quorum.records("a", 2).await;
+    quorum.wait_for_records("a", 2).await;
     assert!(!acquires(&peer, "a", 0).await);
     guard.unlock().await.unwrap();
-    quorum.records("a", 0).await;
+    quorum.wait_for_records("a", 0).await;
+
     assert!(acquires(&peer, "a", 0).await);
     assert!(matches!(mutex.try_lock().await, Err(Error::Busy { .. })));
     peer.tell("lock release a").await;
@@ -136,13 +147,16 @@ async fn two_of_three_keep_the_other_out() {
 async fn a_killed_peer_is_survived_and_a_lost_hold_is_noticed() {
     let quorum = QuorumWithPeer::new();
     let peer = quorum.peer.thread("one");
+
     assert!(peer.ask::<bool>("lock acquire a 1500 0").await);
     quorum.peer.kill();
+
     let mutex = quorum
         .mutex("a")
         .await
         .lease(Lease::renewed(Duration::from_millis(900)));
     let guard = soon("the end of their lease", mutex.lock()).await.unwrap();
+
     // Delete the lock on a majority, and let a new peer acquire it.
     let other = start(*MAKE, &quorum.servers);
     let delete = cmd("DEL").arg("a").to_owned();
@@ -150,12 +164,14 @@ async fn a_killed_peer_is_survived_and_a_lost_hold_is_noticed() {
     let two = other.thread("two");
     let taken = two.ask::<bool>("lock acquire a 60000 5000");
     let (lost, taken) = tokio::join!(soon("the loss", guard.lost()), taken);
+
     assert!(taken);
     assert!(
         matches!(lost, LossReason::GoneOnServer | LossReason::DeadlinePassed),
         "{lost:?}"
     );
     assert!(!matches!(guard.unlock().await, Ok(Unlocked::Freed)));
+
     // The peer's keys are left unchanged.
     let value: String = two.ask("lock value a").await;
     let mut theirs = 0;
@@ -171,11 +187,13 @@ async fn all_take_turns_and_lose_no_update() {
     const TURNS: u64 = 10;
     let quorum = Arc::new(QuorumWithPeer::new());
     let counter = Arc::new(AtomicU64::new(0));
+
     let step = async |counter: &AtomicU64| {
         let seen = counter.load(Ordering::SeqCst);
         tokio::task::yield_now().await;
         counter.store(seen + 1, Ordering::SeqCst);
     };
+
     let theirs = async |name: &str| {
         let peer = quorum.peer.thread(name);
         for _ in 0..TURNS {
@@ -187,6 +205,7 @@ async fn all_take_turns_and_lose_no_update() {
             peer.tell("lock release a").await;
         }
     };
+
     let ours = async || {
         let mutex = quorum.mutex("a").await.max_wait(LONG);
         for _ in 0..TURNS {
@@ -195,7 +214,8 @@ async fn all_take_turns_and_lose_no_update() {
             guard.unlock().await.unwrap();
         }
     };
+
     tokio::join!(theirs("one"), theirs("two"), ours(), ours());
     assert_eq!(counter.load(Ordering::SeqCst), 4 * TURNS);
-    quorum.records("a", 0).await;
+    quorum.wait_for_records("a", 0).await;
 }

@@ -19,12 +19,15 @@ pub fn test(arguments: proc_macro::TokenStream, function: proc_macro::TokenStrea
 
 fn register(arguments: &Punctuated<Meta, Token![,]>, function: &ItemFn) -> syn::Result<TokenStream> {
     let lanes = quote!(::lockkeeper_testkit::lanes);
-    if let Some(unknown) =
-        (function.attrs.iter()).find(|one| one.path().is_ident("ignore") || one.path().is_ident("should_panic"))
-    {
+    let unsupported = function
+        .attrs
+        .iter()
+        .find(|attribute| attribute.path().is_ident("ignore") || attribute.path().is_ident("should_panic"));
+    if let Some(unknown) = unsupported {
         let advice = "put a slow test into a later lane, and check a panic with `lanes::panic_of`";
         return Err(Error::new_spanned(unknown, advice));
     }
+
     let name = &function.sig.ident;
     let is_set = |flag: &str| arguments.iter().any(|argument| argument.path().is_ident(flag));
     let runtime = match (is_set("paused"), is_set("multi_thread")) {
@@ -32,6 +35,7 @@ fn register(arguments: &Punctuated<Meta, Token![,]>, function: &ItemFn) -> syn::
         (false, true) => quote!(MultiThread),
         (false, false) => quote!(CurrentThread),
     };
+
     let call = |values: TokenStream| match function.sig.asyncness {
         Some(_) => quote!(#lanes::Runtime::#runtime.block_on(::std::boxed::Box::pin(#name(#values)))),
         None => quote!(#name(#values)),
@@ -43,6 +47,7 @@ fn register(arguments: &Punctuated<Meta, Token![,]>, function: &ItemFn) -> syn::
     if is_set("worker") {
         return Ok(quote!(#lanes::submit!(#lanes::Worker { path: #path, body: || #alone });));
     }
+
     let mut rows = Vec::new();
     for argument in arguments {
         let word = argument.path().require_ident()?.to_string();
@@ -56,6 +61,7 @@ fn register(arguments: &Punctuated<Meta, Token![,]>, function: &ItemFn) -> syn::
             "model" | "wire" | "stores" | "timed" | "long" | "packets" => word[..1].to_uppercase() + &word[1..],
             _ => return Err(Error::new_spanned(argument, USAGE)),
         };
+
         let lane = Ident::new(&lane, Span::call_site());
         rows.push(match argument {
             Meta::Path(_) => quote!(rows.push(#lanes::Row::only(#lanes::Lane::#lane, || #alone));),
@@ -66,9 +72,11 @@ fn register(arguments: &Punctuated<Meta, Token![,]>, function: &ItemFn) -> syn::
             Meta::List(_) => return Err(Error::new_spanned(argument, USAGE)),
         });
     }
+
     if rows.is_empty() {
         rows.push(quote!(rows.push(#lanes::Row::only(#lanes::Lane::Model, || #alone));));
     }
+
     Ok(quote! {
         #lanes::submit! {
             #lanes::Case {

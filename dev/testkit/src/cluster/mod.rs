@@ -55,10 +55,11 @@ impl RedisCluster {
             masters: (0..masters).map(|_| start()).collect(),
             replicas: (0..replicas).map(|_| start()).collect(),
         };
+
         cluster.share_slots().await;
         cluster.introduce().await;
         cluster.follow().await;
-        cluster.is_whole().await;
+        cluster.wait_until_whole().await;
         cluster
     }
 
@@ -160,6 +161,7 @@ impl RedisCluster {
             if keys.is_empty() {
                 break;
             }
+
             let mut migrate = cmd("MIGRATE");
             migrate
                 .arg(to.address().ip().to_string())
@@ -171,6 +173,7 @@ impl RedisCluster {
                 .arg(keys);
             let _: String = from.query(&migrate).await;
         }
+
         let owner = id(to).await;
         // Update the new owner first, so that the slot always has an owner.
         for node in [to, from].into_iter().chain(&self.masters) {
@@ -221,11 +224,12 @@ impl RedisCluster {
     async fn share_slots(&self) {
         for (index, master) in self.masters.iter().enumerate() {
             let mut command = cmd("CLUSTER");
-            command.arg("ADDSLOTS").arg(Vec::from_iter(self.range(index)));
+            command.arg("ADDSLOTS").arg(self.range(index).collect::<Vec<_>>());
             let _: String = master.query(&command).await;
         }
     }
 
+    /// Introduces the nodes to each other, and waits until each knows all.
     async fn introduce(&self) {
         let first = &self.masters[0];
         for node in self.nodes().skip(1) {
@@ -236,6 +240,7 @@ impl RedisCluster {
                 .arg(node.address_for_peers().port());
             let _: String = first.query(&command).await;
         }
+
         let count = self.nodes().count();
         for node in self.nodes() {
             wait_until("all nodes known", LONG_TIMEOUT, async || {
@@ -247,6 +252,7 @@ impl RedisCluster {
         }
     }
 
+    /// Makes each replica follow its master.
     async fn follow(&self) {
         for (replica, master) in self.replicas.iter().zip(&self.masters) {
             let mut command = cmd("CLUSTER");
@@ -255,7 +261,7 @@ impl RedisCluster {
         }
     }
 
-    async fn is_whole(&self) {
+    async fn wait_until_whole(&self) {
         for node in self.nodes() {
             wait_until("a whole cluster", LONG_TIMEOUT, async || {
                 let reported: String = node.query(cmd("CLUSTER").arg("INFO")).await;
@@ -267,6 +273,7 @@ impl RedisCluster {
             })
             .await;
         }
+
         for replica in &self.replicas {
             wait_until("a replica in step", LONG_TIMEOUT, async || {
                 let reported: String = replica.query(cmd("INFO").arg("replication")).await;
@@ -278,6 +285,7 @@ impl RedisCluster {
             })
             .await;
         }
+
         let replicas = self.replicas.len();
         for node in self.nodes() {
             wait_until("replicas known", LONG_TIMEOUT, async || {

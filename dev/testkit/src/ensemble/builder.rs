@@ -118,6 +118,7 @@ impl EnsembleBuilder {
         let cluster: Vec<_> = (0..members.len())
             .map(|index| format!("member{index}={}", peer_url(index)))
             .collect();
+
         let mut client_urls = format!("http://{}", own.plain);
         let mut command = Command::new(etcd_program());
         if let Some((identity, authority)) = &self.tls {
@@ -128,6 +129,7 @@ impl EnsembleBuilder {
                 command.args(["--client-cert-auth", "--trusted-ca-file"]).arg(authority);
             }
         }
+
         command.args(["--data-dir=data", "--logger=zap", "--log-level=warn", "--pre-vote"]);
         command.args([
             format!("--name=member{index}"),
@@ -141,6 +143,7 @@ impl EnsembleBuilder {
             format!("--unsafe-no-fsync={}", !self.durable),
         ]);
         command.args(self.options.iter().map(|(name, value)| format!("--{name}={value}")));
+
         // etcd 3.4 refuses to start on Arm without this.
         if cfg!(target_arch = "aarch64") {
             command.env("ETCD_UNSUPPORTED_ARCH", "arm64");
@@ -151,6 +154,7 @@ impl EnsembleBuilder {
     fn zookeeper(&self, members: &[Member], index: usize) -> Command {
         let own = &members[index];
         let write = |name, text: String| fs::write(own.folder().join(name), text).expect("the folder is writable");
+
         let mut command = java();
         command.args([
             "-XX:-UsePerfData",
@@ -159,6 +163,7 @@ impl EnsembleBuilder {
             "-Dzookeeper.jmx.log4j.disable=true",
             "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
         ]);
+
         let mut settings = format!(
             "dataDir={}\nclientPortAddress=127.0.0.1\nclientPort={}\ntickTime={}\ninitLimit=40\nsyncLimit=100\n\
              maxSessionTimeout=3600000\nmaxClientCnxns=0\nadmin.enableServer=false\n4lw.commands.whitelist=*\n",
@@ -166,11 +171,13 @@ impl EnsembleBuilder {
             own.plain.port(),
             self.tick.map_or(100, |tick| tick.as_millis()),
         );
+
         if !self.durable {
             command.args(["-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]);
             // Without the last setting, a member that was cut off for a while waits up to a minute before it rejoins.
             settings += "forceSync=no\npreAllocSize=1024\nfastleader.maxNotificationInterval=500\n";
         }
+
         // The members tell each other their addresses, so all need the same list. Each resolves its own name to its
         // listener, and the other names to the relays.
         let mut hosts = String::from("127.0.0.1 localhost\n");
@@ -188,6 +195,7 @@ impl EnsembleBuilder {
                 member.election.port()
             );
         }
+
         if let Some((identity, authority)) = &self.tls {
             let read = |file| fs::read_to_string(file).expect("the identity's files exist");
             write("identity.pem", read(identity.key()) + &read(identity.certificate()));
@@ -201,6 +209,7 @@ impl EnsembleBuilder {
                 if self.client_certificates { "need" } else { "none" },
             );
         }
+
         for (name, value) in &self.options {
             if name.starts_with("-D") {
                 command.arg(format!("{name}={value}"));
@@ -208,9 +217,11 @@ impl EnsembleBuilder {
                 settings += &format!("{name}={value}\n");
             }
         }
+
         write("hosts", hosts);
         write("myid", (index + 1).to_string());
         write("zoo.cfg", settings);
+
         command.arg("-cp").arg(installed("zookeeper").join("*"));
         command.args(["org.apache.zookeeper.server.quorum.QuorumPeerMain", "./zoo.cfg"]);
         command

@@ -49,6 +49,7 @@ impl LossyRelay {
         let address = free_address();
         let count = Arc::<ReplyCount>::default();
         let listener = TcpListener::bind(address).await.expect("the relay's port is free");
+
         let shared = Arc::clone(&count);
         let task = tokio::spawn(async move {
             let mut connections = JoinSet::new();
@@ -88,6 +89,7 @@ async fn serve(framing: Framing, mut client: TcpStream, server: SocketAddr, coun
     let mut server = TcpStream::connect(server).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
+
     let (mut from_client, to_client) = client.split();
     let (from_server, mut to_server) = server.split();
     tokio::select! {
@@ -109,6 +111,7 @@ async fn forward_replies(
         Framing::ZooKeeper => (0..4, 4, 0),
         Framing::Postgres => (1..5, 5, 4),
     };
+
     let mut from = BufReader::new(from);
     loop {
         let mut frame = vec![0; header_bytes];
@@ -117,11 +120,13 @@ async fn forward_replies(
         let length = digits.fold(0, |length, digit| (length << 8) | usize::from(*digit));
         frame.resize(header_bytes + length - counted, 0);
         from.read_exact(&mut frame[header_bytes..]).await?;
+
         let is_reply = match framing {
             Framing::Http2 => frame[length_bytes.end] == DATA_FRAME && length > 0,
             Framing::ZooKeeper => !frame[header_bytes..].starts_with(&PING_ID),
             Framing::Postgres => frame[0] == DATA_ROW,
         };
+
         if is_reply && count.seen.fetch_add(1, Ordering::SeqCst) + 1 == count.doomed.load(Ordering::SeqCst) {
             return Ok(());
         }

@@ -122,6 +122,7 @@ impl Member {
         let mut stream = TcpStream::connect_timeout(&self.plain, STATUS_TIMEOUT)?;
         stream.set_read_timeout(Some(STATUS_TIMEOUT))?;
         stream.write_all(request.as_bytes())?;
+
         let (sender, reply) = oneshot::channel();
         std::thread::spawn(move || {
             let mut text = String::new();

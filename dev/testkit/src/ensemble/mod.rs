@@ -71,6 +71,7 @@ pub fn etcd_version() -> [u32; 3] {
         .arg("--version")
         .env("ETCD_UNSUPPORTED_ARCH", "arm64")
         .output();
+
     let text = String::from_utf8(output.expect("etcd runs").stdout).expect("text");
     let (_, version) = text.split_once("etcd Version: ").expect("a version");
     let mut numbers = version.split(['.', '-', '\n']).flat_map(str::parse);
@@ -112,7 +113,9 @@ impl Ensemble {
             .map(|_| Member::new(builder.has_relays()))
             .collect();
         let ensemble = Self { builder, members };
-        (0..ensemble.members.len()).for_each(|index| ensemble.spawn(index));
+        for index in 0..ensemble.members.len() {
+            ensemble.spawn(index);
+        }
         ensemble
     }
 
@@ -201,6 +204,7 @@ impl Ensemble {
     pub async fn grpc_proxy(&self, index: usize) -> (SocketAddr, Process) {
         let address = free_address();
         let member = &self.members[index];
+
         let mut command = Command::new(builder::etcd_program());
         command
             .env("ETCD_UNSUPPORTED_ARCH", "arm64")
@@ -208,6 +212,7 @@ impl Ensemble {
         command.args(["grpc-proxy", "start", &format!("--listen-addr={address}")]);
         command.arg(format!("--endpoints={}", member.plain));
         command.stderr(Stdio::null());
+
         let process = Process::from_command(command).expect("etcd runs");
         let listens = async || std::net::TcpStream::connect(address).is_ok();
         wait_until("the proxy", READY_TIMEOUT, listens).await;
@@ -243,6 +248,7 @@ impl Ensemble {
             }
             real_time::sleep(POLL_INTERVAL).await;
         }
+
         let logs: Vec<_> = self.members.iter().map(Member::log).collect();
         panic!("no leader after {READY_TIMEOUT:?}:\n{}", logs.join("\n----\n"));
     }
@@ -256,7 +262,8 @@ impl Ensemble {
             // The port for TLS opens last.
             std::net::TcpStream::connect(self.address(index)).ok()?;
         }
-        leaders.pop().filter(|_| leaders.is_empty())
+
+        if let [leader] = leaders[..] { Some(leader) } else { None }
     }
 
     fn unharmed(&self) -> Vec<usize> {
@@ -275,7 +282,8 @@ impl Ensemble {
     /// Kills a member (`SIGKILL`). Its data stays.
     pub fn kill(&self, index: usize) {
         let mut condition = self.members[index].condition();
-        (condition.running, condition.frozen) = (None, false);
+        condition.running = None;
+        condition.frozen = false;
     }
 
     /// Kills a member if it runs, and starts it with its data. Waits until it serves, if there is a majority.
@@ -341,17 +349,17 @@ impl Ensemble {
 
     /// Holds the connections to each isolated member, and those that its process opens to the others.
     fn apply_partition(&self) {
-        let isolated = self
+        let isolated_processes: Vec<_> = self
             .members
             .iter()
             .map(Member::condition)
-            .filter(|condition| condition.isolated);
-        let processes: Vec<_> = isolated
+            .filter(|condition| condition.isolated)
             .filter_map(|condition| Some(condition.running.as_ref()?.child.id()))
             .collect();
+
         for member in &self.members {
             for relay in &member.relays {
-                relay.partition(member.condition().isolated, &processes);
+                relay.partition(member.condition().isolated, &isolated_processes);
             }
         }
     }

@@ -63,6 +63,7 @@ fn by_object(history: &History) -> BTreeMap<&str, Vec<ActiveHold<'_>>> {
                 .push(ActiveHold { entry, from, until });
         }
     }
+
     for holds in objects.values_mut() {
         holds.sort_by_key(|hold| hold.from);
     }
@@ -76,19 +77,23 @@ impl History {
         let mut faults = Vec::new();
         for holds in by_object(self).into_values() {
             // For each sharing mode it is enough to compare with the hold that ends last.
-            let mut longest: [Option<ActiveHold<'_>>; 2] = [None, None];
+            let mut last_exclusive: Option<ActiveHold<'_>> = None;
+            let mut last_shared: Option<ActiveHold<'_>> = None;
             for hold in holds {
-                let own = usize::from(hold.entry.sharing == Sharing::Shared);
                 let excluded = match hold.entry.sharing {
-                    Sharing::Exclusive => &longest[..],
-                    Sharing::Shared => &longest[..1],
+                    Sharing::Exclusive => [last_exclusive, last_shared],
+                    Sharing::Shared => [last_exclusive, None],
                 };
-                let clash = excluded.iter().flatten().find(|other| other.until > hold.from);
-                if let Some(other) = clash {
+                if let Some(other) = excluded.iter().flatten().find(|other| other.until > hold.from) {
                     faults.push(Fault::Overlap(pair(other.entry, hold.entry)));
                 }
-                if longest[own].is_none_or(|other| other.until < hold.until) {
-                    longest[own] = Some(hold);
+
+                let last = match hold.entry.sharing {
+                    Sharing::Exclusive => &mut last_exclusive,
+                    Sharing::Shared => &mut last_shared,
+                };
+                if last.is_none_or(|other| other.until < hold.until) {
+                    *last = Some(hold);
                 }
             }
         }
@@ -102,12 +107,14 @@ impl History {
         let holds = objects.remove(object).unwrap_or_default();
         let mut ends: Vec<u64> = holds.iter().map(|hold| hold.until).collect();
         ends.sort_unstable();
+
         let mut faults = Vec::new();
         let mut ended = 0;
         for (begun, hold) in holds.iter().enumerate() {
             while ends[ended] <= hold.from {
                 ended += 1;
             }
+
             let together = begun + 1 - ended;
             if together > permits {
                 faults.push(Fault::TooMany {
@@ -151,10 +158,12 @@ impl History {
                 let Some(token) = token_of(hold.entry) else {
                     continue;
                 };
+
                 let shared_ended_by = match hold.entry.sharing {
                     Sharing::Exclusive => hold.from,
                     Sharing::Shared => hold.entry.called.min(hold.from),
                 };
+
                 let before = [exclusive.ended_by(hold.from), shared.ended_by(shared_ended_by)];
                 let highest = before.into_iter().flatten().max_by_key(|(token, _)| *token);
                 if let Some((_, earlier)) = highest.filter(|(highest, _)| *highest >= token) {
@@ -198,6 +207,7 @@ impl History {
             "a history of {} attempts and no grant proves nothing",
             self.entries().len()
         );
+
         let faults = self.faults();
         let first: Vec<String> = faults.iter().take(10).map(|fault| format!("\n  {fault}")).collect();
         assert!(
@@ -216,28 +226,44 @@ fn token_of(entry: &Entry) -> Option<u64> {
 
 /// For each end of a hold, the highest token among all that ended by then.
 struct HighestToken<'a> {
-    steps: Vec<(u64, u64, &'a Entry)>,
+    steps: Vec<Step<'a>>,
+}
+
+/// The highest token among the holds that had ended by `until`, and the entry that has it.
+#[derive(Clone, Copy)]
+struct Step<'a> {
+    until: u64,
+    token: u64,
+    entry: &'a Entry,
 }
 
 impl<'a> HighestToken<'a> {
     fn of(holds: &[ActiveHold<'a>], sharing: Sharing) -> Self {
-        let mut steps: Vec<(u64, u64, &Entry)> = holds
-            .iter()
-            .filter(|hold| hold.entry.sharing == sharing)
-            .filter_map(|hold| Some((hold.until, token_of(hold.entry)?, hold.entry)))
-            .collect();
-        steps.sort_by_key(|(until, ..)| *until);
-        for index in 1..steps.len() {
-            if steps[index - 1].1 > steps[index].1 {
-                steps[index] = (steps[index].0, steps[index - 1].1, steps[index - 1].2);
+        let mut steps = Vec::new();
+        for &ActiveHold { entry, until, .. } in holds {
+            if entry.sharing == sharing
+                && let Some(token) = token_of(entry)
+            {
+                steps.push(Step { until, token, entry });
             }
         }
+        steps.sort_by_key(|step| step.until);
+
+        for index in 1..steps.len() {
+            let previous = steps[index - 1];
+            let step = &mut steps[index];
+            if previous.token > step.token {
+                step.token = previous.token;
+                step.entry = previous.entry;
+            }
+        }
+
         Self { steps }
     }
 
     fn ended_by(&self, moment: u64) -> Option<(u64, &'a Entry)> {
-        let count = self.steps.partition_point(|(until, ..)| *until <= moment);
-        let (_, token, entry) = self.steps.get(count.checked_sub(1)?)?;
-        Some((*token, entry))
+        let count = self.steps.partition_point(|step| step.until <= moment);
+        let step = self.steps.get(count.checked_sub(1)?)?;
+        Some((step.token, step.entry))
     }
 }

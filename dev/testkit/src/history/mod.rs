@@ -103,6 +103,7 @@ impl Entry {
 impl fmt::Display for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}#{} on {}", self.process, self.number, self.object)?;
+
         match &self.ending {
             Some(Ending::Granted(grant)) => {
                 write!(f, " as {}", grant.owner)?;

@@ -29,6 +29,7 @@ impl History {
             let file = file.as_ref();
             let text = fs::read_to_string(file)?;
             let whole = text.rfind('\n').map_or("", |end| &text[..end]);
+
             for (index, json) in whole.lines().enumerate() {
                 let broken = |why: &dyn std::fmt::Display| {
                     io::Error::new(
@@ -40,6 +41,7 @@ impl History {
                 apply(&mut attempts, line).map_err(|why| broken(&why))?;
             }
         }
+
         Ok(Self::from_entries(attempts.into_values()))
     }
 
@@ -93,6 +95,7 @@ fn apply(attempts: &mut BTreeMap<(String, u64), Entry>, line: Line) -> Result<()
             Some(_) => Err("this attempt has begun before"),
         };
     }
+
     let entry = attempts.get_mut(&key).ok_or("this attempt has not begun")?;
     let ending = match line.event {
         Event::Granted { owner, token, deadline } => Ending::Granted(Grant {
@@ -121,6 +124,7 @@ fn apply(attempts: &mut BTreeMap<(String, u64), Entry>, line: Line) -> Result<()
             return Ok(());
         }
     };
+
     match entry.ending.replace(ending) {
         None => Ok(()),
         Some(_) => Err("this attempt has ended before"),

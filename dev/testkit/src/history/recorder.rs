@@ -28,6 +28,7 @@ impl Sink {
         };
         let mut text = serde_json::to_vec(&line).expect("an event has a JSON form");
         text.push(b'\n');
+
         let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
         file.write_all(&text).expect("the history can be written");
     }
@@ -105,15 +106,12 @@ impl Attempt {
     pub fn granted(mut self, owner: impl Into<String>, token: Option<u64>, deadline: Option<u64>) -> RecordedHold {
         let at = boot_time_ns();
         let sink = self.sink.take().expect("an attempt ends once");
-        sink.write(
-            self.number,
-            at,
-            Event::Granted {
-                owner: owner.into(),
-                token,
-                deadline,
-            },
-        );
+        let event = Event::Granted {
+            owner: owner.into(),
+            token,
+            deadline,
+        };
+        sink.write(self.number, at, event);
         RecordedHold {
             sink,
             number: self.number,

@@ -126,12 +126,14 @@ pub(super) fn record_panics() {
         let location = panic.location().map(ToString::to_string).unwrap_or_default();
         // The thread may be ending.
         let _ = PANIC_LOCATION.try_with(|last| last.replace(location));
+
         if !is_timeout(&message_of(panic.payload())) {
             match own_state() {
                 Some(state) => state.has_danger.store(true, Ordering::SeqCst),
                 None => drop(STRAY_DANGERS.fetch_add(1, Ordering::SeqCst)),
             }
         }
+
         add_note(format!(
             "thread '{}' {panic}",
             thread::current().name().unwrap_or("<unnamed>")

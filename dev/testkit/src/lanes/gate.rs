@@ -53,11 +53,16 @@ impl Gate {
         let mut state = self.state();
         let number = state.arrivals;
         state.arrivals += 1;
+
         let must_wait = |state: &mut State| {
             let running = &state.running;
             state.admissions < number || running.len() >= width || running.iter().any(|other| *other != (lane, width))
         };
-        let mut state = (self.changed.wait_while(state, must_wait)).unwrap_or_else(PoisonError::into_inner);
+        let mut state = self
+            .changed
+            .wait_while(state, must_wait)
+            .unwrap_or_else(PoisonError::into_inner);
+
         state.admissions += 1;
         state.running.push((lane, width));
         self.changed.notify_all();
@@ -81,6 +86,7 @@ mod tests {
     #[test]
     fn a_test_runs_only_beside_its_like() {
         let gate = Gate::new();
+
         thread::scope(|scope| {
             for (lane, width) in [(Lane::Wire, 3), (Lane::Wire, 1), (Lane::Timed, 3)].repeat(4) {
                 let gate = &gate;
@@ -89,11 +95,13 @@ mod tests {
                         let _admission = gate.enter(lane, width);
                         thread::yield_now();
                         let running = gate.state().running.clone();
-                        assert!(running.len() <= width && running.iter().all(|one| *one == (lane, width)));
+                        assert!(running.len() <= width);
+                        assert!(running.iter().all(|test| *test == (lane, width)));
                     }
                 });
             }
         });
+
         let _two_at_once = (gate.enter(Lane::Wire, 2), gate.enter(Lane::Wire, 2));
     }
 }

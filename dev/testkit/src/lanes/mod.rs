@@ -147,7 +147,8 @@ impl Runtime {
     pub fn build(self) -> tokio::runtime::Runtime {
         let runtime = match self {
             Self::MultiThread => Builder::new_multi_thread().worker_threads(2).enable_all().build(),
-            _ => (Builder::new_current_thread().enable_all())
+            _ => Builder::new_current_thread()
+                .enable_all()
                 .start_paused(self == Self::Paused)
                 .build(),
         };

@@ -67,12 +67,10 @@ impl TestNotes {
     /// The test's own notes, and those that threads of unknown tests have made meanwhile.
     pub(super) fn text(&self) -> String {
         let notes = notes();
-        let may_be_own = |note: &&Note| note.test.as_ref().is_none_or(|test| *test == self.test);
-        String::from_iter(
-            notes[self.first..]
-                .iter()
-                .filter(may_be_own)
-                .flat_map(|note| ["\n", &note.text]),
-        )
+        notes[self.first..]
+            .iter()
+            .filter(|note| note.test.as_ref().is_none_or(|test| *test == self.test))
+            .flat_map(|note| ["\n", &note.text])
+            .collect()
     }
 }

@@ -28,9 +28,11 @@ pub fn main() -> ExitCode {
     if env::args().nth(1).as_deref() == Some(WORKER_FLAG) {
         let path = env::args().nth(2).unwrap_or_default();
         let found = inventory::iter::<Worker>().find(|worker| below_root(worker.path) == path);
-        (found.unwrap_or_else(|| panic!("there is no worker {path}")).body)();
+        let worker = found.unwrap_or_else(|| panic!("there is no worker {path}"));
+        (worker.body)();
         return ExitCode::SUCCESS;
     }
+
     run_tests().unwrap_or_else(|advice| {
         eprintln!("{advice}");
         ExitCode::from(2)
@@ -61,10 +63,12 @@ fn run_tests() -> Result<ExitCode, String> {
             *left_out.entry(lane).or_default() += 1;
             continue;
         }
+
         widest = widest.max(lane.width());
         let run = Arc::clone(&run);
         trials.push(Trial::ignorable_test(name.clone(), move || run.test(&name, &row)).with_kind(lane.to_string()));
     }
+
     selection.check(trials.len(), left_out.keys().next())?;
     if !left_out.is_empty() && !selection.arguments.list {
         let counts: Vec<_> = left_out
@@ -73,6 +77,7 @@ fn run_tests() -> Result<ExitCode, String> {
             .collect();
         println!("\nleft to other runs: {} (see ./test --help)", counts.join(", "));
     }
+
     selection.arguments.test_threads.get_or_insert(widest);
     let conclusion = libtest_mimic::run(&selection.arguments, trials);
     run.print_times();
@@ -100,6 +105,7 @@ impl Run {
             println!("inconclusive: {name} failed during a stall of {stall:.1?}, and runs once more alone");
             (outcome, _) = self.attempt(name, row, 1);
         }
+
         match outcome {
             Outcome::Passed => Ok(Completion::Completed),
             Outcome::Skipped(reason) => Ok(Completion::ignored_with(format!("skipped: {reason}"))),
@@ -122,6 +128,7 @@ impl Run {
         let mut times = self.times.lock().unwrap_or_else(PoisonError::into_inner);
         times.sort_by(|one, other| other.cmp(one));
         times.truncate(count.unwrap_or(20));
+
         if !times.is_empty() {
             println!("slowest tests:");
         }

@@ -22,15 +22,21 @@ pub(super) fn table() -> Vec<(String, Row)> {
         let mut rows = Vec::new();
         (case.add_rows)(&mut rows);
         assert!(!rows.is_empty(), "{path} is in no lane");
-        table.extend(rows.into_iter().map(|row| match row.label.as_str() {
-            "" => (path.to_owned(), row),
-            label => (format!("{path}::{label}"), row),
-        }));
+
+        for row in rows {
+            let name = match row.label.as_str() {
+                "" => path.to_owned(),
+                label => format!("{path}::{label}"),
+            };
+            table.push((name, row));
+        }
     }
+
     table.sort_by(|one, other| one.0.cmp(&other.0));
     if let Some(pair) = table.windows(2).find(|pair| pair[0].0 == pair[1].0) {
         panic!("{} is in the table twice", pair[0].0);
     }
+
     table.sort_by_key(|(_, row)| row.lane);
     table
 }
@@ -50,13 +56,16 @@ impl Selection {
         let mut options = Vec::<String>::new();
         let mut filters = Vec::new();
         for word in env::args() {
-            let is_expected = (options.last()).is_none_or(|last| OPTIONS_WITH_VALUES.contains(&last.as_str()));
+            let is_expected = options
+                .last()
+                .is_none_or(|last| OPTIONS_WITH_VALUES.contains(&last.as_str()));
             if is_expected || word.starts_with('-') {
                 options.push(word);
             } else {
                 filters.push(word);
             }
         }
+
         Ok(Self {
             arguments: Arguments::from_iter(options),
             filters,
@@ -83,6 +92,7 @@ impl Selection {
         if is_nextest && self.lanes != [Lane::Model] {
             return Err("nextest can run only the lane model, because the others share servers: use ./test".to_owned());
         }
+
         if chosen > 0 || self.arguments.list || !self.arguments.exact {
             return Ok(());
         }

@@ -25,6 +25,7 @@ impl Stalls {
             last: Instant::now(),
             stalls: Vec::new(),
         })));
+
         let witness = Arc::clone(&stalls);
         thread::spawn(move || {
             loop {
@@ -43,6 +44,7 @@ impl Stalls {
         if gap >= SHORTEST_STALL {
             ticks.stalls.push((now, gap));
         }
+
         let since = ticks.stalls.iter().filter(|(end, _)| *end > began);
         since.map(|(_, length)| *length).max()
     }

@@ -51,6 +51,7 @@ impl Gateway {
         let address = free_address();
         let listener = std::net::TcpListener::bind(address).expect("the proxy's port is free");
         listener.set_nonblocking(true).expect("a socket option");
+
         let router = Arc::new(Router {
             servers,
             quirk,
@@ -105,6 +106,7 @@ impl Router {
             "SCRIPT" | "INFO" | "CONFIG" | "PUBSUB" | "WAIT" | "ACL" => None,
             _ => words.get(1),
         };
+
         let server = key.map_or(0, |key| self.server_of(&String::from_utf8_lossy(key)));
         if self.quirk == Some(Quirk::Dragonfly) {
             self.imitate_dragonfly(&command, words);
@@ -118,6 +120,7 @@ impl Router {
         let tag = tag.filter(|_| self.quirk != Some(Quirk::IgnoresHashTags));
         let mut hasher = DefaultHasher::new();
         tag.map_or(key, |(tag, _)| tag).hash(&mut hasher);
+
         if self.quirk == Some(Quirk::SmallShard) {
             return usize::from(SMALL_SHARD.contains(&(hasher.finish() % 16_384)));
         }
@@ -127,12 +130,21 @@ impl Router {
     fn imitate_dragonfly(&self, command: &str, words: &mut Vec<Vec<u8>>) {
         let mut hashes = self.hashes.lock().expect("no panic under this lock");
         let source = match command {
-            "TIME" => return *words = vec!["EVAL".into(), format!("return {INTEGER_TIME}").into(), "0".into()],
-            "EVALSHA" if words.len() > 1 => return words[1] = hashes.get(&words[1]).unwrap_or(&words[1]).clone(),
+            "TIME" => {
+                *words = vec!["EVAL".into(), format!("return {INTEGER_TIME}").into(), "0".into()];
+                return;
+            }
+            "EVALSHA" if words.len() > 1 => {
+                if let Some(rewritten_hash) = hashes.get(&words[1]) {
+                    words[1] = rewritten_hash.clone();
+                }
+                return;
+            }
             "EVAL" if words.len() > 1 => &mut words[1],
             "SCRIPT" if words.len() == 3 => &mut words[2],
             _ => return,
         };
+
         let original = String::from_utf8_lossy(source).into_owned();
         let mut rewritten = original
             .replace("= pcall('TIME')", &format!("= {INTEGER_TIME}"))
@@ -142,8 +154,10 @@ impl Router {
                 rewritten = rewritten.replace(&format!("= {call}\n"), &format!("= ({DECLARED_ONLY})({call})\n"));
             }
         }
-        let [from, to] = [&original, &rewritten].map(|source| Script::new(source).get_hash().into());
-        hashes.insert(from, to);
+
+        let original_hash = Script::new(&original).get_hash().into();
+        let rewritten_hash = Script::new(&rewritten).get_hash().into();
+        hashes.insert(original_hash, rewritten_hash);
         *source = rewritten.into();
     }
 }
@@ -153,6 +167,7 @@ async fn serve(client: TcpStream, router: Arc<Router>) -> Option<()> {
     let (from_client, mut to_client) = split(client)?;
     let (output, mut outgoing) = unbounded_channel::<Vec<u8>>();
     let (routes, pending) = unbounded_channel();
+
     let mut tasks = JoinSet::new();
     let mut to_servers = Vec::new();
     let mut replies = Vec::new();
@@ -163,6 +178,7 @@ async fn serve(client: TcpStream, router: Arc<Router>) -> Option<()> {
         to_servers.push(to_server);
         replies.push(receiver);
     }
+
     tasks.spawn(forward(from_client, to_servers, router, routes));
     tasks.spawn(reply_in_order(pending, replies, output));
     tasks.spawn(async move {
@@ -170,6 +186,7 @@ async fn serve(client: TcpStream, router: Arc<Router>) -> Option<()> {
             to_client.write_all(&outgoing.recv().await?).await.ok()?;
         }
     });
+
     tasks.join_next().await?.expect("no panic in the proxy")
 }
 
@@ -183,6 +200,7 @@ async fn forward(
         let mut words = resp::arguments(&client.next().await?);
         let route = router.route(&mut words);
         routes.send(route).ok()?;
+
         let request = redis::Cmd::new().arg(words).get_packed_command();
         let chosen = match route {
             Route::All => &mut servers[..],
@@ -203,7 +221,8 @@ async fn receive(
     loop {
         let value = server.next().await?;
         let is_message = value[0] == b'>' && resp::text(resp::elements(&value)[0]) == b"message";
-        if is_message { &output } else { &replies }.send(value).ok()?;
+        let destination = if is_message { &output } else { &replies };
+        destination.send(value).ok()?;
     }
 }
 
@@ -260,7 +279,9 @@ impl Values {
             if let Some(length) = resp::value_length(&self.buffer).ok()? {
                 return Some(self.buffer.drain(..length).collect());
             }
-            (self.stream.read_buf(&mut self.buffer).await.ok()? > 0).then_some(())?;
+            if self.stream.read_buf(&mut self.buffer).await.ok()? == 0 {
+                return None;
+            }
         }
     }
 }

@@ -54,6 +54,7 @@ impl ManagedRedis {
             let upstreams = servers.iter().map(RedisServer::address).collect();
             format!("redis://{}", gateway.insert(Gateway::start(upstreams, quirk)).address)
         };
+
         let url = match restriction {
             Restriction::ChecksSlots => cluster.insert(RedisCluster::start(1, false).await).master(0).url(),
             Restriction::RoutesByFirstKey => behind_gateway(2, None),
@@ -73,6 +74,7 @@ impl ManagedRedis {
                 format!("redis://app:secret@{}", servers[0].address())
             }
         };
+
         Self {
             url,
             servers,
@@ -125,10 +127,12 @@ pub async fn twemproxy(server: &RedisServer) -> Option<(Process, String)> {
         server.address()
     );
     fs::write(&file, pool).expect("a file in the server's folder");
+
     let file = file.to_string_lossy();
     let statistics = free_address().port().to_string();
     let arguments = ["-c", &file, "-a", "127.0.0.1", "-s", &statistics, "-o", "/dev/null"];
     let process = Process::start(program, arguments).expect("twemproxy starts");
+
     wait_until("twemproxy", Duration::from_secs(30), async || {
         TcpStream::connect(address).is_ok()
     })

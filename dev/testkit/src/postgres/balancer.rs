@@ -36,6 +36,7 @@ impl Pgpool {
         let program = find_program("pgpool").expect("Pgpool-II; run .ci/stores to install it");
         let address = free_address();
         let folder = server_folder();
+
         let port = address.port();
         let path = folder.path().display();
         // Later versions have renamed `socket_dir` and `logdir`. Each version ignores the names that it does not know.
@@ -51,6 +52,7 @@ impl Pgpool {
                 "backend_hostname{index} = '127.0.0.1'\nbackend_port{index} = {port}\nbackend_weight{index} = 1\n"
             );
         }
+
         let mut command = Command::new(&program);
         for (option, name, text) in [("-f", "pgpool.conf", &*settings), ("-F", "pcp.conf", "")] {
             fs::write(folder.path().join(name), text).expect("the folder is writable");
@@ -59,12 +61,14 @@ impl Pgpool {
         let log = File::create(folder.path().join("log")).expect("the folder is writable");
         command.arg("-n").stdin(Stdio::null()).stdout(Stdio::null());
         let child = command.stderr(log).spawn().expect("Pgpool-II runs");
+
         let balancer = Self {
             address,
             watchdog: Some(Watchdog::with_signal(&child, Some(folder.path()), Self::STOP).expect("a shell")),
             child,
             folder,
         };
+
         wait_until("Pgpool-II", READY_TIMEOUT, async || {
             assert!(!signal::has_ended(&balancer.child), "{}", balancer.log());
             SqlClient::connect(balancer.folder.path().join(format!(".s.PGSQL.{port}"))).await

@@ -72,6 +72,7 @@ impl PostgresBuilder {
             fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("our own file");
             programs::give_away(&path);
         };
+
         let mut settings = DEFAULT_SETTINGS.to_owned();
         if let Some((identity, authority)) = &self.tls {
             let read = |file| fs::read_to_string(file).expect("the identity's files exist");
@@ -84,6 +85,7 @@ impl PostgresBuilder {
             settings += &format!("{name} = '{}'\n", value.replace('\'', "''"));
         }
         write("postgresql.conf", settings);
+
         let trusting = "local all all trust\nhost all all 127.0.0.1/32 trust";
         let rules = self.access_rules.as_deref().unwrap_or(trusting);
         let own = "local all postgres trust\nhost replication postgres 127.0.0.1/32 trust";

@@ -28,7 +28,9 @@ impl SqlError {
     fn of(error: &tokio_postgres::Error) -> Self {
         Self {
             code: error.code().map(|code| code.code().to_owned()).unwrap_or_default(),
-            message: (error.as_db_error()).map_or_else(|| error.to_string(), |error| error.message().to_owned()),
+            message: error
+                .as_db_error()
+                .map_or_else(|| error.to_string(), |error| error.message().to_owned()),
         }
     }
 }
@@ -52,14 +54,18 @@ impl SqlClient {
     /// If a statement or the connection fails.
     pub async fn try_sql(&self, statements: &str) -> Result<Vec<String>, SqlError> {
         let messages = self.client.simple_query(statements).await;
-        let text_of = |message| match message {
-            SimpleQueryMessage::Row(row) => {
-                Some(Vec::from_iter((0..row.len()).map(|column| row.get(column).unwrap_or_default())).join("|"))
-            }
-            _ => None,
-        };
         let messages = messages.map_err(|error| SqlError::of(&error))?;
-        Ok(messages.into_iter().filter_map(text_of).collect())
+
+        let mut rows = Vec::new();
+        for message in messages {
+            if let SimpleQueryMessage::Row(row) = message {
+                let columns: Vec<_> = (0..row.len())
+                    .map(|column| row.get(column).unwrap_or_default())
+                    .collect();
+                rows.push(columns.join("|"));
+            }
+        }
+        Ok(rows)
     }
 
     /// Like [`try_sql`](Self::try_sql), but panics on an error.

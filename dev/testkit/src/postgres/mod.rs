@@ -95,6 +95,7 @@ impl PostgresServer {
         if builder.own_clock {
             wall_clock::prepare(folder.path()).expect("a clock");
         }
+
         let server = Self {
             builder,
             address: free_address(),
@@ -137,7 +138,7 @@ impl PostgresServer {
     /// Like [`url`](Self::url), with these servers or relays.
     #[must_use]
     pub fn url_of(addresses: &[SocketAddr]) -> String {
-        let hosts = Vec::from_iter(addresses.iter().map(SocketAddr::to_string));
+        let hosts: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
         format!("postgres://postgres@{}/postgres", hosts.join(","))
     }
 
@@ -213,11 +214,13 @@ impl PostgresServer {
     /// Crashes the server if it runs, starts it with its data, and waits until it has recovered.
     pub async fn restart(&self) {
         self.kill();
+
         let log = File::options()
             .create(true)
             .append(true)
             .open(self.folder().join("log"));
         let log = log.expect("the folder is writable");
+
         let mut command = programs::program("postgres");
         command.arg("-D").arg(self.folder().join("data"));
         command.arg("-k").arg(self.folder());
@@ -226,10 +229,15 @@ impl PostgresServer {
             wall_clock::wind(&mut command, self.folder());
         }
         network::give_own_group(&mut command);
+
         let child = command.stdout(log.try_clone().expect("a file")).stderr(log).spawn();
         *self.running() = Some(Postmaster::watched(child.expect("postgres runs"), self.folder()));
+
         wait_until("PostgreSQL", READY_TIMEOUT, async || {
-            let has_ended = (self.running().as_ref()).is_none_or(|running| signal::has_ended(&running.child));
+            let has_ended = self
+                .running()
+                .as_ref()
+                .is_none_or(|running| signal::has_ended(&running.child));
             assert!(!has_ended, "the server exited:\n{}", self.log());
             self.try_client().await.map(drop)
         })
@@ -249,7 +257,9 @@ impl PostgresServer {
             let Some(pid) = self.sql(query).await.pop() else {
                 return false;
             };
-            (self.running().as_mut().expect("the server runs")).freeze_child(pid.parse().expect("a pid"));
+            let pid = pid.parse().expect("a pid");
+            self.running().as_mut().expect("the server runs").freeze_child(pid);
+
             let is_idle = !self.sql(query).await.is_empty();
             if !is_idle {
                 self.thaw();
@@ -281,6 +291,7 @@ impl PostgresServer {
             programs::run(programs::program("pg_basebackup").args(options).arg(data));
         };
         let standby = Self::launch(self.builder.clone(), Some(upstream), copy).await;
+
         let state = if replication == Replication::Synchronous {
             self.set("synchronous_standby_names", &name).await;
             // Commits wait only once the checkpointer has read the setting.
@@ -289,6 +300,7 @@ impl PostgresServer {
         } else {
             "streaming|async"
         };
+
         let query = format!("SELECT state, sync_state FROM pg_stat_replication WHERE application_name = '{name}'");
         self.wait_for_rows(&query, &[state]).await;
         standby

@@ -32,6 +32,7 @@ impl PgBouncer {
         let program = find_program("pgbouncer").expect("PgBouncer; run .ci/stores to install it");
         let address = free_address();
         let folder = server_folder();
+
         // A backend that keeps the plans of hundreds of tests' schemas gets slow, so they are replaced often.
         let settings = format!(
             "[databases]\npostgres = host=127.0.0.1 port={}\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {}\n\
@@ -45,17 +46,20 @@ impl PgBouncer {
         for (name, text) in [("pgbouncer.ini", &*settings), ("users", "\"postgres\" \"\"\n")] {
             fs::write(folder.path().join(name), text).expect("the folder is writable");
         }
+
         let log = File::create(folder.path().join("log")).expect("the folder is writable");
         let mut command = Command::new(&program);
         command.args(OTHER_USER.iter().flat_map(|user| ["-u", &user.name]));
         command.arg("pgbouncer.ini").current_dir(folder.path());
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn();
         let running = Running::watched(child.expect("PgBouncer runs"), folder.path()).expect("a shell");
+
         let pooler = Self {
             address,
             running,
             folder,
         };
+
         wait_until("PgBouncer", READY_TIMEOUT, async || {
             assert!(!signal::has_ended(&pooler.running.child), "{}", pooler.log());
             TcpStream::connect(address).is_ok()

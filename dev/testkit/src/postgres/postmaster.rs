@@ -34,14 +34,14 @@ impl Postmaster {
 
     pub(super) fn freeze(&mut self) {
         signal::freeze(&self.child);
+
         for process in fs::read_dir("/proc").expect("Linux lists its processes").flatten() {
             let stat = fs::read_to_string(process.path().join("stat")).unwrap_or_default();
             // The parent follows the name and the state.
             let parent = stat.rsplit_once(") ").and_then(|(_, rest)| rest.split(' ').nth(1));
-            if let (Ok(pid), true) = (
-                process.file_name().to_string_lossy().parse(),
-                parent == Some(&self.child.id().to_string()),
-            ) {
+            if parent == Some(&self.child.id().to_string())
+                && let Ok(pid) = process.file_name().to_string_lossy().parse()
+            {
                 self.freeze_child(pid);
             }
         }
@@ -55,7 +55,9 @@ impl Postmaster {
     }
 
     pub(super) fn thaw(&mut self) {
-        self.frozen.drain(..).for_each(|pid| _ = kill(pid, Signal::SIGCONT));
+        for pid in self.frozen.drain(..) {
+            let _ = kill(pid, Signal::SIGCONT);
+        }
         signal::thaw(&self.child);
     }
 }
@@ -64,9 +66,12 @@ impl Drop for Postmaster {
     fn drop(&mut self) {
         if let Some(pid) = signal::own_pid(&self.child) {
             let _ = kill(pid, Self::CRASH);
-            self.frozen.drain(..).for_each(|pid| _ = kill(pid, Signal::SIGKILL));
+            for frozen in self.frozen.drain(..) {
+                let _ = kill(frozen, Signal::SIGKILL);
+            }
             let _ = kill(pid, Signal::SIGCONT);
         }
+
         self.watchdog = None;
         let _ = self.child.wait();
     }

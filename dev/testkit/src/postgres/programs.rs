@@ -24,9 +24,11 @@ pub(super) static PROGRAMS: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
     if let Some(folder) = env::var_os("LOCKKEEPER_POSTGRES") {
         return Some(folder.into());
     }
+
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let mut debian: Vec<_> = versions.map(|version| version.path().join("bin")).collect();
     debian.sort_by(|one, other| other.cmp(one));
+
     let mut folders = search_path().into_iter().chain(debian);
     // `PATH` may have links to only some of the programs.
     let found = folders.find_map(|folder| Some(folder.join("initdb").canonicalize().ok()?.parent()?.to_owned()));

@@ -85,6 +85,7 @@ async fn serve(mut client: TcpStream, server: SocketAddr, traffic: &Traffic) -> 
     let mut server = TcpStream::connect(server).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
+
     let (from_client, mut to_client) = client.split();
     let (mut from_server, to_server) = server.split();
     tokio::select! {
@@ -105,6 +106,7 @@ async fn forward_requests(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, traffic
         let length = from.read_u32().await?;
         unsent.extend(length.to_be_bytes());
         (&mut from).take(u64::from(length) - 4).read_to_end(&mut unsent).await?;
+
         match &kind {
             // Parse, Bind, Describe and Execute belong to the Sync that follows them.
             b"P" | b"B" | b"D" | b"E" => continue,
@@ -115,6 +117,7 @@ async fn forward_requests(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, traffic
             }
             _ => {}
         }
+
         to.write_all(&unsent).await?;
         unsent.clear();
     }

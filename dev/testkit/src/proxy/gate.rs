@@ -83,6 +83,7 @@ pub(super) async fn run(
             return;
         }
     };
+
     let mut socket_state = Listener::Open(listener);
     loop {
         tokio::select! {
@@ -114,8 +115,10 @@ mod tests {
         let listener = Listener::shut(0).unwrap().listen(BACKLOG).unwrap();
         let address = listener.local_addr().unwrap();
         let _inherited = listener.as_fd().try_clone_to_owned().unwrap();
+
         let (_shut, result) = Listener::Open(listener).turn(false);
         result.unwrap();
+
         let error = TcpStream::connect(address).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
     }

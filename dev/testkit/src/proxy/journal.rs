@@ -60,6 +60,7 @@ impl Journal {
             .next()
             .map(|name| String::from_utf8_lossy(&name).to_ascii_uppercase())
             .unwrap_or_default();
+
         self.requests += 1;
         *self.by_command.entry(command.clone()).or_default() += 1;
         let request = Arc::new(Request {
@@ -69,6 +70,7 @@ impl Journal {
             arguments: words.collect(),
             at: Instant::now(),
         });
+
         if self.recent.len() == REMEMBERED {
             self.recent.pop_front();
         }

@@ -76,6 +76,7 @@ impl Ledger {
             self.channels.retain(|(of, _)| of != family);
             return (before - self.channels.len()).max(1);
         }
+
         for channel in &request.arguments {
             let entry = (family.to_owned(), channel.clone());
             if adds {
@@ -92,6 +93,7 @@ impl Ledger {
         let kind = value.first().copied().unwrap_or_default();
         // These types exist only in RESP3. In RESP2, messages have the same form as replies.
         self.newer_protocol |= matches!(kind, b'>' | b'%' | b'~' | b'_' | b'#' | b',' | b'|');
+
         if kind == b'>' || (kind == b'*' && !self.newer_protocol) {
             let word = resp::elements(value)
                 .first()
@@ -108,10 +110,12 @@ impl Ledger {
                     origin_of(first)
                 };
             }
+
             if kind == b'>' || matches!(word.as_str(), "MESSAGE" | "PMESSAGE" | "SMESSAGE") && self.is_subscribed() {
                 return Origin::Message;
             }
         }
+
         self.close_first()
     }
 
@@ -151,6 +155,7 @@ mod tests {
         let mut journal = Journal::default();
         let get = sent(&mut ledger, &mut journal, "GET a\r\n");
         let set = sent(&mut ledger, &mut journal, "SET a b\r\n");
+
         assert_eq!(ledger.origin(b"$1\r\nx\r\n"), Origin::Reply(get));
         assert_eq!(
             ledger.origin(b">3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\nm\r\n"),
@@ -166,6 +171,7 @@ mod tests {
             let mut journal = Journal::default();
             let subscribe = sent(&mut ledger, &mut journal, "SUBSCRIBE a b\r\n");
             let ping = sent(&mut ledger, &mut journal, "PING\r\n");
+
             let confirmation = format!("{kind}3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n");
             assert_eq!(
                 ledger.origin(confirmation.as_bytes()),
@@ -175,6 +181,7 @@ mod tests {
             assert_eq!(ledger.origin(message.as_bytes()), Origin::Message);
             assert_eq!(ledger.origin(confirmation.as_bytes()), Origin::Reply(subscribe));
             assert_eq!(ledger.origin(b"+PONG\r\n"), Origin::Reply(ping));
+
             let unsubscribe = sent(&mut ledger, &mut journal, "UNSUBSCRIBE\r\n");
             let confirmation = format!("{kind}3\r\n$11\r\nunsubscribe\r\n$1\r\na\r\n:1\r\n");
             for _ in 0..2 {

@@ -47,7 +47,7 @@ struct Piece {
 
 impl Piece {
     /// Sets no timer for a piece without a delay, because a timer would round up to the next millisecond.
-    async fn becomes_due(&self) {
+    async fn wait_until_due(&self) {
         if self.due > Instant::now() {
             sleep_until(self.due).await;
         }
@@ -83,6 +83,7 @@ pub(super) async fn serve(shared: Arc<Shared>, number: u64, mut client: TcpStrea
     });
     shared.links().insert(number, Arc::clone(&link));
     let registration = Registration(Arc::clone(&link));
+
     let connected = tokio::select! {
         biased;
         () = link.reset.notified() => None,
@@ -94,6 +95,7 @@ pub(super) async fn serve(shared: Arc<Shared>, number: u64, mut client: TcpStrea
         drop(client);
         return;
     };
+
     let _ = server.set_nodelay(true);
     let _ = client.set_nodelay(true);
     let end = tokio::select! {
@@ -101,11 +103,13 @@ pub(super) async fn serve(shared: Arc<Shared>, number: u64, mut client: TcpStrea
         () = link.reset.notified() => End::Reset(Vec::new()),
         end = link.run(&mut client, &mut server) => end,
     };
+
     if !matches!(end, End::Closed) {
         let _ = client.set_zero_linger();
     }
     drop(client);
     drop(registration);
+
     match end {
         End::Closed => {}
         End::Reset(rules) => note_fired(&rules),
@@ -146,6 +150,7 @@ impl Link {
         let (from_server, to_server) = server.split();
         let (request_in, request_out) = mpsc::unbounded_channel();
         let (reply_in, reply_out) = mpsc::unbounded_channel();
+
         let traffic = async {
             tokio::try_join!(
                 self.read_requests(from_client, request_in),
@@ -166,6 +171,7 @@ impl Link {
                 } else {
                     self.note(&bytes)
                 };
+
                 let due = self.due(Way::Requests, request.as_deref());
                 let _ = queue.send(Piece {
                     bytes,
@@ -184,6 +190,7 @@ impl Link {
         if words.is_empty() {
             return None;
         }
+
         let request = self.shared.journal().note(self.number, words);
         if subscribes(&request.command) {
             self.subscriber.store(true, Ordering::Relaxed);
@@ -201,11 +208,12 @@ impl Link {
         mut server: WriteHalf<'_>,
     ) -> Result<(), End> {
         while let Some(piece) = queue.recv().await {
-            piece.becomes_due().await;
+            piece.wait_until_due().await;
             let request = piece.request.as_ref();
             if !self.may_pass(Way::Requests, request.map(Arc::as_ref)).await {
                 continue;
             }
+
             let due = |wanted: fn(Fault) -> bool| {
                 let request = request.map(Arc::as_ref);
                 self.shared.book.due(Way::Requests, self.sight(), request, wanted)
@@ -213,6 +221,7 @@ impl Link {
             let repeats = due(|fault| matches!(fault, Fault::RepeatRequest));
             let cuts = due(|fault| matches!(fault, Fault::CutAfterRequest));
             let sends = if repeats.is_empty() { 1 } else { 2 };
+
             if let Some(request) = request {
                 let mut ledger = self.ledger.lock().unwrap_or_else(PoisonError::into_inner);
                 ledger.expect(request, false);
@@ -220,17 +229,20 @@ impl Link {
                     ledger.expect(request, true);
                 }
             }
+
             for _ in 0..sends {
                 if !self.write(&mut server, &piece, Way::Requests).await {
                     // The server disconnected. The reply side will end this connection.
                     return Ok(());
                 }
             }
+
             note_fired(&repeats);
             if !cuts.is_empty() {
                 return Err(End::Cut(cuts));
             }
         }
+
         self.stay_if_lost().await;
         let _ = server.shutdown().await;
         Ok(())
@@ -253,6 +265,7 @@ impl Link {
                     Origin::Copy => (None, true),
                     Origin::Message => (None, false),
                 };
+
                 let due = if duplicate {
                     Instant::now()
                 } else {
@@ -279,19 +292,23 @@ impl Link {
             if piece.duplicate {
                 continue;
             }
-            piece.becomes_due().await;
+
+            piece.wait_until_due().await;
             let request = piece.request.as_deref();
             if !self.may_pass(Way::Replies, request).await {
                 continue;
             }
+
             let swallow = |fault| matches!(fault, Fault::SwallowReplyThenReset);
             let swallows = self.shared.book.due(Way::Replies, self.sight(), request, swallow);
             if !swallows.is_empty() {
                 return Err(End::Reset(swallows));
             }
+
             // Discard replies to a disconnected client, so that the server can finish.
             gone = gone || !self.write(&mut client, &piece, Way::Replies).await;
         }
+
         self.stay_if_lost().await;
         Err(End::Closed)
     }
@@ -299,11 +316,8 @@ impl Link {
     /// When a value may be forwarded, given the active delays.
     fn due(&self, way: Way, request: Option<&Request>) -> Instant {
         let mut due = Instant::now();
-        for rule in self
-            .shared
-            .book
-            .due(way, self.sight(), request, |fault| matches!(fault, Fault::Delay { .. }))
-        {
+        let is_delay = |fault| matches!(fault, Fault::Delay { .. });
+        for rule in self.shared.book.due(way, self.sight(), request, is_delay) {
             if let Fault::Delay { by, jitter, .. } = rule.fault {
                 due += by + jitter.mul_f64(fastrand::f64());
             }
@@ -325,6 +339,7 @@ impl Link {
                 rule.ended().await;
             }
         }
+
         if !self.lost.load(Ordering::Relaxed) {
             let holes = book.due(way, self.sight(), request, |fault| matches!(fault, Fault::BlackHole));
             for rule in holes {
@@ -344,16 +359,14 @@ impl Link {
 
     /// Writes a value, slowly if a drip rule matches. Returns `false` if the peer disconnected.
     async fn write(&self, to: &mut WriteHalf<'_>, piece: &Piece, way: Way) -> bool {
-        let drips = self
-            .shared
-            .book
-            .due(way, self.sight(), piece.request.as_deref(), |fault| {
-                matches!(fault, Fault::Drip { .. })
-            });
+        let request = piece.request.as_deref();
+        let is_drip = |fault| matches!(fault, Fault::Drip { .. });
+        let drips = self.shared.book.due(way, self.sight(), request, is_drip);
         note_fired(&drips);
+
         if let Some(Fault::Drip { bytes, pause, .. }) = drips.first().map(|rule| rule.fault) {
-            for drop in piece.bytes.chunks(bytes) {
-                if to.write_all(drop).await.is_err() {
+            for chunk in piece.bytes.chunks(bytes) {
+                if to.write_all(chunk).await.is_err() {
                     return false;
                 }
                 sleep(pause).await;
@@ -368,6 +381,7 @@ impl Link {
         if buffer.is_empty() {
             return None;
         }
+
         let length = if self.opaque.load(Ordering::Relaxed) {
             Ok(Some(buffer.len()))
         } else {

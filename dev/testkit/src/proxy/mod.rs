@@ -101,6 +101,7 @@ impl Proxy {
         });
         let (orders, order_queue) = mpsc::unbounded_channel();
         let (report_address, address) = std_mpsc::channel();
+
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -110,6 +111,7 @@ impl Proxy {
             .name("testkit-proxy".to_owned())
             .spawn(move || runtime.block_on(gate::run(for_thread, order_queue, report_address)))
             .expect("a thread for the proxy");
+
         let address = address
             .recv()
             .expect("the proxy's thread runs")
@@ -183,6 +185,7 @@ impl Proxy {
                 chosen.push(*number);
             }
         }
+
         let start = Instant::now();
         while chosen.iter().any(|number| self.shared.links().contains_key(number)) {
             assert!(

@@ -41,11 +41,13 @@ impl RegisterServer {
             closing: AtomicBool::new(false),
             streams: Mutex::default(),
         });
+
         let for_thread = Arc::clone(&shared);
         let thread = thread::Builder::new()
             .name("testkit-register".to_owned())
             .spawn(move || take_connections(&listener, &for_thread))
             .expect("a thread for the register");
+
         Self {
             address,
             shared,
@@ -85,6 +87,7 @@ fn take_connections(listener: &TcpListener, shared: &Arc<Shared>) {
         if shared.closing.load(Ordering::SeqCst) {
             break;
         }
+
         let _ = stream.set_nodelay(true);
         let Ok(handle) = stream.try_clone() else {
             continue;
@@ -94,12 +97,14 @@ fn take_connections(listener: &TcpListener, shared: &Arc<Shared>) {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .push(handle);
+
         let shared = Arc::clone(shared);
         threads.push(thread::spawn(move || {
             // An error means that the client disconnected.
             let _ = serve(&stream, &shared.register);
         }));
     }
+
     for stream in shared.streams.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
         let _ = stream.shutdown(Shutdown::Both);
     }

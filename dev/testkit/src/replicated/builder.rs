@@ -133,13 +133,14 @@ impl GroupBuilder {
             let source = format!("{} {}", upstream.ip(), upstream.port());
             nodes.push(self.node().config("replicaof", &source).start());
         }
+
         let sentinels = (0..self.sentinels).map(|_| self.sentinel(&nodes[0])).collect();
         let group = ReplicatedGroup {
             nodes,
             sentinels,
             links,
         };
-        group.come_together().await;
+        group.wait_until_formed().await;
         group
     }
 
@@ -149,6 +150,7 @@ impl GroupBuilder {
             .clone()
             .config("repl-diskless-sync-delay", "0")
             .config("repl-backlog-size", "1mb");
+
         if let Some(password) = &self.password {
             builder = builder.password(password).config("masterauth", password);
         }
@@ -166,6 +168,7 @@ impl GroupBuilder {
         let quorum = self.sentinels / 2 + 1;
         let of_master = |setting: &str, value: &str| format!("{setting} {MASTER_NAME} {value}");
         let milliseconds = |span: Duration| span.as_millis().to_string();
+
         let mut builder = self.all.clone().argument("--sentinel").config(
             "sentinel",
             &format!("monitor {MASTER_NAME} {} {} {quorum}", address.ip(), address.port()),
@@ -176,6 +179,7 @@ impl GroupBuilder {
             .config("sentinel", &down_after)
             .config("sentinel", &failover_timeout)
             .config("sentinel", &of_master("parallel-syncs", "8"));
+
         if let Some(password) = &self.password {
             builder = builder.config("sentinel", &of_master("auth-pass", password));
         }

@@ -112,21 +112,22 @@ impl ReplicatedGroup {
         link.clear();
         link.reset_all();
         self.replica_is_up(replica).await;
-        self.all_confirm(0).await;
+        self.wait_until_all_confirm(0).await;
     }
 
     /// Waits until all live replicas acknowledge writes of the master `node`.
     ///
     /// A replica that has just synchronised may not acknowledge yet.
-    async fn all_confirm(&self, node: usize) {
+    async fn wait_until_all_confirm(&self, node: usize) {
         let replicas = self.nodes.iter().filter(|one| one.is_running()).count() - 1;
-        let mut both = redis::pipe();
+        let mut pipeline = redis::pipe();
         // `PUBLISH` is replicated like a write, but stores nothing.
-        both.cmd("PUBLISH").arg("lockkeeper-testkit").arg("").ignore();
-        both.cmd("WAIT").arg(replicas).arg(50);
+        pipeline.cmd("PUBLISH").arg("lockkeeper-testkit").arg("").ignore();
+        pipeline.cmd("WAIT").arg(replicas).arg(50);
+
         wait_until("replicas that confirm", LONG_TIMEOUT, async || {
             let mut connection = connection(&self.nodes[node]).await.ok_or(0_usize)?;
-            let (confirmed,): (usize,) = both.query_async(&mut connection).await.map_err(|_| 0_usize)?;
+            let (confirmed,): (usize,) = pipeline.query_async(&mut connection).await.map_err(|_| 0_usize)?;
             if confirmed >= replicas { Ok(()) } else { Err(confirmed) }
         })
         .await;
@@ -179,6 +180,7 @@ impl ReplicatedGroup {
             let Some((_, port)) = try_query::<(String, u16)>(sentinel, &command).await else {
                 continue;
             };
+
             let index = self
                 .nodes
                 .iter()
@@ -220,6 +222,7 @@ impl ReplicatedGroup {
             self.named_master().await.ok_or("no agreement")
         })
         .await;
+
         let sentinel = self.sentinels.iter().find(|one| one.is_running());
         let sentinel = sentinel.expect("a living sentinel");
         wait_until("the beginning of a failover", LONG_TIMEOUT, async || {
@@ -230,6 +233,7 @@ impl ReplicatedGroup {
             started.map_err(|error| error.to_string())
         })
         .await;
+
         self.master_other_than(before).await
     }
 
@@ -245,6 +249,7 @@ impl ReplicatedGroup {
                 if !node.is_running() {
                     continue;
                 }
+
                 let info: Option<String> = try_query(node, cmd("INFO").arg("replication")).await;
                 let info = info.ok_or_else(|| format!("node {index} does not answer"))?;
                 let port = format!("master_port:{}", self.nodes[named].address_for_peers().port());
@@ -260,14 +265,16 @@ impl ReplicatedGroup {
             Ok(named)
         })
         .await;
-        self.all_confirm(master).await;
+
+        self.wait_until_all_confirm(master).await;
     }
 
-    async fn come_together(&self) {
+    async fn wait_until_formed(&self) {
         for replica in 1..self.nodes.len() {
             self.replica_is_up(replica).await;
         }
-        self.all_confirm(0).await;
+        self.wait_until_all_confirm(0).await;
+
         // Speed up discovery. By default sentinels find each other every two seconds, and replicas every ten.
         for sentinel in &self.sentinels {
             set_periods(sentinel, &[("INFO-PERIOD", 100), ("PUBLISH-PERIOD", 100)]).await;
@@ -278,6 +285,7 @@ impl ReplicatedGroup {
             })
             .await;
         }
+
         // From now on, use a quarter of the default periods. TILT mode after a stall lasts two seconds instead of
         // thirty.
         for sentinel in &self.sentinels {
@@ -289,6 +297,7 @@ impl ReplicatedGroup {
     async fn is_informed(&self, sentinel: &RedisServer) -> Result<(), String> {
         let master: BTreeMap<String, String> = of_master(sentinel, "MASTER").await.ok_or("no answer")?;
         let replicas: Vec<BTreeMap<String, String>> = of_master(sentinel, "REPLICAS").await.ok_or("no answer")?;
+
         let others = (self.sentinels.len() - 1).to_string();
         let is_well = |replica: &BTreeMap<String, String>| {
             replica.get("master-link-status").is_some_and(|status| status == "ok")

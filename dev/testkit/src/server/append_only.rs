@@ -32,16 +32,17 @@ impl RedisServer {
                     rest = &rest[end..];
                     continue;
                 }
+
                 let length = resp::request_length(rest)
                     .map_err(|_| io::Error::other(format!("{} is not a list of commands", file.display())))?;
                 let Some(length) = length else { break };
+
                 let words = resp::arguments(&rest[..length]);
-                commands.push(
-                    words
-                        .iter()
-                        .map(|word| String::from_utf8_lossy(word).into_owned())
-                        .collect(),
-                );
+                let command = words
+                    .iter()
+                    .map(|word| String::from_utf8_lossy(word).into_owned())
+                    .collect();
+                commands.push(command);
                 rest = &rest[length..];
             }
         }
@@ -54,6 +55,7 @@ impl RedisServer {
         if !folder.exists() {
             return Ok(vec![self.folder().join("appendonly.aof")]);
         }
+
         let manifest = fs::read_to_string(folder.join("appendonly.aof.manifest"))?;
         // Lines read `file NAME seq NUMBER type KIND`; kind `h` is history, about to be deleted.
         Ok(manifest

@@ -69,7 +69,7 @@ impl RedisFeature {
 /// Splits ACL rules into words. Leaves out those about channels if the server has none, and so allows all channels.
 #[must_use]
 pub fn acl_rules(rules: &str) -> Vec<&str> {
-    let mut rules = Vec::from_iter(rules.split_whitespace());
+    let mut rules: Vec<_> = rules.split_whitespace().collect();
     if !RedisFeature::ChannelRules.exists() {
         rules.retain(|rule| !rule.starts_with('&') && *rule != "resetchannels");
     }

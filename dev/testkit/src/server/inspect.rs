@@ -89,16 +89,15 @@ impl RedisServer {
         // This saves a round trip for each query.
         let settings = target.redis_settings().clone().set_skip_set_lib_name();
         let client = Client::open(target.set_redis_settings(settings)).expect("the server's address is valid");
+
         let config = AsyncConnectionConfig::new()
             .set_response_timeout(None)
             .set_connection_timeout(None);
-        real_time::timeout(
-            QUERY_TIMEOUT,
-            client.get_multiplexed_async_connection_with_config(&config),
-        )
-        .await
-        .unwrap_or_else(|elapsed| panic!("connecting to {}: {elapsed}", self.address()))
-        .unwrap_or_else(|error| panic!("connecting to {}: {error}", self.address()))
+        let connecting = client.get_multiplexed_async_connection_with_config(&config);
+        real_time::timeout(QUERY_TIMEOUT, connecting)
+            .await
+            .unwrap_or_else(|elapsed| panic!("connecting to {}: {elapsed}", self.address()))
+            .unwrap_or_else(|error| panic!("connecting to {}: {error}", self.address()))
     }
 
     /// Runs one command on a fresh connection.
@@ -218,6 +217,7 @@ fn command_statistics(line: &str) -> Option<(String, CommandStatistics)> {
             .and_then(|(_, number)| number.trim().parse().ok())
             .unwrap_or(0)
     };
+
     let statistics = CommandStatistics {
         calls: value("calls"),
         microseconds: value("usec"),

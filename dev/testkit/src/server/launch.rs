@@ -76,12 +76,14 @@ impl ServerBuilder {
 fn first_start(builder: ServerBuilder) -> io::Result<RedisServer> {
     crate::lanes::before_a_server_starts(|| true);
     let version = ServerVersion::of_binary(&builder.binary).map_err(|error| missing(&builder.binary, error))?;
+
     let folder = tempfile::Builder::new()
         .prefix("lockkeeper-server-")
         .tempdir_in(parent_folder(&builder))?;
     if builder.own_clock {
         wall_clock::prepare(folder.path())?;
     }
+
     for _ in 0..PORTS {
         let address = (builder.free_address)();
         let tls_address = builder.tls.is_some().then(builder.free_address);
@@ -101,6 +103,7 @@ fn first_start(builder: ServerBuilder) -> io::Result<RedisServer> {
             Err(Failure::Other(error)) => return Err(error),
         }
     }
+
     Err(io::Error::new(
         ErrorKind::AddrInUse,
         format!("each of {PORTS} free ports was taken before the server had it"),
@@ -173,6 +176,7 @@ fn write_configuration(
         log_path(folder).display(),
         if builder.append_only { "yes" } else { "no" },
     );
+
     if version.has_debug_option() {
         text.push_str("enable-debug-command yes\n");
     }
@@ -192,6 +196,7 @@ fn write_configuration(
         text.push_str(line);
         text.push('\n');
     }
+
     fs::write(folder.join("server.conf"), text)
 }
 
@@ -215,6 +220,7 @@ fn launch(builder: &ServerBuilder, folder: &Path) -> Result<Running, Failure> {
             _ => {}
         }
     }
+
     let mut command = Command::new(&builder.binary);
     if builder.own_clock {
         wall_clock::wind(&mut command, folder);
@@ -228,6 +234,7 @@ fn launch(builder: &ServerBuilder, folder: &Path) -> Result<Running, Failure> {
         .stderr(Stdio::piped())
         .spawn()
         .map_err(|error| missing(&builder.binary, error))?;
+
     let mut running = Running::watched(child, folder)?;
     wait_for_answer(&mut running.child, builder.password.as_deref(), folder)?;
     Ok(running)
@@ -248,11 +255,13 @@ fn wait_for_answer(child: &mut Child, password: Option<&str>, folder: &Path) -> 
             }
             return Err(io::Error::other(format!("the server did not start:\n{complaint}{log}")).into());
         }
+
         if answers(&socket_path(folder), password) {
             return Ok(());
         }
         std::thread::sleep(Duration::from_millis(2));
     }
+
     let log = fs::read_to_string(log_path(folder)).unwrap_or_default();
     Err(io::Error::new(
         ErrorKind::TimedOut,
@@ -267,6 +276,7 @@ fn answers(socket: &Path, password: Option<&str>) -> bool {
         stream.set_read_timeout(Some(Duration::from_secs(1)))?;
         let mut lines = BufReader::new(&stream).lines();
         let mut next = || lines.next().unwrap_or_else(|| Err(ErrorKind::UnexpectedEof.into()));
+
         if let Some(password) = password {
             let request = format!("*2\r\n$4\r\nAUTH\r\n${}\r\n{password}\r\n", password.len());
             (&stream).write_all(request.as_bytes())?;
@@ -275,6 +285,7 @@ fn answers(socket: &Path, password: Option<&str>) -> bool {
         (&stream).write_all(b"PING\r\n")?;
         next()
     };
+
     // A permission error also proves that the server is up.
     ask().is_ok_and(|line| {
         ["+PONG", "-NOAUTH", "-NOPERM"]

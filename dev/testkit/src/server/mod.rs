@@ -190,6 +190,7 @@ impl RedisServer {
         let mut slot = self.running();
         if let Some(running) = slot.as_ref() {
             signal::terminate(&running.child);
+
             let start = Instant::now();
             while !signal::has_ended(&running.child) {
                 assert!(
@@ -298,12 +299,13 @@ impl RedisServer {
 }
 
 fn percent_encoded(text: &str) -> String {
-    text.bytes().fold(String::new(), |mut encoded, byte| {
+    let mut encoded = String::new();
+    for byte in text.bytes() {
         if byte.is_ascii_alphanumeric() {
             encoded.push(char::from(byte));
         } else {
             encoded.push_str(&format!("%{byte:02X}"));
         }
-        encoded
-    })
+    }
+    encoded
 }

@@ -58,6 +58,7 @@ impl ServerVersion {
         if let Some(version) = known.get(binary) {
             return Ok(*version);
         }
+
         let output = Command::new(binary).arg("--version").output()?;
         let line = String::from_utf8_lossy(&output.stdout);
         let version = Self::parse(&line).ok_or_else(|| {
@@ -66,6 +67,7 @@ impl ServerVersion {
                 binary.display()
             ))
         })?;
+
         known.insert(binary.to_owned(), version);
         Ok(version)
     }
@@ -78,11 +80,13 @@ impl ServerVersion {
             "valkey" => ServerKind::Valkey,
             _ => return None,
         };
+
         let text = line.split_whitespace().find_map(|word| word.strip_prefix("v="))?;
         let mut numbers = text.split('.').map(|number| {
             let digits = number.find(|c: char| !c.is_ascii_digit()).unwrap_or(number.len());
             number[..digits].parse::<u32>().ok()
         });
+
         Some(Self {
             kind,
             major: numbers.next()??,

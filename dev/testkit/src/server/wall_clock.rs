@@ -43,6 +43,7 @@ pub(crate) fn prepare(folder: &Path) -> io::Result<()> {
 fn build(folder: &Path) -> io::Result<Vec<u8>> {
     let source = folder.join("wall_clock.c");
     fs::write(&source, SOURCE)?;
+
     let made = compiler()
         .args(["-shared", "-fPIC", "-O1", "-o"])
         .arg(library(folder))
@@ -51,6 +52,7 @@ fn build(folder: &Path) -> io::Result<Vec<u8>> {
     if made.status.success() {
         return fs::read(library(folder));
     }
+
     let reported = String::from_utf8_lossy(&made.stderr).into_owned();
     Err(io::Error::other(format!(
         "failed to build the clock library: {reported}"

@@ -70,11 +70,13 @@ fn starts_a_server() {
 async fn obeys(_lane: &str) {
     let is_alone = !COMPANION_RUNS.load(Ordering::SeqCst);
     println!("\nattempt {}", if is_alone { "alone" } else { "accompanied" });
+
     let order = io::stdin().lines().next().expect("an order").expect("text");
     HAS_READ_AN_ORDER.store(true, Ordering::SeqCst);
     let Some((place, message)) = order.split_once(": ") else {
         return;
     };
+
     let message = message.to_owned();
     match place {
         "thread" => drop(thread::spawn(move || panic!("{message}")).join()),

@@ -9,7 +9,9 @@ async fn a_cluster_serves_each_slot_by_its_master_and_fails_over() {
     let slot = cluster.slot("a").await;
     let index = cluster.first_master_of(slot);
     let _: String = cluster.master(index).query(cmd("SET").arg("a").arg(1)).await;
+
     cluster.fail_over(index).await;
+
     let value: i64 = cluster.replica(index).query(cmd("GET").arg("a")).await;
     assert_eq!(value, 1);
 }
@@ -18,13 +20,14 @@ async fn a_cluster_serves_each_slot_by_its_master_and_fails_over() {
 async fn a_slot_moves_with_its_keys() {
     let cluster = RedisCluster::start(3, false).await;
     let slot = cluster.slot("a").await;
-    let from = cluster.first_master_of(slot);
-    let to = (from + 1) % 3;
-    let from = cluster.master(from);
-    let to = cluster.master(to);
+    let index = cluster.first_master_of(slot);
+    let from = cluster.master(index);
+    let to = cluster.master((index + 1) % 3);
     let _: String = from.query(cmd("SET").arg("a").arg(1)).await;
+
     cluster.begin_move(slot, from, to).await;
     cluster.end_move(slot, from, to).await;
+
     let value: i64 = to.query(cmd("GET").arg("a")).await;
     assert_eq!(value, 1);
 }

@@ -6,33 +6,38 @@ use lockkeeper_testkit::history::checker::Fault;
 use lockkeeper_testkit::history::{Ending, Entry, Grant, History, Sharing};
 use proptest::prelude::*;
 
-/// Uses small times, so that starts and ends often coincide.
+/// The time of a call, and its grant. The times are small, so that starts and ends often coincide.
+fn granted_call() -> impl Strategy<Value = (u64, Grant)> {
+    let length = || prop::option::of(0..20_u64);
+    let lengths = (length(), length(), length());
+    let token = prop::option::weighted(0.9, 0..12_u64);
+
+    (0..12_u64, 0..6_u64, token, lengths).prop_map(|(called, wait, token, (deadline, release, lost))| {
+        let returned = called + wait;
+        let after = |length: Option<u64>| length.map(|length| returned + length);
+        let grant = Grant {
+            owner: String::new(),
+            token,
+            returned,
+            deadline: after(deadline),
+            release_called: after(release),
+            lost: after(lost),
+            process_ended: None,
+        };
+        (called, grant)
+    })
+}
+
+/// An attempt on the object "0" or "1". One in ten is still waiting.
 fn entry() -> impl Strategy<Value = Entry> {
-    let ends = (
-        prop::option::of(0..20_u64),
-        prop::option::of(0..20_u64),
-        prop::option::of(0..20_u64),
-    );
-    let grant = (0..12_u64, 0..6_u64, prop::option::weighted(0.9, 0..12_u64), ends);
-    (0..2_u8, any::<bool>(), prop::option::weighted(0.9, grant)).prop_map(|(object, exclusive, grant)| Entry {
+    let granted = prop::option::weighted(0.9, granted_call());
+    (0..2_u8, any::<bool>(), granted).prop_map(|(object, exclusive, granted)| Entry {
         process: String::new(),
         number: 0,
         object: object.to_string(),
         sharing: if exclusive { Sharing::Exclusive } else { Sharing::Shared },
-        called: grant.as_ref().map_or(0, |(called, ..)| *called),
-        ending: grant.map(|(called, wait, token, (deadline, release, lost))| {
-            let returned = called + wait;
-            let after = |length: Option<u64>| length.map(|length| returned + length);
-            Ending::Granted(Grant {
-                owner: String::new(),
-                token,
-                returned,
-                deadline: after(deadline),
-                release_called: after(release),
-                lost: after(lost),
-                process_ended: None,
-            })
-        }),
+        called: granted.as_ref().map_or(0, |(called, _)| *called),
+        ending: granted.map(|(_, grant)| Ending::Granted(grant)),
     })
 }
 
@@ -54,8 +59,14 @@ fn pairs(history: &History) -> Vec<(&Entry, &Entry)> {
         .collect()
 }
 
-fn times(entry: &Entry) -> (u64, u64) {
-    entry.active().unwrap()
+fn active_from(entry: &Entry) -> u64 {
+    let (from, _) = entry.active().unwrap();
+    from
+}
+
+fn active_until(entry: &Entry) -> u64 {
+    let (_, until) = entry.active().unwrap();
+    until
 }
 
 /// Sort key: start time, then index in the history.
@@ -65,38 +76,49 @@ fn position(history: &History, entry: &Entry) -> (u64, usize) {
         .iter()
         .position(|other| other.number == entry.number)
         .unwrap();
-    (times(entry).0, place)
+    (active_from(entry), place)
 }
 
+/// The numbers of the holds that overlap an earlier, conflicting hold.
 fn overlapping(history: &History) -> BTreeSet<u64> {
     pairs(history)
         .into_iter()
         .filter(|(first, second)| position(history, first) < position(history, second))
         .filter(|(first, second)| first.sharing == Sharing::Exclusive || second.sharing == Sharing::Exclusive)
         .filter(|(first, second)| {
-            let first = times(first);
-            let second = times(second);
-            first.0.max(second.0) < first.1.min(second.1)
+            active_from(first).max(active_from(second)) < active_until(first).min(active_until(second))
         })
         .map(|(_, second)| second.number)
         .collect()
 }
 
+/// The numbers of the holds whose token is not higher than that of a hold that had ended before.
 fn falling(history: &History) -> BTreeSet<u64> {
     let token = |entry: &Entry| entry.grant().unwrap().token;
     pairs(history)
         .into_iter()
         .filter(|(first, second)| {
             let both_share = first.sharing == Sharing::Shared && second.sharing == Sharing::Shared;
-            let begun = if both_share { second.called } else { times(second).0 };
-            times(first).1 <= begun
+            let begun = if both_share { second.called } else { active_from(second) };
+            active_until(first) <= begun
         })
         .filter(|(first, second)| matches!((token(first), token(second)), (Some(a), Some(b)) if a >= b))
         .map(|(_, second)| second.number)
         .collect()
 }
 
-fn later(faults: &[Fault]) -> BTreeSet<u64> {
+/// How many holds of the same object were active when `entry` became active, including itself.
+fn holds_at_start_of(history: &History, entry: &Entry) -> usize {
+    let earlier = pairs(history).into_iter().filter(|(first, second)| {
+        second.number == entry.number
+            && position(history, first) < position(history, second)
+            && active_until(first) > active_from(second)
+    });
+    earlier.count() + 1
+}
+
+/// The numbers of the entries that the faults blame. Of a pair, that is the later one.
+fn blamed(faults: &[Fault]) -> BTreeSet<u64> {
     faults
         .iter()
         .map(|fault| match fault {
@@ -112,10 +134,9 @@ fn proves(history: &History, fault: &Fault, all: fn(&History) -> BTreeSet<u64>) 
     let (Fault::Overlap(pair) | Fault::TokenNotRisen(pair)) = fault else {
         return false;
     };
-    let both = [pair.0.clone(), pair.1.clone()];
-    let place = |entry: &Entry| history.entries().iter().position(|other| other.number == entry.number);
-    let mut both = both.to_vec();
-    both.sort_by_key(place);
+
+    let mut both = [pair.0.clone(), pair.1.clone()];
+    both.sort_by_key(|entry| history.entries().iter().position(|other| other.number == entry.number));
     all(&History::from_entries(both)).contains(&pair.1.number)
 }
 
@@ -128,14 +149,14 @@ proptest! {
     #[test]
     fn overlaps_are_those_of_all_pairs(history in histories()) {
         let found = history.overlaps();
-        prop_assert_eq!(later(&found), overlapping(&history));
+        prop_assert_eq!(blamed(&found), overlapping(&history));
         prop_assert!(found.iter().all(|fault| proves(&history, fault, overlapping)));
     }
 
     #[test]
     fn falling_tokens_are_those_of_all_pairs(history in histories()) {
         let found = history.falling_tokens();
-        prop_assert_eq!(later(&found), falling(&history));
+        prop_assert_eq!(blamed(&found), falling(&history));
         prop_assert!(found.iter().all(|fault| proves(&history, fault, falling)));
     }
 
@@ -156,17 +177,10 @@ proptest! {
             .entries()
             .iter()
             .filter(|entry| entry.object == "1" && entry.active().is_some())
-            .filter(|entry| {
-                let earlier = pairs(&history).into_iter().filter(|(first, second)| {
-                    second.number == entry.number
-                        && position(&history, first) < position(&history, second)
-                        && times(first).1 > times(second).0
-                });
-                earlier.count() + 1 > permits
-            })
+            .filter(|entry| holds_at_start_of(&history, entry) > permits)
             .map(|entry| entry.number)
             .collect();
-        prop_assert_eq!(later(&history.more_than(permits, "1")), expected);
+        prop_assert_eq!(blamed(&history.more_than(permits, "1")), expected);
     }
 
     #[test]
@@ -197,8 +211,10 @@ fn a_million_holds_are_judged_in_seconds() {
         })),
     });
     let history = History::from_entries(holds);
+
     let start = std::time::Instant::now();
     let faults = history.faults();
+
     assert_in_time!(start.elapsed() < std::time::Duration::from_secs(30));
     assert!(
         matches!(faults.as_slice(), [Fault::Overlap(pair)] if pair.1.number == 500_010),

@@ -9,10 +9,12 @@ use lockkeeper_testkit::{Need, PgBouncer, PostgresServer, Replication, needs, re
 async fn a_crash_loses_only_what_was_not_flushed() {
     let server = PostgresServer::start().await;
     server.freeze_log_writer().await;
+
     server.sql("CREATE TABLE t AS SELECT 1 AS n").await;
     server
         .sql("SET synchronous_commit = off; INSERT INTO t VALUES (2)")
         .await;
+
     server.restart().await;
     assert_eq!(server.sql("SELECT n, NULL FROM t").await, ["1|"]);
 }
@@ -23,16 +25,20 @@ async fn a_frozen_server_is_silent_and_still_ends_when_dropped() {
     let client = server.client().await;
     let address = server.address();
     let folder = server.folder().to_owned();
+
     server.freeze();
     // untimed: no reply comes, however long this waits
     let reply = real_time::timeout(Duration::from_millis(200), client.sql("SELECT 1")).await;
     assert!(reply.is_err());
+
     server.thaw();
     client.sql("SELECT 1").await;
+
     server.freeze();
     drop(server);
     assert!(client.try_sql("SELECT 1").await.is_err());
-    assert!(TcpStream::connect(address).is_err() && !folder.exists());
+    assert!(TcpStream::connect(address).is_err());
+    assert!(!folder.exists());
 }
 
 #[test(stores)]
@@ -41,12 +47,14 @@ async fn a_standby_that_is_cut_off_blocks_commits_and_is_promoted_without_them()
     let standby = primary.start_standby(Replication::Synchronous).await;
     primary.sql("CREATE TABLE t AS SELECT 1 AS n").await;
     standby.catch_up_with(&primary).await;
+
     standby.upstream().hold();
     let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query LIKE 'INSERT%'";
     tokio::select! {
         _ = primary.sql("INSERT INTO t VALUES (2)") => panic!("the commit did not wait"),
         () = primary.wait_for_rows(waiting, &["1"]) => {}
     }
+
     standby.promote().await;
     assert_eq!(standby.sql("INSERT INTO t VALUES (3); TABLE t").await, ["1", "3"]);
 }
@@ -67,6 +75,7 @@ async fn the_pooler_leads_to_its_server() {
     let connected = config.user("postgres").connect_raw(stream, tokio_postgres::NoTls).await;
     let (client, connection) = connected.unwrap();
     tokio::spawn(connection);
+
     client.batch_execute("CREATE TABLE pooled ()").await.unwrap();
     PostgresServer::shared().await.sql("TABLE pooled").await;
 }

@@ -20,13 +20,16 @@ async fn a_killed_master_is_replaced_and_comes_back_as_a_replica() {
     let group = ReplicatedGroup::start().await;
     assert_eq!(group.named_master().await, Some(0));
     assert_eq!(group.masters_by_role().await, vec![0]);
+
     set(&group, 0, "a").await;
     for replica in [1, 2] {
         wait_until("the copy", SOON, async || has(&group, replica, "a").await).await;
     }
+
     group.nodes()[0].kill();
     let promoted = group.master_other_than(0).await;
     wait_until("the data", SOON, async || has(&group, promoted, "a").await).await;
+
     group.nodes()[0].restart_empty();
     group.wait_until_replicating().await;
     wait_until("one master", SOON, async || {
@@ -49,6 +52,7 @@ async fn a_failover_can_be_forced() {
         .sentinel_password("outside")
         .start()
         .await;
+
     assert_eq!(group.fail_over().await, 1);
     group.wait_until_replicating().await;
     wait_until("one master", SOON, async || group.masters_by_role().await == [1]).await;
@@ -59,19 +63,20 @@ async fn a_cut_link_lets_nothing_through_until_it_is_restored() {
     let group = ReplicatedGroup::builder().sentinels(0).proxied_links().start().await;
     set(&group, 0, "before").await;
     wait_until("the copy", SOON, async || has(&group, 1, "before").await).await;
+
     group.cut_link(1);
     let mut connection = group.nodes()[0].connection().await;
-    let mut both = redis::pipe();
-    both.cmd("SET").arg("during").arg(1).ignore();
+    let mut pipeline = redis::pipe();
+    pipeline.cmd("SET").arg("during").arg(1).ignore();
     // The connected replica may take longer than the short wait for both.
-    both.cmd("WAIT").arg(1).arg(20_000).ignore();
-    both.cmd("WAIT").arg(2).arg(200);
-    let (confirmed,): (u64,) = both.query_async(&mut connection).await.unwrap();
+    pipeline.cmd("WAIT").arg(1).arg(20_000).ignore();
+    pipeline.cmd("WAIT").arg(2).arg(200);
+    let (confirmed,): (u64,) = pipeline.query_async(&mut connection).await.unwrap();
+
     assert_eq!(confirmed, 1);
-    assert!(
-        !has(&group, 1, "during").await && has(&group, 2, "during").await,
-        "only one of the two has it"
-    );
+    assert!(!has(&group, 1, "during").await, "only one of the two has it");
+    assert!(has(&group, 2, "during").await, "only one of the two has it");
+
     group.restore_link(1).await;
     wait_until("the copy", SOON, async || has(&group, 1, "during").await).await;
 }

@@ -6,11 +6,16 @@ use std::time::Duration;
 
 use lockkeeper_testkit::{Process, real_time};
 
+/// The exit codes of the planted program.
+const PASSED: i32 = 0;
+const REJECTED: i32 = 2;
+const FAILED: i32 = 101;
+
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Longer than the shortest gap that counts as a stall.
 const STALL: Duration = Duration::from_millis(300);
 
-/// `line` has variables and arguments, as in a shell.
+/// The command that runs the planted program. `line` has variables and arguments, as in a shell.
 fn planted(line: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_planted-tests"));
     command.env_clear().stderr(Stdio::null());
@@ -23,9 +28,9 @@ fn planted(line: &str) -> Command {
     command
 }
 
-/// Checks the exit code, and returns the standard output.
+/// Runs the planted program, asserts its exit code, and returns its standard output.
 #[track_caller]
-fn expect(code: i32, line: &str) -> String {
+fn run_expecting(code: i32, line: &str) -> String {
     let output = planted(line).output().unwrap();
     assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
@@ -33,7 +38,7 @@ fn expect(code: i32, line: &str) -> String {
 
 /// The numbered rows that ran, in ascending order.
 fn rows(line: &str) -> Vec<u8> {
-    let printed = expect(0, line);
+    let printed = run_expecting(PASSED, line);
     let numbers = printed.lines().filter_map(|line| line.strip_prefix("ran "));
     let mut numbers: Vec<_> = numbers.map(|number| number.parse().unwrap()).collect();
     numbers.sort_unstable();
@@ -43,6 +48,7 @@ fn rows(line: &str) -> Vec<u8> {
 #[test]
 fn each_row_runs_once_and_only_in_its_lane() {
     assert_eq!(rows("numbered"), [1, 2]);
+
     for (lanes, expected) in [
         ("model", 1..=2),
         ("wire", 3..=4),
@@ -54,9 +60,10 @@ fn each_row_runs_once_and_only_in_its_lane() {
         ("all", 1..=13),
     ] {
         let ran = rows(&format!("LOCKKEEPER_LANES={lanes} numbered"));
-        assert_eq!(ran, Vec::from_iter(expected), "{lanes}");
+        assert_eq!(ran, expected.collect::<Vec<_>>(), "{lanes}");
     }
-    let printed = expect(0, "LOCKKEEPER_LANES=model,timed numbered");
+
+    let printed = run_expecting(PASSED, "LOCKKEEPER_LANES=model,timed numbered");
     assert!(
         printed.contains("left to other runs: 2 in wire, 1 in stores, 7 in long"),
         "{printed}"
@@ -68,14 +75,14 @@ fn the_slices_share_the_long_lane_evenly_and_leave_the_others_whole() {
     let mut long = Vec::new();
     for slice in 1..=3 {
         let ran = rows(&format!("LOCKKEEPER_LANES=all LOCKKEEPER_SLICE={slice}/3 numbered"));
-        assert!(
-            ran[..6] == [1, 2, 3, 4, 5, 6] && matches!(ran[6..].len(), 2 | 3),
-            "{ran:?}"
-        );
-        long.extend_from_slice(&ran[6..]);
+        let (in_others, in_long) = ran.split_at(6);
+        assert_eq!(in_others, [1, 2, 3, 4, 5, 6], "{ran:?}");
+        assert!(matches!(in_long.len(), 2 | 3), "{ran:?}");
+        long.extend_from_slice(in_long);
     }
+
     long.sort_unstable();
-    assert_eq!(long, Vec::from_iter(7..=13));
+    assert_eq!(long, (7..=13).collect::<Vec<_>>());
 }
 
 #[test]
@@ -92,33 +99,35 @@ fn filters_choose_among_the_rows_of_the_lanes() {
 
 #[test]
 fn each_listed_name_runs_its_row_and_the_name_of_a_case_runs_all() {
-    let list = expect(0, "--list --format terse numbered");
-    let names = Vec::from_iter(list.lines().filter_map(|line| line.strip_suffix(": test")));
+    let list = run_expecting(PASSED, "--list --format terse numbered");
+    let names: Vec<_> = list.lines().filter_map(|line| line.strip_suffix(": test")).collect();
     assert_eq!(names.len(), 2, "{list}");
+
     for name in names {
         let printed = planted("--exact").arg(name).output().unwrap().stdout;
         assert!(String::from_utf8(printed).unwrap().contains("ok. 1 passed"), "{name}");
     }
+
     assert_eq!(rows("--exact numbered"), [1, 2]);
 }
 
 #[test]
 fn a_run_that_cannot_run_its_test_is_rejected() {
-    expect(2, "--exact numbered::3");
-    expect(2, "NEXTEST=1 --exact nonsense");
-    expect(2, "NEXTEST=1 LOCKKEEPER_LANES=wire --exact numbered::3");
+    run_expecting(REJECTED, "--exact numbered::3");
+    run_expecting(REJECTED, "NEXTEST=1 --exact nonsense");
+    run_expecting(REJECTED, "NEXTEST=1 LOCKKEEPER_LANES=wire --exact numbered::3");
 }
 
 #[test]
 fn an_unknown_lane_or_slice_is_rejected() {
     for variable in ["LANES=modle", "LANES=", "SLICE=0/3", "SLICE=4/3", "SLICE=2"] {
-        assert_eq!(expect(2, &format!("LOCKKEEPER_{variable} numbered")), "");
+        assert_eq!(run_expecting(REJECTED, &format!("LOCKKEEPER_{variable} numbered")), "");
     }
 }
 
 #[test]
 fn a_skip_is_printed_with_its_reason_and_hides_no_failure() {
-    let printed = expect(0, "skips_itself lacks_a_tool");
+    let printed = run_expecting(PASSED, "skips_itself lacks_a_tool");
     for part in [
         "ignored (skipped: it is Sunday)",
         "ignored (skipped: a unicorn is missing)",
@@ -127,13 +136,14 @@ fn a_skip_is_printed_with_its_reason_and_hides_no_failure() {
         assert!(printed.contains(part), "{printed}");
     }
     assert!(!printed.contains("SKIPPED"), "reported twice: {printed}");
-    assert!(expect(101, "skips_and_fails").contains("it fails anyway"));
+
+    assert!(run_expecting(FAILED, "skips_and_fails").contains("it fails anyway"));
 }
 
 #[test]
 fn only_our_own_variable_forbids_skips() {
-    assert!(expect(0, "CI=true lacks_a_tool").contains("1 ignored"));
-    assert!(expect(101, "LOCKKEEPER_FORBID_SKIPS=1 lacks_a_tool").contains("allows no skipping"));
+    assert!(run_expecting(PASSED, "CI=true lacks_a_tool").contains("1 ignored"));
+    assert!(run_expecting(FAILED, "LOCKKEEPER_FORBID_SKIPS=1 lacks_a_tool").contains("allows no skipping"));
 }
 
 #[test]
@@ -149,7 +159,7 @@ fn the_seed_is_constant_unless_it_is_set() {
 fn a_long_test_counts_as_hung_after_a_time_that_grows_with_its_length((rounds, time): (i32, &str)) {
     let line = format!("LOCKKEEPER_LANES=long LOCKKEEPER_WATCHDOG_SECONDS=2 ROUNDS={rounds} hangs");
 
-    let printed = expect(101, &line);
+    let printed = run_expecting(FAILED, &line);
 
     assert!(printed.contains(&format!("has not ended after {time}")), "{printed}");
 }
@@ -160,11 +170,13 @@ fn notes_and_panics_are_shown_only_for_a_test_that_fails() {
         .stderr(Stdio::piped())
         .output()
         .unwrap();
-    assert!(passed.status.success() && passed.stderr.is_empty(), "{passed:?}");
+    assert!(passed.status.success(), "{passed:?}");
+    assert!(passed.stderr.is_empty(), "{passed:?}");
     let passed = String::from_utf8(passed.stdout).unwrap();
-    assert!(!passed.contains("seed") && !passed.contains("panic"), "{passed}");
+    assert!(!passed.contains("seed"), "{passed}");
+    assert!(!passed.contains("panic"), "{passed}");
 
-    let both = expect(101, "takes_notes");
+    let both = run_expecting(FAILED, "takes_notes");
     for part in [
         "the seed of fails",
         "a caught panic of fails",
@@ -173,33 +185,51 @@ fn notes_and_panics_are_shown_only_for_a_test_that_fails() {
         assert!(both.contains(part), "{both}");
     }
     assert!(!both.contains("the seed of passes"), "{both}");
-    assert!(expect(0, "--nocapture takes_notes::passes").contains("the seed of passes"));
+
+    assert!(run_expecting(PASSED, "--nocapture takes_notes::passes").contains("the seed of passes"));
 }
 
 #[test]
 fn a_test_of_the_model_lane_cannot_start_a_server() {
-    assert!(expect(101, "starts_a_server").contains("the lane `model` started a server"));
+    assert!(run_expecting(FAILED, "starts_a_server").contains("the lane `model` started a server"));
+}
+
+/// A line of the runner's list of the slowest tests.
+#[derive(Debug)]
+struct Timing {
+    seconds: f64,
+    name: String,
+}
+
+fn slowest(line: &str) -> Vec<Timing> {
+    let printed = run_expecting(PASSED, line);
+    let (_, list) = printed.split_once("slowest tests:\n").unwrap();
+
+    let mut timings = Vec::new();
+    for entry in list.lines() {
+        let (seconds, name) = entry.split_once(" s  model   ").unwrap();
+        timings.push(Timing {
+            seconds: seconds.trim().parse().unwrap(),
+            name: name.to_owned(),
+        });
+    }
+    timings
 }
 
 #[test]
 fn the_slowest_tests_are_printed_in_order() {
-    let slowest = |line| -> Vec<(f64, String)> {
-        let printed = expect(0, line);
-        let lines = printed.split_once("slowest tests:\n").unwrap().1.lines();
-        let parts = lines.map(|line| line.split_once(" s  model   ").unwrap());
-        (parts.map(|(time, name)| (time.trim().parse().unwrap(), name.to_owned()))).collect()
-    };
     let all = slowest("lasting");
+    assert_eq!(all.len(), 3, "{all:?}");
+    assert!(all.is_sorted_by(|one, next| one.seconds >= next.seconds), "{all:?}");
     assert!(
-        all.len() == 3 && all.is_sorted_by(|one, next| one.0 >= next.0),
+        all.iter()
+            .any(|test| test.name == "lasting::200" && test.seconds >= 0.2),
         "{all:?}"
     );
-    assert!(
-        all.iter().any(|(time, name)| name == "lasting::200" && *time >= 0.2),
-        "{all:?}"
-    );
+
     let first = slowest("LOCKKEEPER_SLOWEST=1 lasting");
-    assert!(first.len() == 1 && first[0].0 >= 0.2, "{first:?}");
+    assert_eq!(first.len(), 1, "{first:?}");
+    assert!(first[0].seconds >= 0.2, "{first:?}");
 }
 
 /// What became of a test that obeyed its orders.
@@ -216,20 +246,29 @@ const RED_AT_ONCE: Fate = Fate {
     has_passed: false,
 };
 
-/// Runs `obeys` with one order for each attempt. If `stalls`, the program is stopped during each attempt.
+/// Whether the program is stopped for a while during each attempt.
+#[derive(Clone, Copy, PartialEq)]
+enum Machine {
+    Stalling,
+    Steady,
+}
+
+/// Runs `obeys` with one order for each attempt.
 ///
 /// In the lane `wire` a companion runs beside the first attempt, and must have ended before the second.
-async fn fate(lane: &str, stalls: bool, orders: [&str; 2]) -> Fate {
+async fn fate(lane: &str, machine: Machine, orders: [&str; 2]) -> Fate {
     let mut program = Process::from_command(planted(&format!("LOCKKEEPER_LANES={lane} obeys companion"))).unwrap();
     let mut attempts = 0;
     let mut answered = 0;
     let mut inconclusive = 0;
     let mut lacks_companion = lane == "wire";
+
     loop {
         let line = match program.next_line(TIMEOUT).await {
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => break,
             line => line.unwrap(),
         };
+
         lacks_companion &= line != "companion started";
         inconclusive += usize::from(line.contains(&format!("inconclusive: obeys::{lane} failed during a stall of ")));
         if let Some(company) = line.strip_prefix("attempt ") {
@@ -239,8 +278,9 @@ async fn fate(lane: &str, stalls: bool, orders: [&str; 2]) -> Fate {
                 "attempt {attempts} ran {company}"
             );
         }
+
         if answered < attempts && !lacks_companion {
-            if stalls {
+            if machine == Machine::Stalling {
                 program.freeze();
                 real_time::sleep(STALL).await;
                 program.thaw();
@@ -249,6 +289,7 @@ async fn fate(lane: &str, stalls: bool, orders: [&str; 2]) -> Fate {
             answered += 1;
         }
     }
+
     Fate {
         attempts,
         inconclusive,
@@ -258,7 +299,7 @@ async fn fate(lane: &str, stalls: bool, orders: [&str; 2]) -> Fate {
 
 #[test(model = ["timed out: no reply", "called `Result::unwrap()` on an `Err` value: Elapsed(())"])]
 async fn a_timeout_during_a_stall_is_inconclusive_and_runs_once_more_alone(message: &str) {
-    let fate = fate("wire", true, [&format!("test: {message}"), "pass"]).await;
+    let fate = fate("wire", Machine::Stalling, [&format!("test: {message}"), "pass"]).await;
     assert_eq!(fate.attempts, 2);
     assert_eq!(fate.inconclusive, 1);
     assert!(fate.has_passed);
@@ -266,7 +307,7 @@ async fn a_timeout_during_a_stall_is_inconclusive_and_runs_once_more_alone(messa
 
 #[test]
 async fn a_second_failure_is_red_even_during_a_stall() {
-    let fate = fate("wire", true, ["test: timed out: no reply"; 2]).await;
+    let fate = fate("wire", Machine::Stalling, ["test: timed out: no reply"; 2]).await;
     assert_eq!(fate.attempts, 2);
     assert_eq!(fate.inconclusive, 1);
     assert!(!fate.has_passed);
@@ -274,7 +315,7 @@ async fn a_second_failure_is_red_even_during_a_stall() {
 
 #[test]
 async fn a_pass_during_a_stall_counts() {
-    let fate = fate("wire", true, ["pass"; 2]).await;
+    let fate = fate("wire", Machine::Stalling, ["pass"; 2]).await;
     assert_eq!(fate.attempts, 1);
     assert_eq!(fate.inconclusive, 0);
     assert!(fate.has_passed);
@@ -284,7 +325,7 @@ async fn a_pass_during_a_stall_counts() {
 async fn a_failure_without_a_stall_is_red() {
     // The machine may really stall in some of these runs.
     for _ in 0..10 {
-        if fate("wire", false, ["test: timed out: no reply", "pass"]).await == RED_AT_ONCE {
+        if fate("wire", Machine::Steady, ["test: timed out: no reply", "pass"]).await == RED_AT_ONCE {
             return;
         }
     }
@@ -294,12 +335,12 @@ async fn a_failure_without_a_stall_is_red() {
 #[test]
 async fn a_failure_in_the_model_lane_is_never_inconclusive() {
     assert_eq!(
-        fate("model", true, ["test: timed out: no reply", "pass"]).await,
+        fate("model", Machine::Stalling, ["test: timed out: no reply", "pass"]).await,
         RED_AT_ONCE
     );
 }
 
 #[test(model = ["test: 7 != 8", "test: oversold, and timed out: twice", "thread: 7 != 8", "task: 7 != 8"])]
 async fn a_failure_without_the_prefix_of_a_timeout_is_never_inconclusive(order: &str) {
-    assert_eq!(fate("wire", true, [order, "pass"]).await, RED_AT_ONCE);
+    assert_eq!(fate("wire", Machine::Stalling, [order, "pass"]).await, RED_AT_ONCE);
 }

@@ -18,10 +18,12 @@ async fn a_server_answers_over_its_port_and_its_socket_and_allows_debug() {
     let server = RedisServer::start();
     set(&server, "a", "1").await;
     assert_eq!(server.keys().await, ["a"]);
+
     let client = Client::open(server.unix_url()).unwrap();
     let mut connection = client.get_multiplexed_async_connection().await.unwrap();
     let value: String = cmd("GET").arg("a").query_async(&mut connection).await.unwrap();
     assert_eq!(value, "1");
+
     server.query::<()>(cmd("DEBUG").arg("SET-ACTIVE-EXPIRE").arg(1)).await;
 }
 
@@ -29,12 +31,14 @@ async fn a_server_answers_over_its_port_and_its_socket_and_allows_debug() {
 async fn the_address_selects_the_database() {
     let server = RedisServer::start();
     let mut other = server.connection_for_db(3).await;
+
     let () = cmd("SET")
         .arg("only-there")
         .arg(1)
         .query_async(&mut other)
         .await
         .unwrap();
+
     assert!(server.keys().await.is_empty());
     assert!(server.url_for_db(3).ends_with("/3"));
 }
@@ -43,9 +47,11 @@ async fn the_address_selects_the_database() {
 async fn the_counters_report_commands_and_clients() {
     let server = RedisServer::start();
     let before = server.total_commands().await;
+
     for _ in 0..3 {
         set(&server, "a", "1").await;
     }
+
     assert_eq!(server.calls("set").await, 3);
     assert_eq!(server.command_stats().await["set"].failed, 0);
     assert!(server.total_commands().await >= before + 3);
@@ -57,6 +63,7 @@ async fn the_counters_report_commands_and_clients() {
         .query_async(&mut named)
         .await
         .unwrap();
+
     let clients = server.client_list().await;
     assert_eq!(clients.iter().filter(|client| client.name() == "someone").count(), 1);
     assert!(
@@ -72,16 +79,12 @@ async fn channels_are_listed_while_they_have_subscribers() {
     let client = Client::open(server.url()).unwrap();
     let mut listener = client.get_async_pubsub().await.unwrap();
     listener.subscribe("news").await.unwrap();
+
     assert_eq!(server.pubsub_channels().await, ["news"]);
-    assert_eq!(
-        server
-            .client_list()
-            .await
-            .iter()
-            .map(|client| client.subscriptions())
-            .sum::<u64>(),
-        1
-    );
+    let clients = server.client_list().await;
+    let subscriptions: u64 = clients.iter().map(|client| client.subscriptions()).sum();
+    assert_eq!(subscriptions, 1);
+
     drop(listener);
     wait_until("no channel", SOON, async || server.pubsub_channels().await.is_empty()).await;
 }
@@ -92,9 +95,11 @@ async fn a_killed_server_is_gone_and_comes_back_on_its_port_empty() {
     set(&server, "a", "1").await;
     let address = server.address();
     let pid = server.pid();
+
     server.kill();
     assert!(!server.is_running());
     assert!(std::net::TcpStream::connect(address).is_err());
+
     server.restart_empty();
     assert_eq!(server.address(), address);
     assert_ne!(server.pid(), pid);
@@ -105,16 +110,19 @@ async fn a_killed_server_is_gone_and_comes_back_on_its_port_empty() {
 async fn an_append_only_server_keeps_its_data_over_a_crash_and_reports_what_it_wrote() {
     let server = RedisServer::builder().append_only().start();
     set(&server, "a", "1").await;
+
     server.restart();
     set(&server, "b", "2").await;
     server.stop();
     server.restart();
+
     assert_eq!(server.keys().await, ["a", "b"]);
     let written = server.append_only_commands().unwrap();
     assert!(
         written.contains(&vec!["SET".to_owned(), "b".to_owned(), "2".to_owned()]),
         "{written:?}"
     );
+
     server.restart_empty();
     assert!(server.keys().await.is_empty());
 }
@@ -123,14 +131,18 @@ async fn an_append_only_server_keeps_its_data_over_a_crash_and_reports_what_it_w
 async fn a_frozen_server_answers_nothing_until_it_is_thawed() {
     let server = RedisServer::start();
     let mut connection = server.connection().await;
+
     server.freeze();
     let ping = cmd("PING");
     let answer = ping.query_async::<String>(&mut connection);
     let mut answer = std::pin::pin!(answer);
     // untimed: no reply comes, however long this waits
     assert!(timeout(Duration::from_millis(50), answer.as_mut()).await.is_err());
+
     server.thaw();
     assert_eq!(timeout(SOON, answer).await.unwrap().unwrap(), "PONG");
+
+    // A frozen server can be stopped too.
     server.freeze();
     server.stop();
     assert!(!server.is_running());
@@ -147,14 +159,10 @@ async fn passwords_users_and_limits_are_in_force() {
         .argument("77")
         .start();
     set(&server, "a", "1").await;
-    let get = |name: &'static str| {
-        let mut question = cmd("CONFIG");
-        question.arg("GET").arg(name);
-        question
-    };
-    let limit: Vec<String> = server.query(&get("maxmemory")).await;
+
+    let limit: Vec<String> = server.query(cmd("CONFIG").arg("GET").arg("maxmemory")).await;
     assert_eq!(limit[1], "67108864");
-    let clients: Vec<String> = server.query(&get("maxclients")).await;
+    let clients: Vec<String> = server.query(cmd("CONFIG").arg("GET").arg("maxclients")).await;
     assert_eq!(clients[1], "77");
 
     let nobody = Client::open(format!("redis://{}/", server.address())).unwrap();
@@ -165,6 +173,7 @@ async fn passwords_users_and_limits_are_in_force() {
         .await
         .unwrap_err();
     assert_eq!(refused.code(), Some("NOAUTH"));
+
     let bob = Client::open(format!("redis://bob:pw@{}/", server.address())).unwrap();
     let mut connection = bob.get_multiplexed_async_connection().await.unwrap();
     let refused = cmd("GET")
@@ -192,6 +201,7 @@ fn a_start_that_fails_says_why() {
         .try_start()
         .unwrap_err();
     assert!(missing.to_string().contains("install Redis"), "{missing}");
+
     let rejected = RedisServer::builder()
         .config("no-such-option", "1")
         .try_start()
@@ -206,16 +216,18 @@ fn versions_of_both_programs_are_read() {
     assert_eq!(redis.major, 7);
     assert_eq!(redis.minor, 0);
     assert_eq!(redis.patch, 15);
-    assert!(redis.at_least(6, 2) && redis.at_least(7, 0) && !redis.at_least(7, 2));
+    assert!(redis.at_least(6, 2));
+    assert!(redis.at_least(7, 0));
+    assert!(!redis.at_least(7, 2));
+
     let valkey = ServerVersion::parse("Valkey server v=8.1.0-rc1 sha=00000000:0").unwrap();
     assert_eq!(valkey.kind, ServerKind::Valkey);
     assert_eq!(valkey.major, 8);
     assert_eq!(valkey.minor, 1);
-    assert!(
-        !ServerVersion::parse("Redis server v=6.2.14 x")
-            .unwrap()
-            .has_debug_option()
-    );
+
+    let old = ServerVersion::parse("Redis server v=6.2.14 x").unwrap();
+    assert!(!old.has_debug_option());
+
     assert_eq!(ServerVersion::parse("memcached 1.6"), None);
 }
 
@@ -236,7 +248,9 @@ async fn a_killed_test_leaves_no_server_and_no_folder() {
     let (pid, folder) = line.split_once(' ').unwrap();
     let pid = format!("/proc/{pid}");
     let folder = std::path::PathBuf::from(folder);
-    assert!(std::path::Path::new(&pid).exists() && folder.exists());
+    assert!(std::path::Path::new(&pid).exists());
+    assert!(folder.exists());
+
     worker.kill().unwrap();
     wait_until("the orphan's end", SOON, async || {
         let state = std::fs::read_to_string(format!("{pid}/stat")).ok();
@@ -266,15 +280,21 @@ async fn a_shifted_clock_shortens_and_lengthens_ttls() {
     lockkeeper_testkit::needs!(lockkeeper_testkit::Need::CCompiler);
     let server = RedisServer::builder().own_clock().start();
     let time = async || server.query::<(u64, u64)>(&cmd("TIME")).await.0;
-    let left = async || server.query::<i64>(cmd("PTTL").arg("a")).await;
+    let ttl_ms = async || server.query::<i64>(cmd("PTTL").arg("a")).await;
+
     let before = time().await;
     let _: () = server.query(cmd("SET").arg("a").arg(1).arg("PX").arg(60_000)).await;
+
+    // With the clock an hour behind, the key lives an hour longer.
     server.set_clock(-3_600_000);
     assert!((before - 3_601..before - 3_500).contains(&time().await));
-    assert!(left().await > 3_600_000);
+    assert!(ttl_ms().await > 3_600_000);
+
+    // With the clock past its expiry, the key is gone.
     server.set_clock(61_000);
     assert!(time().await >= before + 60);
-    assert_eq!(left().await, -2);
+    assert_eq!(ttl_ms().await, -2);
+
     server.set_clock(0);
     server.restart_empty();
     assert!((before..before + 60).contains(&time().await));

@@ -15,6 +15,7 @@ fn failure(wait: impl Future<Output = ()>) -> String {
 async fn a_wait_uses_real_time_while_the_clock_is_paused() {
     let start = Instant::now();
     let virtual_start = tokio::time::Instant::now();
+
     let seen = wait_until("some time", Duration::from_secs(10), async || {
         let passed = start.elapsed();
         if passed >= Duration::from_millis(30) {
@@ -24,6 +25,7 @@ async fn a_wait_uses_real_time_while_the_clock_is_paused() {
         }
     })
     .await;
+
     assert!(seen >= Duration::from_millis(30));
     assert_eq!(virtual_start.elapsed(), Duration::ZERO);
 }
@@ -36,10 +38,10 @@ fn a_timed_out_wait_reports_the_last_state() {
         })
         .await;
     });
-    assert!(
-        text.contains("five apples") && text.contains("3 apples") && text.contains("20ms"),
-        "{text}"
-    );
+
+    for part in ["five apples", "3 apples", "20ms"] {
+        assert!(text.contains(part), "{text}");
+    }
 }
 
 #[test]
@@ -50,6 +52,7 @@ fn a_blocking_wait_returns_the_state_or_reports_the_last_one() {
         if checks == 3 { Ok(checks) } else { Err(checks) }
     };
     assert_eq!(block_until("the third check", Duration::from_secs(30), third), 3);
+
     let text = panic_of(|| block_until("five apples", Duration::from_millis(20), || Err::<(), _>("3 apples")));
     assert_eq!(
         text,
@@ -65,18 +68,18 @@ fn a_check_that_hangs_counts_against_the_timeout() {
         })
         .await;
     });
-    assert!(text.contains("an answer") && text.contains("did not end"), "{text}");
+
+    assert!(text.contains("an answer"), "{text}");
+    assert!(text.contains("did not end"), "{text}");
 }
 
 #[test(paused)]
 async fn real_timeouts_hold_and_sleeps_end_in_order() {
     let start = Instant::now();
-    assert!(
-        timeout(Duration::from_millis(20), std::future::pending::<()>())
-            .await
-            .is_err()
-    );
+    let outcome = timeout(Duration::from_millis(20), std::future::pending::<()>()).await;
+    assert!(outcome.is_err());
     assert!(start.elapsed() >= Duration::from_millis(20));
+
     let sleep = |milliseconds| real_time::sleep(Duration::from_millis(milliseconds));
     let shorter = async { tokio::join!(sleep(60), sleep(5)) };
     tokio::select! {
@@ -90,8 +93,11 @@ async fn real_timeouts_hold_and_sleeps_end_in_order() {
 fn the_boot_clock_runs_with_real_time() {
     let clock = Instant::now();
     let start_ns = boot_time_ns();
+
     std::thread::sleep(Duration::from_millis(5));
     let passed = clock.elapsed();
     let counted = boot_time_ns() - start_ns;
-    assert!(counted >= 5_000_000 && Duration::from_nanos(counted) < passed + Duration::from_secs(5));
+
+    assert!(counted >= 5_000_000);
+    assert!(Duration::from_nanos(counted) < passed + Duration::from_secs(5));
 }

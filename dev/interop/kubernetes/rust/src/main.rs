@@ -10,7 +10,8 @@ use kube_lease_manager::LeaseManagerBuilder;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
-    let [_, library, url, namespace, name, seconds] = Vec::from_iter(std::env::args()).try_into().unwrap();
+    let arguments: Vec<String> = std::env::args().collect();
+    let [_, library, url, namespace, name, seconds] = arguments.try_into().unwrap();
     let client = kube::Client::try_from(kube::Config::new(url.parse().unwrap())).unwrap();
     let identity = format!("peer-{}", std::process::id());
     let seconds = seconds.parse().unwrap();
@@ -22,6 +23,7 @@ async fn main() {
             lease_ttl: Duration::from_secs(seconds),
         };
         let lock = LeaseLock::new(client, &namespace, parameters);
+
         until_input_ends(async || {
             tokio::time::sleep(Duration::from_secs(seconds) / 6).await;
             matches!(lock.try_acquire_or_renew().await, Ok(LeaseLockResult::Acquired(_)))
@@ -29,12 +31,15 @@ async fn main() {
         .await;
         lock.step_down().await.unwrap();
     } else {
-        let builder = LeaseManagerBuilder::new(client, name).with_namespace(namespace);
-        let builder = builder
+        let manager = LeaseManagerBuilder::new(client, name)
+            .with_namespace(namespace)
             .with_identity(identity)
             .with_duration(seconds)
-            .with_grace(seconds / 2);
-        let manager = builder.build().await.unwrap();
+            .with_grace(seconds / 2)
+            .build()
+            .await
+            .unwrap();
+
         until_input_ends(async || manager.changed().await.unwrap_or(false)).await;
         manager.release().await.unwrap();
     }
@@ -49,6 +54,7 @@ async fn until_input_ends(campaign: impl AsyncFn() -> bool) {
             }
         }
     };
+
     let mut input = tokio::io::stdin();
     let mut sink = tokio::io::sink();
     tokio::select! {
