@@ -100,7 +100,8 @@ fn without_a_server_only_the_unguarded_sale_oversells() {
 
     for line in text(&output.stdout).lines() {
         let places: Vec<_> = FIELDS.iter().map(|field| line.find(&format!("\"{field}\":"))).collect();
-        assert!(places.is_sorted() && places.iter().all(Option::is_some), "{line}");
+        assert!(places.is_sorted(), "{line}");
+        assert!(places.iter().all(Option::is_some), "{line}");
         assert_eq!(report(line).as_object().map(serde_json::Map::len), Some(FIELDS.len()));
     }
 
@@ -136,7 +137,8 @@ fn people_get_a_table_without_control_characters() {
     ] {
         assert!(table.contains(part), "{part} in\n{table}");
     }
-    assert!(!table.contains("spin") && !table.contains('\u{1b}'), "{table}");
+    assert!(!table.contains("spin"), "{table}");
+    assert!(!table.contains('\u{1b}'), "{table}");
 
     let sentence = table.lines().last().expect("a last line");
     assert!(
@@ -174,7 +176,8 @@ fn a_url_of_another_store_is_rejected_without_showing_its_password() {
         let output = sell(&["--redis", url]);
         let message = text(&output.stderr);
         assert_eq!(output.status.code(), Some(64), "{message}");
-        assert!(message.contains("Redis") && !message.contains("canary"), "{message}");
+        assert!(message.contains("Redis"), "{message}");
+        assert!(!message.contains("canary"), "{message}");
     }
 }
 
@@ -183,7 +186,8 @@ fn a_server_that_is_not_there_is_69_and_nothing_is_printed() {
     // Port 1 is reserved, so no server listens there.
     let output = sell(&["--json", "--redis", "redis://127.0.0.1:1"]);
     assert_eq!(output.status.code(), Some(69));
-    assert!(output.stdout.is_empty() && !output.stderr.is_empty());
+    assert!(output.stdout.is_empty());
+    assert!(!output.stderr.is_empty());
 }
 
 #[test(wire)]
@@ -258,7 +262,7 @@ async fn left(server: &RedisServer) -> Option<u64> {
     server.query(redis::cmd("HGET").arg(key).arg("left")).await
 }
 
-async fn until_left_below(server: &RedisServer, bound: u64) -> u64 {
+async fn wait_until_left_below(server: &RedisServer, bound: u64) -> u64 {
     wait_until("tickets to be sold", Duration::from_secs(120), async || {
         match left(server).await {
             Some(left) if left < bound => Ok(left),
@@ -278,7 +282,7 @@ async fn the_mutex_oversells_nothing_while_its_server_is_killed_and_restarted_wi
     let mut sale = start_sale(&server, "mutex", tickets);
 
     for part in [2, 1] {
-        let before = until_left_below(&server, tickets * part / 3).await;
+        let before = wait_until_left_below(&server, tickets * part / 3).await;
         assert!(before > 0, "the sale was over before the server was killed");
         server.kill();
         assert!(sale.is_running());
@@ -303,7 +307,7 @@ async fn the_spin_and_optimistic_strategies_survive_a_restart() {
             .config("appendfsync", "always")
             .start();
         let mut sale = start_sale(&server, strategy, 150);
-        until_left_below(&server, 100).await;
+        wait_until_left_below(&server, 100).await;
 
         server.restart();
         let line = sale.next_line(Duration::from_secs(120)).await.expect("a report");
@@ -317,7 +321,7 @@ async fn the_spin_and_optimistic_strategies_survive_a_restart() {
 async fn every_key_expires_and_a_lost_stock_is_an_error() {
     let server = RedisServer::builder().append_only().start();
     let mut sale = start_sale(&server, "mutex", 100_000);
-    until_left_below(&server, 99_950).await;
+    wait_until_left_below(&server, 99_950).await;
 
     let keys = server.keys().await;
     assert!(keys.len() >= 2, "{keys:?}");
@@ -339,7 +343,7 @@ async fn every_key_expires_and_a_lost_stock_is_an_error() {
 async fn children_show_no_address_and_end_with_their_parent_however_it_ends() {
     let server = RedisServer::builder().password("canary").start();
     let mut sale = start_sale(&server, "mutex", 100_000);
-    until_left_below(&server, 99_950).await;
+    wait_until_left_below(&server, 99_950).await;
 
     let children = children(sale.pid());
     assert_eq!(children.len(), 4, "{children:?}");
@@ -366,7 +370,7 @@ async fn a_signal_ends_a_sale_although_the_server_is_frozen() {
     let mut command = program(&["--redis", &server.url(), "--strategy", "mutex"]);
     command.args(["--stock", "900000", "--requests", "1000000"]);
     let mut sale = Process::from_command(command).expect("the program");
-    until_left_below(&server, 899_950).await;
+    wait_until_left_below(&server, 899_950).await;
 
     server.freeze();
     kill(Pid::from_raw(sale.pid().cast_signed()), Signal::SIGINT).expect("a living process");

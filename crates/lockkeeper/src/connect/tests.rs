@@ -42,7 +42,7 @@ async fn lock_and_unlock(keeper: &Keeper) {
 }
 
 /// The keeper of `url` keeps its lock while the addresses of `host` freeze one after the other.
-async fn any_address_will_do(url: &str, host: &str, server: SocketAddr) {
+async fn assert_any_address_will_do(url: &str, host: &str, server: SocketAddr) {
     let [first, second, third, later] = [(); 4].map(|()| Relay::start(server));
     publish(host, &[&first, &second, &third]);
     first.hold();
@@ -61,7 +61,7 @@ async fn any_address_will_do(url: &str, host: &str, server: SocketAddr) {
 }
 
 /// The certificate has only the name `host`, so it is valid for no other name of the same addresses.
-async fn any_address_will_do_with_tls(scheme: &str, host: &str, server: SocketAddr, authority: &Authority) {
+async fn assert_any_address_will_do_with_tls(scheme: &str, host: &str, server: SocketAddr, authority: &Authority) {
     let url = |host| {
         let ca = authority.file().display();
         format!(
@@ -69,7 +69,7 @@ async fn any_address_will_do_with_tls(scheme: &str, host: &str, server: SocketAd
             identity(authority)
         )
     };
-    any_address_will_do(&url(host), host, server).await;
+    assert_any_address_will_do(&url(host), host, server).await;
 
     let alias = format!("other.{host}");
     let relay = Relay::start(server);
@@ -102,7 +102,7 @@ fn identity(authority: &Authority) -> String {
 #[test(stores)]
 async fn every_address_of_a_redis_server_is_a_candidate() {
     let server = RedisServer::start();
-    any_address_will_do("redis://redis.test?connect-timeout=20s", "redis.test", server.address()).await;
+    assert_any_address_will_do("redis://redis.test?connect-timeout=20s", "redis.test", server.address()).await;
 }
 
 #[test(stores)]
@@ -115,7 +115,7 @@ async fn every_address_of_a_store_is_a_candidate() {
             store.scheme(),
             ensemble.fresh_root()
         );
-        any_address_will_do(&url, &host, ensemble.address(0)).await;
+        assert_any_address_will_do(&url, &host, ensemble.address(0)).await;
     };
     tokio::join!(on(Store::Etcd), on(Store::ZooKeeper));
 }
@@ -127,7 +127,7 @@ async fn tls_verifies_the_name_at_every_address_of_a_redis_server() {
     let host = "tls.redis.test";
     if builder.can_speak_tls() {
         let server = builder.tls(&authority.issue(&[host]), &authority).start();
-        any_address_will_do_with_tls("rediss", host, server.tls_address(), &authority).await;
+        assert_any_address_will_do_with_tls("rediss", host, server.tls_address(), &authority).await;
     }
 }
 
@@ -138,7 +138,8 @@ async fn tls_verifies_the_name_at_every_address_of_a_store() {
         let host = format!("tls.{}.test", store.scheme());
         let builder = Ensemble::builder(store).tls(&authority.issue(&[&host]), &authority);
         let ensemble = builder.start().await;
-        any_address_will_do_with_tls(&format!("{}s", store.scheme()), &host, ensemble.address(0), &authority).await;
+        assert_any_address_will_do_with_tls(&format!("{}s", store.scheme()), &host, ensemble.address(0), &authority)
+            .await;
     };
     tokio::join!(on(Store::Etcd), on(Store::ZooKeeper));
 }

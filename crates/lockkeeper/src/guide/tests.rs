@@ -150,7 +150,11 @@ fn the_table_of_events_matches_the_code() {
     let missing: Vec<_> = code.difference(&table).collect();
     let stale: Vec<_> = table.difference(&code).collect();
     assert!(
-        missing.is_empty() && stale.is_empty(),
+        missing.is_empty(),
+        "in the code, not in guide/observing.md: {missing:?}; in the guide, not in the code: {stale:?}"
+    );
+    assert!(
+        stale.is_empty(),
         "in the code, not in guide/observing.md: {missing:?}; in the guide, not in the code: {stale:?}"
     );
 }

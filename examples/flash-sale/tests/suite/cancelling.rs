@@ -90,6 +90,7 @@ async fn nothing_is_left_of_buyers_who_go_away() {
 #[test(timed)]
 async fn a_sale_that_holds_the_lock_survives_a_disconnect() {
     let service = start(|arguments| arguments.think = Duration::from_millis(300)).await;
+
     for (number, strategy) in ["mutex", "fenced", "read-write", "semaphore"].into_iter().enumerate() {
         let buyer = ask_and_wait(service.address(), strategy).await;
         wait_until("the buyer holds the lock", SOON, async || {
@@ -113,5 +114,6 @@ async fn a_sale_that_holds_the_lock_survives_a_disconnect() {
         assert_eq!(books.sold, number as u64 + 1, "{strategy}");
         assert!(books.add_up());
     }
+
     service.stop().await;
 }

@@ -18,16 +18,14 @@ async fn responses_report_sales_and_remaining_stock() {
     assert_eq!(first.status, 200);
     assert_eq!(first.kind.as_str(), "application/json");
     let ticket = first.json();
-    assert_eq!(&ticket["strategy"], &json!("mutex"));
-    assert_eq!(&ticket["left"], &json!(1));
+    assert_eq!(ticket["strategy"], "mutex");
+    assert_eq!(ticket["left"], 1);
 
     let second = buy(at, "fenced").await.json();
-    assert!(
-        second["token"].as_u64() > Some(0) && second["waited_us"].is_u64(),
-        "{second}"
-    );
+    assert!(second["token"].as_u64() > Some(0), "{second}");
+    assert!(second["waited_us"].is_u64(), "{second}");
 
-    buy(at, "fair").await.is_problem(409, "sold-out");
+    buy(at, "fair").await.assert_problem(409, "sold-out");
     let stock = ask(at, "GET", "/api/v1/stock", None).await;
     assert_eq!(
         stock.json(),
@@ -42,12 +40,12 @@ async fn a_coupon_is_taken_under_the_lock_of_its_number() {
     let at = service.address();
 
     let taken = ask(at, "GET", "/api/v1/coupon/add?coupon_id=7", None).await.json();
-    assert_eq!(&taken["coupon_id"], &json!(7));
-    assert_eq!(&taken["left"], &json!(99));
+    assert_eq!(taken["coupon_id"], 7);
+    assert_eq!(taken["left"], 99);
 
     let guard = service.keeper().mutex("lock:coupon:7").lock().await.expect("the lock");
     let busy = ask(at, "GET", "/api/v1/coupon/add?coupon_id=7", None).await;
-    busy.is_problem(409, "lock-timeout");
+    busy.assert_problem(409, "lock-timeout");
     assert_eq!(busy.retry_after.as_deref(), Some("1"));
     assert_eq!(ask(at, "GET", "/api/v1/coupon/add?coupon_id=8", None).await.status, 200);
 
@@ -75,7 +73,7 @@ async fn a_coupon_is_taken_under_the_lock_of_its_number() {
         "coupon_id=1&more=2",
     ] {
         let answer = ask(at, "GET", &format!("/api/v1/coupon/add?{bad}"), None).await;
-        answer.is_problem(400, "bad-request");
+        answer.assert_problem(400, "bad-request");
     }
     service.stop().await;
 }
@@ -86,28 +84,32 @@ async fn invalid_requests_are_rejected_with_a_reason() {
     let at = service.address();
 
     let put = async |body: serde_json::Value| ask(at, "PUT", "/api/v1/stock", Some(&body)).await;
-    put(json!({"left": -1})).await.is_problem(400, "bad-request");
-    put(json!({"left": 1, "right": 2})).await.is_problem(400, "bad-request");
-    put(json!({"left": 10_000_001})).await.is_problem(400, "bad-request");
+    put(json!({"left": -1})).await.assert_problem(400, "bad-request");
+    put(json!({"left": 1, "right": 2}))
+        .await
+        .assert_problem(400, "bad-request");
+    put(json!({"left": 10_000_001}))
+        .await
+        .assert_problem(400, "bad-request");
     put(json!({"left": "x".repeat(5_000)}))
         .await
-        .is_problem(413, "too-large");
+        .assert_problem(413, "too-large");
     ask(at, "PUT", "/api/v1/stock", None)
         .await
-        .is_problem(415, "wrong-media-type");
+        .assert_problem(415, "wrong-media-type");
 
     ask(at, "PATCH", "/api/v1/stock", None)
         .await
-        .is_problem(405, "method-not-allowed");
+        .assert_problem(405, "method-not-allowed");
     ask(at, "GET", "/api/v1/nothing", None)
         .await
-        .is_problem(404, "not-found");
+        .assert_problem(404, "not-found");
     ask(at, "GET", "/assets/nothing.js", None)
         .await
-        .is_problem(404, "not-found");
+        .assert_problem(404, "not-found");
 
     let bogus = buy(at, "bogus").await;
-    bogus.is_problem(400, "bad-request");
+    bogus.assert_problem(400, "bad-request");
     assert!(bogus.text.contains("read-write"), "it names what there is: {bogus:?}");
 
     for order in [
@@ -119,12 +121,12 @@ async fn invalid_requests_are_rejected_with_a_reason() {
     ] {
         ask(at, "POST", "/api/v1/runs", Some(&order))
             .await
-            .is_problem(400, "bad-request");
+            .assert_problem(400, "bad-request");
     }
 
     ask(at, "DELETE", "/api/v1/runs/current", None)
         .await
-        .is_problem(404, "no-run");
+        .assert_problem(404, "no-run");
     service.stop().await;
 }
 
@@ -142,7 +144,7 @@ async fn a_full_shop_turns_buyers_away_at_once() {
     wait_until("a buyer waits", SOON, async || service.buyers() == 1).await;
 
     let away = buy(at, "mutex").await;
-    away.is_problem(429, "too-many-waiters");
+    away.assert_problem(429, "too-many-waiters");
     assert_eq!(away.retry_after.as_deref(), Some("1"));
 
     guard.unlock().await.expect("freed");
@@ -161,7 +163,7 @@ async fn a_timed_out_request_leaves_the_queue() {
         .await
         .expect("the lock");
     let late = buy(service.address(), "fair").await;
-    late.is_problem(503, "timed-out");
+    late.assert_problem(503, "timed-out");
     assert_eq!(late.retry_after.as_deref(), Some("5"));
 
     wait_until("nobody is left", SOON, async || service.buyers() == 0).await;
@@ -205,6 +207,7 @@ async fn ask_plainly(address: SocketAddr, path: &str, headers: &str) -> String {
 #[test(stores)]
 async fn only_the_services_own_names_are_answered() {
     let service = start(|arguments| arguments.hosts = vec!["shop.example".to_owned()]).await;
+
     for (host, status) in [
         ("localhost", 200),
         ("127.0.0.1:80", 200),
@@ -224,6 +227,7 @@ async fn only_the_services_own_names_are_answered() {
             );
         }
     }
+
     service.stop().await;
 }
 
@@ -237,7 +241,7 @@ async fn liveness_is_independent_of_readiness() {
 
     redis.kill();
     let ill = ask(at, "GET", "/health/ready", None).await;
-    ill.is_problem(503, "not-ready");
+    ill.assert_problem(503, "not-ready");
     assert!(ill.text.contains("lock server"), "{ill:?}");
     assert_eq!(ask(at, "GET", "/health/live", None).await.status, 204);
     service.stop().await;
@@ -250,10 +254,10 @@ async fn metrics_have_a_port_of_their_own() {
     let metrics = metrics_of(&mut process).await;
     assert_eq!(buy(at, "mutex").await.status, 200);
 
-    ask(at, "GET", "/metrics", None).await.is_problem(404, "not-found");
+    ask(at, "GET", "/metrics", None).await.assert_problem(404, "not-found");
     ask(metrics, "GET", "/api/v1/stock", None)
         .await
-        .is_problem(404, "not-found");
+        .assert_problem(404, "not-found");
 
     let text = ask(metrics, "GET", "/metrics", None).await.text;
     for part in [
@@ -280,24 +284,19 @@ async fn the_page_is_strict_and_asks_nothing_of_other_hosts() {
     assert_eq!(page.status, 200);
     assert_eq!(page.kind.as_str(), "text/html; charset=utf-8");
     let policy = page.headers["content-security-policy"].to_str().expect("text");
-    assert!(
-        policy.starts_with("default-src 'none'; script-src 'self'") && !policy.contains("unsafe"),
-        "{policy}"
-    );
+    assert!(policy.starts_with("default-src 'none'; script-src 'self'"), "{policy}");
+    assert!(!policy.contains("unsafe"), "{policy}");
     assert_eq!(page.headers["x-content-type-options"], "nosniff");
 
     for name in ["style.css", "chart.js", "sale.js", "icon.svg", "page.html"] {
         let file = ask(at, "GET", &format!("/assets/{name}"), None).await;
         assert_eq!(file.status, 200, "{name}");
         let text = file.text.replace("http://www.w3.org/2000/svg", "");
-        assert!(
-            !text.contains("http:") && !text.contains("https:") && !text.contains("@import"),
-            "{name}"
-        );
-        assert!(
-            !text.contains("innerHTML") && !text.contains("insertAdjacentHTML"),
-            "{name}"
-        );
+        assert!(!text.contains("http:"), "{name}");
+        assert!(!text.contains("https:"), "{name}");
+        assert!(!text.contains("@import"), "{name}");
+        assert!(!text.contains("innerHTML"), "{name}");
+        assert!(!text.contains("insertAdjacentHTML"), "{name}");
     }
     service.stop().await;
 }
@@ -327,7 +326,7 @@ async fn the_description_in_the_tree_is_that_of_the_service() {
         .filter(|path| !path.ends_with("events"))
     {
         let answer = ask(service.address(), "PATCH", path, None).await;
-        answer.is_problem(405, "method-not-allowed");
+        answer.assert_problem(405, "method-not-allowed");
     }
     service.stop().await;
 }

@@ -47,7 +47,7 @@ async fn opened(url: &str) -> Stock {
 }
 
 /// The checks that every database must pass.
-async fn sells(stock: Stock, dialect: Dialect) {
+async fn assert_sells(stock: Stock, dialect: Dialect) {
     assert_eq!(stock.dialect(), dialect);
     stock.put_if_new(TICKET, 5).await.expect("for sale");
     stock.put_if_new(TICKET, 9).await.expect("it was there");
@@ -89,9 +89,11 @@ async fn sells(stock: Stock, dialect: Dialect) {
     assert_eq!(books.lost_updates, 1);
 
     stock.put(TICKET, 1).await.expect("for sale");
-    assert!(record(0, Condition::SomeLeft).await && !record(0, Condition::SomeLeft).await);
+    assert!(record(0, Condition::SomeLeft).await);
+    assert!(!record(0, Condition::SomeLeft).await);
     let books = stock.books(TICKET).await.expect("the books");
-    assert!(books.add_up() && books.sold == 1);
+    assert!(books.add_up());
+    assert_eq!(books.sold, 1);
 
     // Of many concurrent buyers, only one gets the last ticket.
     stock.put(TICKET, 1).await.expect("for sale");
@@ -117,7 +119,7 @@ async fn sells(stock: Stock, dialect: Dialect) {
 async fn sqlite() {
     let folder = tempfile::tempdir().expect("a folder");
     let url = flash_sale::stock::sqlite_url(&folder.path().join("a b.db")).expect("text");
-    sells(opened(&url).await, Dialect::Sqlite).await;
+    assert_sells(opened(&url).await, Dialect::Sqlite).await;
 
     // Sales survive reopening the file.
     assert_eq!(opened(&url).await.books(TICKET).await.expect("the books").sold, 1);
@@ -133,13 +135,13 @@ async fn mariadb() {
         return;
     };
     let url = format!("mariadb://root@127.0.0.1:{port}/test");
-    sells(opened(&url).await, Dialect::MySql).await;
+    assert_sells(opened(&url).await, Dialect::MySql).await;
 }
 
 #[test(stores)]
 async fn postgres() {
     let server = PostgresServer::start().await;
-    sells(opened(&server.url()).await, Dialect::Postgres).await;
+    assert_sells(opened(&server.url()).await, Dialect::Postgres).await;
 }
 
 #[cfg(feature = "tls")]
@@ -189,7 +191,7 @@ async fn sells_over_tls_alone(url: &str, authority: &Authority, known: &str, oth
     let vouched_by = |authority: &Authority| with(&format!("{known}{}", authority.file().display()));
     let [any, none] = other;
 
-    sells(opened(&vouched_by(authority)).await, dialect).await;
+    assert_sells(opened(&vouched_by(authority)).await, dialect).await;
     Stock::open(Some(&with(any))).await.expect("over TLS");
     for refused in [with(none), vouched_by(&Authority::new())] {
         Stock::open(Some(&refused)).await.expect_err(&refused);

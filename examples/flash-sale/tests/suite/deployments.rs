@@ -16,11 +16,11 @@ async fn sells_each_ticket_once(url: &str) {
         database: Some(flash_sale::stock::sqlite_url(&folder.path().join("stock.db")).expect("text")),
         ..on_redis(url)
     };
-    sells_out(&stores, Deployment::of_url(Some(url))).await;
+    assert_sells_out(&stores, Deployment::of_url(Some(url))).await;
 }
 
 /// Sells out under each supported strategy, alternating between both instances.
-async fn sells_out(stores: &StoreArguments, deployment: Deployment) {
+async fn assert_sells_out(stores: &StoreArguments, deployment: Deployment) {
     let mut instances = Vec::new();
     for _ in 0..2 {
         instances.push(start(|arguments| arguments.stores = stores.clone()).await);
@@ -42,7 +42,7 @@ async fn sells_out(stores: &StoreArguments, deployment: Deployment) {
 
     let coupon = ask(targets[1], "GET", "/api/v1/coupon/add?coupon_id=7", None).await;
     assert_eq!(coupon.status, 200, "{coupon:?}");
-    assert_eq!(&coupon.json()["left"], &json!(99), "{coupon:?}");
+    assert_eq!(coupon.json()["left"], 99, "{coupon:?}");
 
     for instance in instances {
         assert_eq!(instance.stop().await.unconfirmed, Vec::<String>::new());
@@ -71,7 +71,7 @@ async fn one_postgres_for_both_stock_and_locks() {
         database: Some(server.url()),
         locks: None,
     };
-    sells_out(&stores, Deployment::Postgres).await;
+    assert_sells_out(&stores, Deployment::Postgres).await;
 }
 
 #[test(long)]
@@ -128,24 +128,22 @@ async fn a_quorum_rejects_unsupported_strategies_with_a_reason() {
     let unsupported = ["read-write", "fair", "semaphore"];
     for strategy in unsupported {
         let answer = buy(at, strategy).await;
-        answer.is_problem(422, "strategy-unsupported");
+        answer.assert_problem(422, "strategy-unsupported");
         assert_eq!(answer.retry_after, None, "it will be no different later");
         let detail = answer.json()["detail"].to_string();
         assert!(detail.contains("is not supported on this deployment: "), "{detail}");
 
         let order = json!({"stock": 5, "requests": 5, "concurrency": 2, "strategies": ["mutex", strategy]});
         let answer = ask(at, "POST", "/api/v1/runs", Some(&order)).await;
-        answer.is_problem(422, "strategy-unsupported");
+        answer.assert_problem(422, "strategy-unsupported");
         let detail = answer.json()["detail"].to_string();
-        assert!(
-            detail.contains("a quorum supports only mutexes") && detail.contains(strategy),
-            "{detail}"
-        );
+        assert!(detail.contains("a quorum supports only mutexes"), "{detail}");
+        assert!(detail.contains(strategy), "{detail}");
     }
 
     let view = ask(at, "GET", "/api/v1/runs/current", None).await.json();
-    assert_eq!(&view["state"], &json!("idle"));
-    assert_eq!(&view["unsupported"], &json!(unsupported));
+    assert_eq!(view["state"], "idle");
+    assert_eq!(view["unsupported"], json!(unsupported));
     let books = service.stock().books(TICKET).await.expect("the books");
     assert_eq!(books.sold, 0, "nothing of it was sold");
     assert_eq!(books.left, 10, "nothing of it was sold");
@@ -162,8 +160,8 @@ async fn a_quorum_rejects_unsupported_strategies_with_a_reason() {
     .await;
 
     for lap in view["laps"].as_array().expect("laps") {
-        assert_eq!(&lap["figures"]["sold"], &json!(20));
-        assert_eq!(&lap["figures"]["failed"], &json!(0));
+        assert_eq!(lap["figures"]["sold"], 20);
+        assert_eq!(lap["figures"]["failed"], 0);
     }
     service.stop().await;
 }

@@ -11,14 +11,14 @@ async fn the_late_write_of_a_frozen_holder_is_refused() {
     // The holder would learn of the forced unlock only at its next renewal, so it writes.
     resume_after_another_sale("10m", true)
         .await
-        .is_problem(503, "fenced-off");
+        .assert_problem(503, "fenced-off");
 }
 
 #[test(long)]
 async fn a_holder_that_is_frozen_past_its_lease_does_not_write() {
     resume_after_another_sale("500ms", false)
         .await
-        .is_problem(503, "lock-lost");
+        .assert_problem(503, "lock-lost");
 }
 
 /// Freezes a holder until another instance has sold a ticket, and returns the frozen holder's response.
@@ -73,7 +73,7 @@ async fn postgres_ends_the_transaction_of_a_frozen_holder_whose_session_expires(
     // The resumed holder knows from its clock that the lock is lost.
     let locks = server.url();
     let late = resume_in_a_transaction(&server, &locks, false).await;
-    late.is_problem(503, "lock-lost");
+    late.assert_problem(503, "lock-lost");
 }
 
 #[test(long)]
@@ -83,7 +83,7 @@ async fn the_commit_of_a_frozen_holder_fails_with_locks_on_postgres() {
     let late = resume_in_a_transaction(&server, &locks, true).await;
     // The keeper watches its entry, and may see the forced unlock before the database's reply arrives.
     let has_noticed = late.json()["type"] == "/problems/lock-lost";
-    late.is_problem(503, if has_noticed { "lock-lost" } else { "fenced-off" });
+    late.assert_problem(503, if has_noticed { "lock-lost" } else { "fenced-off" });
 }
 
 #[test(long)]
@@ -91,7 +91,7 @@ async fn the_commit_of_a_frozen_holder_fails_with_locks_on_redis() {
     let server = PostgresServer::start().await;
     let redis = RedisServer::start();
     let late = resume_in_a_transaction(&server, &redis.url(), true).await;
-    late.is_problem(503, "fenced-off");
+    late.assert_problem(503, "fenced-off");
 }
 
 /// Freezes a holder that has read the last ticket, until another instance has sold it. Returns the first's response.

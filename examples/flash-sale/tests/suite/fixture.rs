@@ -32,13 +32,14 @@ impl Answer {
 
     /// Checks that it is a problem of this kind.
     #[track_caller]
-    pub(crate) fn is_problem(&self, status: u16, name: &str) {
+    pub(crate) fn assert_problem(&self, status: u16, name: &str) {
         assert_eq!(self.status, status, "{self:?}");
         assert_eq!(self.kind.as_str(), "application/problem+json", "{self:?}");
         let body = self.json();
         assert_eq!(body["type"], format!("/problems/{name}"), "{self:?}");
         assert_eq!(body["status"], status);
-        assert!(body["title"].is_string() && body["detail"].is_string(), "{self:?}");
+        assert!(body["title"].is_string(), "{self:?}");
+        assert!(body["detail"].is_string(), "{self:?}");
     }
 }
 

@@ -33,7 +33,7 @@ async fn a_hung_sale_releases_the_lock() {
 
     for strategy in ["mutex", "fenced", "read-write", "semaphore"] {
         let writer = writer(&database).await;
-        buy(service.address(), strategy).await.is_problem(503, "lock-lost");
+        buy(service.address(), strategy).await.assert_problem(503, "lock-lost");
         wait_until("the lock is free", SOON, async || !is_held(&service, strategy).await).await;
 
         writer.close().await.expect("closed");

@@ -35,10 +35,9 @@ pub(crate) fn assert_sold_out(sale: &Figures) {
     assert_eq!(sale.sold_out, REQUESTS - STOCK, "{sale:?}");
     assert_eq!(sale.books.sold, STOCK, "{sale:?}");
     assert_eq!(sale.books.left, 0, "{sale:?}");
-    assert!(
-        !sale.broke_a_promise() && sale.failed == 0 && sale.wait.p50 <= sale.wait.max,
-        "{sale:?}"
-    );
+    assert!(!sale.broke_a_promise(), "{sale:?}");
+    assert_eq!(sale.failed, 0, "{sale:?}");
+    assert!(sale.wait.p50 <= sale.wait.max, "{sale:?}");
 }
 
 #[test(stores)]
@@ -46,7 +45,8 @@ async fn without_protection_tickets_are_sold_twice() {
     let service = start(|arguments| arguments.think = std::time::Duration::from_millis(5)).await;
     let sale = sell(vec![service.address()], &service, Strategy::None).await;
     assert!(sale.books.lost_updates > 0, "{sale:?}");
-    assert!(sale.bought > STOCK && sale.books.sold == sale.bought, "{sale:?}");
+    assert!(sale.bought > STOCK, "{sale:?}");
+    assert_eq!(sale.books.sold, sale.bought, "{sale:?}");
     assert_eq!(sale.books.oversold, sale.bought - STOCK);
     service.stop().await;
 }
@@ -72,7 +72,7 @@ async fn a_finished_run_reports_the_database_totals() {
     let order = json!({"stock": 30, "requests": 60, "concurrency": 8, "strategies": ["mutex", "fenced"]});
     let started = ask(at, "POST", "/api/v1/runs", Some(&order)).await;
     assert_eq!(started.status, 202, "{started:?}");
-    assert_eq!(&started.json()["state"], &json!("running"), "{started:?}");
+    assert_eq!(started.json()["state"], "running", "{started:?}");
     assert_eq!(started.headers["location"], "/api/v1/runs/current");
 
     let view = wait_until("the run ends", SOON, async || {
@@ -83,11 +83,11 @@ async fn a_finished_run_reports_the_database_totals() {
     assert_eq!(view["id"], started.json()["id"]);
     for (lap, strategy) in view["laps"].as_array().expect("laps").iter().zip(["mutex", "fenced"]) {
         let figures = &lap["figures"];
-        assert_eq!(&figures["strategy"], &json!(strategy));
-        assert_eq!(&lap["state"], &json!("done"));
-        assert_eq!(&figures["sold"], &json!(30));
-        assert_eq!(&figures["sold_out"], &json!(30));
-        assert_eq!(&figures["left"], &json!(0));
+        assert_eq!(figures["strategy"], strategy);
+        assert_eq!(lap["state"], "done");
+        assert_eq!(figures["sold"], 30);
+        assert_eq!(figures["sold_out"], 30);
+        assert_eq!(figures["left"], 0);
         assert_eq!(
             lap["curve"].as_array().and_then(|curve| curve.last()).expect("a point")["bought"],
             30
@@ -115,10 +115,10 @@ async fn one_run_at_a_time_over_all_instances_and_it_can_be_stopped() {
     for at in [first.address(), second.address()] {
         ask(at, "POST", "/api/v1/runs", Some(&order))
             .await
-            .is_problem(409, "run-in-progress");
+            .assert_problem(409, "run-in-progress");
     }
     let put = ask(first.address(), "PUT", "/api/v1/stock", Some(&json!({"left": 1}))).await;
-    put.is_problem(409, "run-in-progress");
+    put.assert_problem(409, "run-in-progress");
 
     assert_eq!(
         ask(first.address(), "DELETE", "/api/v1/runs/current", None)
@@ -152,6 +152,6 @@ async fn runs_can_be_switched_off() {
     let order = json!({"stock": 1, "requests": 1, "concurrency": 1, "strategies": ["mutex"]});
     ask(service.address(), "POST", "/api/v1/runs", Some(&order))
         .await
-        .is_problem(403, "runs-off");
+        .assert_problem(403, "runs-off");
     service.stop().await;
 }

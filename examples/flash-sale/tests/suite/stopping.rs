@@ -48,7 +48,7 @@ async fn waiters_get_503_after_the_grace_period() {
     .await;
 
     process.terminate();
-    waiting.await.expect("no panic").is_problem(503, "stopping");
+    waiting.await.expect("no panic").assert_problem(503, "stopping");
     assert!(process.wait(SOON).await.expect("it ends").success());
     let found = keeper.inspect("lock:ticket:fair").await.expect("an answer");
     assert!(found.waiting.is_empty(), "{found:?}");
@@ -103,10 +103,8 @@ fn invalid_settings_fail_at_startup() {
             .expect("it runs");
 
         let stderr = String::from_utf8_lossy(&output.stderr);
-        assert!(
-            !output.status.success() && stderr.contains(reason),
-            "{option}: {stderr}"
-        );
+        assert!(!output.status.success(), "{option}");
+        assert!(stderr.contains(reason), "{option}, {stderr}");
     }
 }
 
@@ -121,8 +119,7 @@ async fn the_error_for_a_busy_port_names_the_option() {
         .expect("it runs");
 
     let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(
-        !output.status.success() && stderr.contains("--listen") && stderr.contains(&address),
-        "{stderr}"
-    );
+    assert!(!output.status.success(), "{stderr}");
+    assert!(stderr.contains("--listen"), "{stderr}");
+    assert!(stderr.contains(&address), "{stderr}");
 }

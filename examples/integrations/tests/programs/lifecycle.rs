@@ -33,7 +33,7 @@ impl Trial<'_> {
     }
 
     /// Waits until `count` lines of the log contain `text`.
-    async fn logs(&self, count: usize, text: &str) {
+    async fn wait_for_log(&self, count: usize, text: &str) {
         wait_until(
             &format!("{count} times {text:?} on {}", self.url),
             TIMEOUT,
@@ -66,7 +66,7 @@ impl Trial<'_> {
 
     async fn start_three(&self) -> Vec<Process> {
         let replicas = vec![self.start(), self.start(), self.start()];
-        self.logs(3, "event: ready").await;
+        self.wait_for_log(3, "event: ready").await;
         replicas
     }
 
@@ -84,23 +84,23 @@ impl Trial<'_> {
     /// A fourth term shows that a replica has campaigned again.
     async fn leaders_go_on(&self, message: &str) {
         let replicas = self.start_three().await;
-        self.logs(4, message).await;
+        self.wait_for_log(4, message).await;
         self.stop(replicas).await;
     }
 
     async fn replicas_survive_a_panic(&self) {
         self.make_job_due().await;
         let mut replicas = self.start_three().await;
-        self.logs(3, "it panicked: the report is empty").await;
+        self.wait_for_log(3, "it panicked: the report is empty").await;
         replicas.push(self.start());
-        self.logs(4, "it panicked: the report is empty").await;
+        self.wait_for_log(4, "it panicked: the report is empty").await;
         self.stop(replicas).await;
     }
 
     /// Sends SIGTERM to the replica that works, whose work then needs `time_left`.
-    async fn work_finishes_alone(&self, time_left: Duration) {
+    async fn assert_work_finishes_alone(&self, time_left: Duration) {
         let mut replicas = self.start_three().await;
-        self.logs(1, "event: start").await;
+        self.wait_for_log(1, "event: start").await;
         let start = self.starts_and_finishes().remove(0);
         let position = replicas
             .iter()
@@ -109,7 +109,7 @@ impl Trial<'_> {
         let expected = [start, format!("finish {}", working.pid())];
 
         working.terminate();
-        self.logs(1, "event: closing").await;
+        self.wait_for_log(1, "event: closing").await;
         tokio::time::sleep(time_left).await;
         std::fs::write(self.folder.path().join("gate"), "").unwrap();
 
@@ -118,9 +118,9 @@ impl Trial<'_> {
         assert!(self.starts_and_finishes().starts_with(&expected), "{}", self.log.read());
     }
 
-    async fn job_completes_once(&self, time_left: Duration) {
+    async fn assert_job_completes_once(&self, time_left: Duration) {
         let due = self.make_job_due().await;
-        self.work_finishes_alone(time_left).await;
+        self.assert_work_finishes_alone(time_left).await;
         assert_eq!(self.starts_and_finishes().len(), 2, "{}", self.log.read());
         assert_eq!(self.mark().await, Some(due));
     }
@@ -130,9 +130,9 @@ impl Trial<'_> {
             Work::FailingLeader => self.leaders_go_on("the query has failed").await,
             Work::ReturningLeader => self.leaders_go_on("work has returned").await,
             Work::PanickingJob => self.replicas_survive_a_panic().await,
-            Work::AbandonedCarry => self.work_finishes_alone(2 * MARGIN).await,
-            Work::BlockingJob | Work::AtMostOnceJob => self.job_completes_once(2 * MARGIN).await,
-            Work::JobWithinMargin => self.job_completes_once(MARGIN / 3).await,
+            Work::AbandonedCarry => self.assert_work_finishes_alone(2 * MARGIN).await,
+            Work::BlockingJob | Work::AtMostOnceJob => self.assert_job_completes_once(2 * MARGIN).await,
+            Work::JobWithinMargin => self.assert_job_completes_once(MARGIN / 3).await,
         }
     }
 }
@@ -142,6 +142,7 @@ impl Trial<'_> {
 async fn a_failure_stays_in_the_work_and_a_shutdown_lets_it_finish(work: Work) {
     on_each_store(async |url, _server| {
         let observer = Keeper::connect_lazy(&url).unwrap();
+
         for round in 0..run_length("LOCKKEEPER_ROUNDS", 1) {
             let trial = Trial {
                 url: &url,

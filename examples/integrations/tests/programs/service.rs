@@ -135,7 +135,7 @@ impl Deployment {
     }
 
     /// Each fault strikes during a run of the job.
-    async fn survives_faults(self) {
+    async fn assert_survives_faults(self) {
         let mut replicas = [self.start().await, self.start().await, self.start().await];
         let mut mark = self.next_mark(None).await;
 
@@ -172,12 +172,12 @@ impl Deployment {
         })
         .await;
 
-        self.pays_and_stops(replicas).await;
+        self.assert_pays_and_stops(replicas).await;
         check_order(&self.log.read());
     }
 
     /// One client stays through the shutdown, and one has left before it.
-    async fn pays_and_stops(&self, [mut first, mut second, mut third]: [Replica; 3]) {
+    async fn assert_pays_and_stops(&self, [mut first, mut second, mut third]: [Replica; 3]) {
         let _busy = self.observer.mutex("lock:order:2").lock().await.unwrap();
         wait_until("status 409", TIMEOUT, async || {
             status_of(&mut first.pay(2).await).await == 409
@@ -227,7 +227,7 @@ fn check_order(log: &str) {
 
 #[test(timed)]
 async fn three_replicas_survive_a_deployment_a_crash_and_an_outage_on_each_store() {
-    on_each_store(async |url, server| Deployment::on(&url, server).survives_faults().await).await;
+    on_each_store(async |url, server| Deployment::on(&url, server).assert_survives_faults().await).await;
 }
 
 /// Starts a replica with a client that never finishes its request.

@@ -153,7 +153,7 @@ fn owner(caller: u64) -> Owner {
     }
 }
 
-async fn heard(subscription: &Subscription, seen: u64) {
+async fn assert_heard(subscription: &Subscription, seen: u64) {
     let changed = subscription.channel().changed(seen);
     real_time::timeout(Duration::from_secs(10), changed).await.unwrap();
     assert_eq!(subscription.channel().last_message(), Some(0));
@@ -192,7 +192,7 @@ async fn the_queue_has_redissons_layout(side: Side) {
     let next = queue.listen(2).await;
     let seen = next.channel().count();
     assert_eq!(queue.release(1).await, Released::Freed { receivers: 1 });
-    heard(&next, seen).await;
+    assert_heard(&next, seen).await;
     queue.assert_queue(&[(2, 35_000), (4, 35_000)]).await;
 
     assert!(
@@ -207,12 +207,12 @@ async fn the_queue_has_redissons_layout(side: Side) {
     let last = queue.listen(4).await;
     let seen = last.channel().count();
     assert_eq!(queue.release(2).await, Released::Freed { receivers: 1 });
-    heard(&last, seen).await;
+    assert_heard(&last, seen).await;
 
     // Releasing a free lock wakes the head again, as in Redisson.
     let seen = last.channel().count();
     assert_eq!(queue.release(2).await, Released::NotThere);
-    heard(&last, seen).await;
+    assert_heard(&last, seen).await;
 }
 
 /// Rule 9 of the layout: a head that leaves while the lock is free wakes the next waiter in the same step.
@@ -230,7 +230,7 @@ async fn a_head_that_gives_up_a_free_lock_wakes_the_next(side: Side) {
 
     let seen = next.channel().count();
     assert_eq!(queue.release(2).await, Released::NotThere);
-    heard(&next, seen).await;
+    assert_heard(&next, seen).await;
     assert!(queue.is_granted(3).await);
     drop(head);
 }
@@ -251,7 +251,7 @@ async fn a_head_that_does_not_come_is_hurried_once(side: Side) {
         panic!("it is the head's turn");
     };
     assert!(busy.time_left_ms.unwrap() <= GRACE, "{busy:?}");
-    heard(&head, seen).await;
+    assert_heard(&head, seen).await;
     queue.assert_queue(&[(2, GRACE - 1_000), (3, 35_000)]).await;
 
     assert!(!queue.is_granted(3).await);
@@ -271,7 +271,7 @@ async fn a_disconnected_head_is_skipped(side: Side) {
     let next = queue.listen(3).await;
     let seen = next.channel().count();
     assert_eq!(queue.release(1).await, Released::Freed { receivers: 1 });
-    heard(&next, seen).await;
+    assert_heard(&next, seen).await;
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
@@ -298,7 +298,8 @@ async fn a_release_hands_off_to_the_head_alone(side: Side) {
 async fn a_disconnected_head_gets_no_handoff(side: Side) {
     let (engine, _server) = side.start().await;
     let queue = FairQueue::on(engine);
-    assert!(queue.is_granted(1).await && !queue.is_granted(100).await);
+    assert!(queue.is_granted(1).await);
+    assert!(!queue.is_granted(100).await);
     queue.release(1).await;
     queue.assert_queue(&[(100, 35_000)]).await;
 }
@@ -331,7 +332,7 @@ async fn a_silent_process_loses_all_entries_after_one_grace(side: Side) {
     let seen = waiters[5].channel().count();
     queue.release(201).await;
     queue.assert_queue(&[(202, 35_000)]).await;
-    heard(&waiters[5], seen).await;
+    assert_heard(&waiters[5], seen).await;
 
     // The process resumes, and is served again.
     queue.poll(103, GRACE).await;

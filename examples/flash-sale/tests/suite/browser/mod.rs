@@ -72,7 +72,7 @@ async fn choose(browser: &Browser, strategies: &[&str]) {
 }
 
 /// Waits until the page shows that the run has finished.
-async fn run_ended(browser: &Browser) {
+async fn wait_for_end_of_run(browser: &Browser) {
     wait_until("the page shows the end", RUN_TIMEOUT, async || {
         let state = browser.text("#state").await;
         if state == "All sales have finished." {
@@ -106,6 +106,7 @@ async fn the_page_starts_a_run_and_matches_the_api() {
     browser.fill("#requests", "170").await;
     browser.fill("#concurrency", "30").await;
     browser.click("#start").await;
+
     wait_until(
         "somebody is at the counter of a mutex, and others wait",
         RUN_TIMEOUT,
@@ -128,10 +129,11 @@ async fn the_page_starts_a_run_and_matches_the_api() {
     .await;
     pictures.take(&browser, "running.png").await;
 
-    run_ended(&browser).await;
+    wait_for_end_of_run(&browser).await;
     let view = ask(service.address(), "GET", "/api/v1/runs/current", None).await.json();
     let laps = view["laps"].as_array().expect("laps");
     assert_eq!(laps.len(), 5, "as many as are chosen at first");
+
     for lap in laps {
         let figures = &lap["figures"];
         let strategy = figures["strategy"].as_str().expect("a name");
@@ -187,8 +189,8 @@ async fn it_is_readable_at_night_and_on_a_phone() {
     );
 
     // Both windows show a run that neither of them started.
-    run_ended(&phone).await;
-    run_ended(&night).await;
+    wait_for_end_of_run(&phone).await;
+    wait_for_end_of_run(&night).await;
 
     phone.assert_fits().await;
     night.assert_fits().await;
@@ -259,6 +261,7 @@ async fn unsupported_strategies_are_disabled_and_rejected() {
         }
     })
     .await;
+
     assert_eq!(browser.text("#engine").await, "locks: quorum");
     assert_eq!(
         browser
@@ -289,7 +292,7 @@ async fn unsupported_strategies_are_disabled_and_rejected() {
     browser.fill("#requests", "30").await;
     browser.fill("#concurrency", "6").await;
     browser.click("#start").await;
-    run_ended(&browser).await;
+    wait_for_end_of_run(&browser).await;
 
     assert_eq!(browser.text("#error").await, "");
     for strategy in ["optimistic", "spin", "mutex", "fenced"] {

@@ -26,7 +26,7 @@ struct ContendedMutex {
 /// A process, subscribed to its process channel and the lock's, unless it is dead.
 struct WaitingProcess {
     owner: Owner,
-    ears: Vec<Subscription>,
+    subscriptions: Vec<Subscription>,
 }
 
 fn retry_after(milliseconds: u64) -> Notice {
@@ -36,7 +36,7 @@ fn retry_after(milliseconds: u64) -> Notice {
 impl WaitingProcess {
     /// The messages on its process channel, oldest first.
     fn messages(&self) -> Vec<Notice> {
-        let channel = self.ears[0].channel();
+        let channel = self.subscriptions[0].channel();
         std::iter::from_fn(|| channel.next_notice()).collect()
     }
 
@@ -59,7 +59,7 @@ impl ContendedMutex {
         let channels = [target.process_channel(owner.process()), target.channel().to_owned()];
         WaitingProcess {
             owner,
-            ears: channels.map(|channel| self.engine.listen(&channel)).into(),
+            subscriptions: channels.map(|channel| self.engine.listen(&channel)).into(),
         }
     }
 
@@ -140,7 +140,8 @@ fn a_release_hands_off_to_the_head_and_schedules_the_next_waiter() {
         panic!("{messages:?}")
     };
     assert_eq!(owner, &first.owner);
-    assert!(reported.first_token > token && reported.block == 7, "{reported:?}");
+    assert!(reported.first_token > token, "{reported:?}");
+    assert_eq!(reported.block, 7, "{reported:?}");
     assert_eq!(reported.life, Duration::from_millis(LIFE));
     assert_eq!(second.messages(), [retry_after(LIFE)]);
 
@@ -180,9 +181,9 @@ fn a_disconnected_or_departed_process_is_skipped() {
         mutex.engine.pass(1);
     }
 
-    dead.ears.clear();
+    dead.subscriptions.clear();
     assert_eq!(mutex.release(&gone, true), Released::NotThere);
-    gone.ears.clear();
+    gone.subscriptions.clear();
 
     mutex.release(&holder, false);
     assert!(alive.has_the_lock());
@@ -195,7 +196,7 @@ fn the_lock_is_free_where_nobody_listens() {
     let mut dead = mutex.process();
     mutex.wait(&holder);
     mutex.enqueue(&dead);
-    dead.ears.clear();
+    dead.subscriptions.clear();
     mutex.release(&holder, false);
     mutex.engine.granted(&mutex.target, &mutex.engine.owner(), LEASE, 1);
 }
@@ -386,6 +387,7 @@ fn a_lone_holder_yields_for_as_long_as_another_client_polls() {
             ..ContendedMutex::new()
         };
         let holder = mutex.process();
+
         let hold_and_return = |milliseconds| {
             mutex.engine.pass(milliseconds);
             mutex.release(&holder, false);
@@ -448,11 +450,14 @@ fn turn_of_others(mutex: &ContendedMutex) -> (WaitingProcess, WaitingProcess) {
 
     mutex.engine.pass(5 * 64);
     mutex.enqueue(&first);
-    let seen = first.ears[1].channel().seen(Audience::Queue);
+    let seen = first.subscriptions[1].channel().seen(Audience::Queue);
 
     mutex.release(&released, false);
     assert_eq!(first.messages(), [retry_after(5)], "the turn of others");
-    assert!(first.ears[1].channel().is_unchanged(seen), "the queue was woken");
+    assert!(
+        first.subscriptions[1].channel().is_unchanged(seen),
+        "the queue was woken"
+    );
 
     (released, first)
 }

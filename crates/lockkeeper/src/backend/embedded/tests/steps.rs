@@ -30,7 +30,8 @@ fn blocks_neither_outrun_the_clock_nor_pile_up() {
         for target in [&hot, &hot, &hot, &target(Layout::Redisson, &round.to_string())] {
             let (first, size) = engine.granted(target, &owner, 1000, 1500);
             engine.release(target, &owner).unwrap();
-            assert!(size >= 16 && first + u64::from(size) < EPOCH + round * 1000 + 1600);
+            assert!(size >= 16);
+            assert!(first + u64::from(size) < EPOCH + round * 1000 + 1600);
         }
         engine.pass(1);
     }

@@ -381,7 +381,8 @@ async fn a_step_never_overtakes_due_work_on_another_thread() {
         // The first renewal was not made yet: at 60 s the hold would have looked expired.
         assert_eq!(meanwhile, (10 * SECOND, 1));
         let (moment, holders) = waiting.join().unwrap();
-        assert!(holders == 1 && moment >= 10 * SECOND, "{moment:?}");
+        assert_eq!(holders, 1, "{moment:?}");
+        assert!(moment >= 10 * SECOND, "{moment:?}");
     });
 
     assert_eq!(inspect(&engine), (60 * SECOND, 1));

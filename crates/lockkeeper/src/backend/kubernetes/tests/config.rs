@@ -66,10 +66,8 @@ fn an_invalid_url_gets_advice_and_is_not_quoted() {
     ] {
         let checked = KubernetesConfig::from_url_in(url, None).and_then(|config| config.check());
         let message = checked.unwrap_err().to_string();
-        assert!(
-            message.contains(advice) && !message.contains("unter2"),
-            "{url}: {message}"
-        );
+        assert!(message.contains(advice), "{url}, {message}");
+        assert!(!message.contains("unter2"), "{url}, {message}");
     }
 
     let (pod, folder) = pod("10.0.0.1", 443, "shop");

@@ -118,7 +118,8 @@ async fn a_write_succeeds_only_on_the_current_version(server: Server) {
     let (_, touched) = subject
         .put(&with(won, "metadata", "annotations", json!({ "a": "b" })))
         .await;
-    assert!(version(&touched) > version(won) && touched["spec"] == won["spec"]);
+    assert!(version(&touched) > version(won));
+    assert_eq!(touched["spec"], won["spec"]);
 
     let (_, stripped) = subject
         .put(&with(&touched, "metadata", "annotations", Value::Null))
@@ -136,7 +137,8 @@ async fn a_write_to_a_deleted_lease_fails_and_versions_keep_rising(server: Serve
     assert_eq!(subject.get("/jobs").await.0, 404);
 
     let (_, second) = subject.create("jobs").await;
-    assert!(version(&second) > version(&first) && second["metadata"]["uid"] != first["metadata"]["uid"]);
+    assert!(version(&second) > version(&first));
+    assert!(second["metadata"]["uid"] != first["metadata"]["uid"]);
     assert_eq!(subject.put(&held_by(&first, "late")).await.0, 409);
 }
 

@@ -68,7 +68,7 @@ async fn a_holder_is_polled_however_many_callers_wait() {
 #[test]
 fn the_waiters_of_a_semaphore_read_it_less_often_the_further_back_they_are() {
     let applicant = |id| json!([id, id, "owner", "applicant", id, null, null, "1", 3_000, null]);
-    let row = json!([1, null, Vec::from_iter((1..=500).map(applicant)), 0]);
+    let row = json!([1, null, (1..=500).map(applicant).collect::<Vec<_>>(), 0]);
     let seen = (serde_json::from_value::<SnapshotRow>(row).unwrap()).into_snapshot(&Name::new("a").unwrap());
 
     let timeouts: Vec<_> = seen

@@ -36,7 +36,8 @@ fn assert_rejected(url: &str, advice: &str) {
 
     let shown = format!("{error} {error:?}");
     assert!(shown.contains(advice), "{url}: {shown}");
-    assert!(!shown.contains("hunter2") && !shown.contains("user7"), "{url}: {shown}");
+    assert!(!shown.contains("hunter2"), "{url}, {shown}");
+    assert!(!shown.contains("user7"), "{url}, {shown}");
 }
 
 #[test]
@@ -75,7 +76,8 @@ fn parameters_are_read() {
     assert_eq!(config.options.response_timeout, Duration::from_millis(250));
     assert_eq!(config.options.connect_timeout, Duration::from_secs(60));
     assert_eq!(config.options.client_name, "my_job_");
-    assert!(config.durable && !self::config("redis://host?durable=false&response-timeout=2s").durable);
+    assert!(config.durable);
+    assert!(!self::config("redis://host?durable=false&response-timeout=2s").durable);
 
     let tls = config.options.tls.unwrap();
     assert_eq!(tls.ca, Some("/etc/my ca.pem".into()));
@@ -284,7 +286,7 @@ fn the_nodes_of_a_quorum_may_have_urls_of_their_own() {
         ("/r.sock", false, false),
     ];
     assert_eq!(
-        Vec::from_iter(nodes.iter().map(describe)),
+        nodes.iter().map(describe).collect::<Vec<_>>(),
         expected.map(|(server, durable, tls)| (server.to_owned(), durable, tls))
     );
 
@@ -304,7 +306,11 @@ fn hosts_may_have_credentials_of_their_own() {
         ("a:1@one,two,c:3@three", [of("a", "1"), (None, None), of("c", "3")]),
     ] {
         let nodes = nodes(&format!("quorum://{url}"));
-        assert_eq!(Vec::from_iter(nodes.iter().map(RedisConfig::login)), logins, "{url}");
+        assert_eq!(
+            nodes.iter().map(RedisConfig::login).collect::<Vec<_>>(),
+            logins,
+            "{url}"
+        );
     }
 }
 
@@ -333,7 +339,8 @@ fn a_remote_server_without_credentials_is_rejected_only_on_request() {
     ] {
         let lax = config(url);
         let strict = format!("{url}?require-auth=true");
-        assert!(!lax.is_local() && !lax.options.has_credentials(), "{url}");
+        assert!(!lax.is_local(), "{url}");
+        assert!(!lax.options.has_credentials(), "{url}");
 
         let check = |builder: crate::KeeperBuilder, url: &str| builder.redis_deployment(Deployment::from_url(url)?);
         check(Keeper::builder(), url).unwrap();

@@ -66,7 +66,8 @@ async fn a_retry_on_another_connection_is_no_confirmation() {
         for _ in 0..3 {
             // Two at a time, so that connections change.
             let (one, other) = tokio::join!(redis.acquire(&acquire), redis.acquire(&acquire));
-            assert!(is_unconfirmed(&one) && is_unconfirmed(&other), "{one:?} {other:?}");
+            assert!(is_unconfirmed(&one), "{one:?} {other:?}");
+            assert!(is_unconfirmed(&other), "{one:?} {other:?}");
         }
         assert!(acquire.requests.is_open(), "it is to be undone");
         assert_eq!(acquire.requests.open_until(), None, "nothing more can come of it");

@@ -35,10 +35,8 @@ async fn a_server_that_is_down_is_unreachable_at_once() {
     let error = connecting("unix://:hunter2@/nowhere/at/all.sock", &keeper)
         .await
         .unwrap_err();
-    assert!(
-        error.is_unreachable() && !shown(&error).contains("hunter2"),
-        "{error:?}"
-    );
+    assert!(error.is_unreachable(), "{error:?}");
+    assert!(!shown(&error).contains("hunter2"), "{error:?}");
 }
 
 #[test(timed)]

@@ -17,7 +17,7 @@ async fn ours(redis: &EngineOnRedis) -> usize {
 }
 
 /// A slow attempt to connect is hedged, so a spare connection may exist for a moment.
-async fn ours_become(redis: &EngineOnRedis, wanted: usize) {
+async fn wait_for_our_connections(redis: &EngineOnRedis, wanted: usize) {
     wait_until("the number of connections", LONG_TIMEOUT, async || {
         let found = ours(redis).await;
         if found == wanted { Ok(()) } else { Err(found) }
@@ -36,13 +36,13 @@ async fn a_pair_is_two_requests_on_one_connection_of_the_callers_runtime() {
     let target = target(Layout::Redisson, "a");
     let owner = owner();
     // The keeper's own.
-    ours_become(&redis, 1).await;
+    wait_for_our_connections(&redis, 1).await;
 
     for _ in 0..2 {
         redis.granted(&asking(&target, &owner)).await;
         redis.release(&target, &owner).await.unwrap();
     }
-    ours_become(&redis, 2).await;
+    wait_for_our_connections(&redis, 2).await;
 
     let cycle = async {
         redis.granted(&asking(&target, &owner)).await;
@@ -55,7 +55,7 @@ async fn a_pair_is_two_requests_on_one_connection_of_the_callers_runtime() {
         .perform(StepOrigin::Background, step("b"), LIMIT)
         .await
         .unwrap();
-    ours_become(&redis, 2).await;
+    wait_for_our_connections(&redis, 2).await;
 }
 
 #[test(wire)]
@@ -64,7 +64,7 @@ async fn on_the_keepers_runtime_there_is_one_connection() {
     let engine = Arc::clone(&redis.engine);
     let call = async move { engine.perform(StepOrigin::Caller, step("a"), LIMIT).await };
     redis.keeper.handle().spawn(call).await.unwrap().unwrap();
-    ours_become(&redis, 1).await;
+    wait_for_our_connections(&redis, 1).await;
 }
 
 #[test(wire)]
@@ -86,7 +86,7 @@ async fn runtimes_that_ended_leave_nothing_behind() {
         );
     }
 
-    ours_become(&redis, 1).await;
+    wait_for_our_connections(&redis, 1).await;
     redis.granted(&asking(&target(Layout::Redisson, "a"), &owner())).await;
 }
 
@@ -126,5 +126,5 @@ async fn without_a_runtime_the_keepers_does_the_work() {
     ));
 
     assert!(caller.join().is_ok());
-    ours_become(&redis, 1).await;
+    wait_for_our_connections(&redis, 1).await;
 }

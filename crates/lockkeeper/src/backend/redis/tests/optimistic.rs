@@ -44,7 +44,8 @@ async fn values_are_shown_and_changes_are_made_together() {
 
     let kept: i64 = redis.ask(&["PTTL", "a"]).await;
     let short: i64 = redis.ask(&["PTTL", "short"]).await;
-    assert!((45_000..=50_000).contains(&kept) && (35_000..=40_000).contains(&short));
+    assert!((45_000..=50_000).contains(&kept));
+    assert!((35_000..=40_000).contains(&short));
     assert_eq!(redis.ask::<i64>(&["PTTL", "none"]).await, -1);
     assert_eq!(redis.ask::<Vec<u8>>(&["GET", "none"]).await, [0, 255]);
     assert_eq!(redis.ask::<String>(&["GET", "a"]).await, "2");
@@ -139,6 +140,7 @@ async fn no_update_is_lost_among_many() {
             })
         })
         .collect();
+
     for worker in workers {
         worker.await.unwrap();
     }

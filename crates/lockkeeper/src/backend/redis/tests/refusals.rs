@@ -206,7 +206,8 @@ async fn a_missing_permission_is_reported_and_nothing_is_written() {
     as_user(&mut redis, "noset").await;
     let (class, _, text) = refusal(&redis, "a").await;
     assert_eq!(class, Refusal::Permission, "{text}");
-    assert!(!text.contains("hunter2") && !text.contains("noset"), "{text}");
+    assert!(!text.contains("hunter2"), "{text}");
+    assert!(!text.contains("noset"), "{text}");
     assert!(!redis.server.keys().await.contains(&"a".to_owned()));
 
     // A permission error is not a loss. The hold still exists.

@@ -25,7 +25,7 @@ fn for_seconds(target: &Arc<Target>, owner: &Owner, seconds: u64) -> Acquire {
 const FREED: Result<Released, StepError> = Ok(Released::Freed { receivers: 0 });
 
 impl EngineOnRedis {
-    async fn left_about(&self, key: &str, seconds: i64) {
+    async fn assert_time_left_about(&self, key: &str, seconds: i64) {
         let left: i64 = self.ask(&["PTTL", key]).await;
         assert!(
             (seconds * 1_000 - 3_000..=seconds * 1_000).contains(&left),
@@ -46,7 +46,7 @@ impl EngineOnRedis {
         self.ask::<()>(&["SET", &key, "1", "PX", &ttl]).await;
     }
 
-    async fn busy_about(&self, acquire: &Acquire, seconds: u64) {
+    async fn assert_busy_for_about(&self, acquire: &Acquire, seconds: u64) {
         let answer = self.acquire(acquire).await;
         let Ok(Acquired::Busy(busy)) = answer else {
             panic!("{answer:?}")
@@ -68,16 +68,18 @@ async fn the_vectors_of_reading() {
     let wanted = [("mode", "read"), (a.as_str(), "1")].map(|(field, value)| (field.to_owned(), value.to_owned()));
     assert_eq!(redis.fields("rw").await, BTreeMap::from(wanted));
     assert_eq!(redis.ask::<String>(&["GET", &key(&a, 1)]).await, "1");
-    redis.left_about(&key(&a, 1), 10).await;
-    redis.left_about("rw", 10).await;
+    redis.assert_time_left_about(&key(&a, 1), 10).await;
+    redis.assert_time_left_about("rw", 10).await;
 
     redis.read_again("rw", &a, 2, 5).await;
     redis.granted(&for_seconds(&read, &b, 20)).await;
-    redis.left_about("rw", 20).await;
-    redis.busy_about(&asking(&write, &owner().writing()), 20).await;
+    redis.assert_time_left_about("rw", 20).await;
+    redis
+        .assert_busy_for_about(&asking(&write, &owner().writing()), 20)
+        .await;
 
     assert_eq!(redis.release(&read, &b).await, FREED);
-    redis.left_about("rw", 10).await;
+    redis.assert_time_left_about("rw", 10).await;
 
     // Release the second hold as Redisson would. The engine releases the first.
     redis.ask::<u64>(&["HINCRBY", "rw", a.as_str(), "-1"]).await;
@@ -95,21 +97,22 @@ async fn the_vectors_of_writing() {
     let b = owner();
 
     let (first, block) = redis.granted(&for_seconds(&write, &a.writing(), 30)).await;
-    assert!(first > 0 && block == 1);
+    assert!(first > 0);
+    assert_eq!(block, 1);
     let ow = format!("{}:write", a.as_str());
     let wanted = [("mode", "write"), (ow.as_str(), "1")].map(|(field, value)| (field.to_owned(), value.to_owned()));
     assert_eq!(redis.fields("rw").await, BTreeMap::from(wanted));
-    redis.left_about("rw", 30).await;
-    redis.busy_about(&asking(&read, &b), 30).await;
+    redis.assert_time_left_about("rw", 30).await;
+    redis.assert_busy_for_about(&asking(&read, &b), 30).await;
 
     // Redisson's writer reads too.
     redis.ask::<bool>(&["PEXPIRE", "rw", "60000"]).await;
     redis.read_again("rw", &a, 1, 5).await;
-    redis.busy_about(&asking(&read, &b), 60).await;
+    redis.assert_busy_for_about(&asking(&read, &b), 60).await;
 
     // Its read unlock in between must not cut the write hold.
     assert_eq!(redis.release(&read, &a).await, FREED);
-    redis.left_about("rw", 60).await;
+    redis.assert_time_left_about("rw", 60).await;
     redis.read_again("rw", &a, 1, 20).await;
 
     // Unlike Redisson, the release wakes readers and cuts the hash's TTL to the read hold's.
@@ -123,12 +126,12 @@ async fn the_vectors_of_writing() {
         ("redisson_rwlock:{rw}".to_owned(), "1".to_owned())
     );
     assert_eq!(redis.ask::<String>(&["HGET", "rw", "mode"]).await, "read");
-    redis.left_about("rw", 20).await;
+    redis.assert_time_left_about("rw", 20).await;
 
     redis.granted(&for_seconds(&read, &b, 10)).await;
-    redis.left_about("rw", 20).await;
+    redis.assert_time_left_about("rw", 20).await;
     assert_eq!(redis.release(&read, &a).await, FREED);
-    redis.left_about("rw", 10).await;
+    redis.assert_time_left_about("rw", 10).await;
 }
 
 async fn listening(redis: &EngineOnRedis) -> impl futures_util::Stream<Item = redis::Msg> + Unpin + use<> {

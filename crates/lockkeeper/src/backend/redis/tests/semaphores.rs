@@ -420,10 +420,8 @@ async fn names_with_tags_keep_their_keys_together() {
     redis.granted(&asking(&target, &ids(1))).await;
 
     let keys: BTreeSet<_> = redis.server.keys().await.into_iter().collect();
-    assert!(
-        keys.contains("{slots}:7") && keys.contains("{slots}:7:timeout"),
-        "{keys:?}"
-    );
+    assert!(keys.contains("{slots}:7"), "{keys:?}");
+    assert!(keys.contains("{slots}:7:timeout"), "{keys:?}");
     assert!(keys.contains("lockkeeper_number:{slots}:7"), "{keys:?}");
     assert_eq!(target.channel(), "redisson_sc:{slots}:7");
 }

@@ -35,7 +35,7 @@ async fn is_delivered(redis: &EngineOnRedis, channel: &Channel) {
     changed(channel, seen).await;
 }
 
-async fn channels_become(redis: &EngineOnRedis, wanted: &[&str]) {
+async fn wait_for_channels(redis: &EngineOnRedis, wanted: &[&str]) {
     wait_until("the subscriptions on the server", LONG_TIMEOUT, async || {
         let mut channels = redis.server.pubsub_channels().await;
         channels.sort();
@@ -51,7 +51,7 @@ async fn messages_reach_their_channel_and_nothing_stays_subscribed() {
     let b = subscribed(&redis, "b").await;
     let again = redis.engine.listen("a");
     assert!(again.channel().is_live());
-    channels_become(&redis, &["a", "b"]).await;
+    wait_for_channels(&redis, &["a", "b"]).await;
 
     let quiet = b.channel().count();
     is_delivered(&redis, a.channel()).await;
@@ -61,11 +61,11 @@ async fn messages_reach_their_channel_and_nothing_stays_subscribed() {
     is_delivered(&redis, again.channel()).await;
 
     drop(again);
-    channels_become(&redis, &["b"]).await;
+    wait_for_channels(&redis, &["b"]).await;
     is_delivered(&redis, b.channel()).await;
 
     drop(b);
-    channels_become(&redis, &[]).await;
+    wait_for_channels(&redis, &[]).await;
 }
 
 #[test(wire)]
@@ -98,7 +98,7 @@ async fn probes_are_sent_only_while_a_caller_waits() {
     // A probe that takes longer than a heartbeat replaces the connection.
     live(subscription.channel()).await;
     drop(subscription);
-    channels_become(&redis, &[]).await;
+    wait_for_channels(&redis, &[]).await;
 
     let before = redis.server.calls("ping").await;
     // An absence cannot be awaited, so sleep for more than two heartbeats.
@@ -161,7 +161,7 @@ async fn a_cut_connection_is_reported_and_every_channel_is_resubscribed() {
 
     is_delivered(&redis, subscriptions[123].channel()).await;
     subscriptions.truncate(1);
-    channels_become(&redis, &["channel0"]).await;
+    wait_for_channels(&redis, &["channel0"]).await;
 }
 
 #[test(wire)]
@@ -228,7 +228,7 @@ async fn channels_that_come_and_go_quickly_end_as_wanted() {
     is_delivered(&redis, last.channel()).await;
 
     drop(last);
-    channels_become(&redis, &["other"]).await;
+    wait_for_channels(&redis, &["other"]).await;
     is_delivered(&redis, other.channel()).await;
 }
 

@@ -246,7 +246,8 @@ async fn a_full_server_refuses_acquires_and_performs_releases() {
         assert_eq!(unlock(&redis, &step).await, FREED);
 
         let error = redis.acquire(&step).await.unwrap_err();
-        assert!(matches!(error.cause, Cause::Refused(Refusal::OutOfMemory, _)) && error.effect == Effect::None);
+        assert!(matches!(error.cause, Cause::Refused(Refusal::OutOfMemory, _)));
+        assert_eq!(error.effect, Effect::None);
         assert!(!redis.ask::<bool>(&["EXISTS", "a"]).await);
     }
 }
@@ -279,11 +280,13 @@ async fn an_unknown_error_for_hdel_is_not_taken_for_a_lost_hold() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let upstream = server.address();
     let url = format!("redis://{}", listener.local_addr().unwrap());
+
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
             let (mut from_client, mut to_client) = client.into_split();
             let (from_server, mut to_server) = TcpStream::connect(upstream).await.unwrap().into_split();
             tokio::spawn(async move { tokio::io::copy(&mut from_client, &mut to_server).await });
+
             tokio::spawn(async move {
                 let mut lines = BufReader::new(from_server).lines();
                 while let Ok(Some(line)) = lines.next_line().await {

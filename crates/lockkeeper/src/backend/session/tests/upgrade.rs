@@ -89,10 +89,8 @@ async fn holders_and_waiters_outlive_an_upgrade_until_their_version_is_retired()
                 ..
             }
         );
-        assert!(
-            is_refused && error.to_string().contains("upgrade Lockkeeper"),
-            "{error}"
-        );
+        assert!(is_refused, "{error}");
+        assert!(error.to_string().contains("upgrade Lockkeeper"), "{error}");
     }
 }
 

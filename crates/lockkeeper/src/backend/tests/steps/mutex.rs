@@ -158,11 +158,13 @@ fn a_late_renewal_takes_nothing_again(side: Side) {
         let target = target(layout, "a");
         let owner = engine.owner();
         engine.granted(&target, &owner, 1000, 1);
+
         engine.pass(1000);
         assert_eq!(
             engine.renew(vec![renewal(&target, &owner, 1000, 1000)]),
             [Renewed::Gone]
         );
+
         assert!(engine.inspect(&target).holders.is_empty());
         assert!(engine.ttls().keys().eq([target.clock_key()]));
     }

@@ -47,7 +47,7 @@ impl Caller<'_> {
     }
 
     #[track_caller]
-    fn enters(&self) {
+    fn assert_enters(&self) {
         assert_eq!(self.ask_as(TicketRole::Joins(self.ticket.clone())), None);
     }
 
@@ -79,7 +79,7 @@ impl ClockedEngine {
 
     fn holder(&self, target: &Arc<Target>) -> Caller<'_> {
         let holder = self.caller(target, 1);
-        holder.enters();
+        holder.assert_enters();
         holder
     }
 
@@ -118,11 +118,11 @@ fn a_free_lock_is_kept_for_the_head_against_all_but_tries(side: Side) {
         assert_eq!(holder.ask_as(TicketRole::Ignores), None);
         holder.releases();
 
-        first.enters();
+        first.assert_enters();
         assert_eq!(engine.left(lock.tickets_key()), Some(2_000), "its turn has ended");
         first.releases();
         for next in [second, third] {
-            next.enters();
+            next.assert_enters();
             next.releases();
         }
         assert_eq!(engine.left(lock.tickets_key()), None);
@@ -138,7 +138,7 @@ fn the_queue_binds_once_its_head_has_waited_for_ten_milliseconds(side: Side) {
 
     engine.pass(9);
     holder.releases();
-    holder.enters();
+    holder.assert_enters();
 
     engine.pass(1);
     holder.releases();
@@ -158,7 +158,7 @@ fn all_dead_waiters_cost_one_turn_and_the_living_keep_their_order(side: Side) {
     assert_eq!(second.waits(), (4, Some(51)));
     engine.pass(50);
 
-    first.enters();
+    first.assert_enters();
     assert_eq!(third.waits().0, 1);
     assert_eq!(second.waits().0, 1);
     assert_eq!(third.waits().0, 2);
@@ -180,7 +180,7 @@ fn only_the_head_reserves_all_of_its_permits(side: Side) {
     holders[1].releases();
     holders[2].releases();
     assert_eq!(single.waits(), (1, Some(251)));
-    head.enters();
+    head.assert_enters();
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
@@ -213,7 +213,7 @@ fn a_queue_key_of_another_type_stays_and_blocks_nobody(side: Side) {
         assert_eq!(engine.dump(), before);
 
         holder.releases();
-        waiter.enters();
+        waiter.assert_enters();
     }
 }
 
@@ -234,13 +234,13 @@ fn readers_come_after_a_writer_that_waits(side: Side) {
     assert_eq!(late.waits(), (2, Some(1_981)));
 
     // A current reader's retry is still granted.
-    reader.enters();
+    reader.assert_enters();
     reader.releases();
 
     assert_eq!(late.waits(), (1, Some(1_981)));
-    writer.enters();
+    writer.assert_enters();
     writer.releases();
-    late.enters();
+    late.assert_enters();
     assert!(engine.inspect(read).waiting.is_empty());
 }
 
@@ -254,7 +254,7 @@ fn the_ticket_of_a_dead_writer_expires(side: Side) {
     engine.pass(1_979);
     late.waits();
     engine.pass(1);
-    late.enters();
+    late.assert_enters();
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
@@ -282,14 +282,14 @@ fn readers_that_wait_together_enter_together_before_the_next_writer(side: Side) 
     next.waits();
 
     // The group may now enter, so it takes no newcomer.
-    one.enters();
+    one.assert_enters();
     let [mut late] = engine.waiters([read]);
-    two.enters();
+    two.assert_enters();
     one.releases();
     two.releases();
 
     late.waits();
-    next.enters();
+    next.assert_enters();
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
@@ -302,7 +302,7 @@ fn readers_that_died_waiting_cost_writers_one_turn(side: Side) {
 
     assert_eq!(writer.ask_as(TicketRole::Respects).unwrap().time_left_ms, Some(250));
     engine.pass(250);
-    writer.enters();
+    writer.assert_enters();
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
@@ -314,7 +314,7 @@ fn a_reader_that_enters_does_not_prolong_the_turn_of_a_dead_one(side: Side) {
     writer.releases();
     assert_eq!(writer.ask_as(TicketRole::Respects).unwrap().time_left_ms, Some(250));
 
-    living.enters();
+    living.assert_enters();
     living.releases();
     engine.pass(250);
 
@@ -333,5 +333,5 @@ fn a_reader_keeps_its_turn_when_the_clock_has_stepped_back(side: Side) {
 
     writer.releases();
     writer.waits();
-    reader.enters();
+    reader.assert_enters();
 }

@@ -31,7 +31,9 @@ fn ids(diagnosis: &Diagnosis) -> Vec<&'static str> {
 
 fn severity(diagnosis: &Diagnosis, id: &str) -> Option<Severity> {
     let found = diagnosis.findings.iter().find(|finding| finding.id == id)?;
-    assert!(!found.found.is_empty() && !found.why.is_empty() && !found.remedy.is_empty());
+    assert!(!found.found.is_empty());
+    assert!(!found.why.is_empty());
+    assert!(!found.remedy.is_empty());
     Some(found.severity)
 }
 

@@ -48,6 +48,7 @@ where
 async fn clock_shifting_proxy(server: &RedisServer) -> (String, tokio::task::JoinHandle<()>) {
     // An array of two, of which the first has ten digits: no other reply begins like this.
     const TIME: &[u8] = b"*2\r\n$10\r\n";
+
     let changing = move || {
         move |reply: &mut [u8]| {
             let mut at = 0;
@@ -61,6 +62,7 @@ async fn clock_shifting_proxy(server: &RedisServer) -> (String, tokio::task::Joi
             }
         }
     };
+
     rewriting_proxy(server, changing).await
 }
 

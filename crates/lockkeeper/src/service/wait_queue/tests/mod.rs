@@ -259,7 +259,8 @@ fn an_outage_counts_from_the_arrival_of_each_waiter() {
     assert!(
         matches!(&queue.state.commands.fail[..], [(waiter, Error::Unreachable { .. })] if Arc::ptr_eq(waiter, &old))
     );
-    assert!(Arc::ptr_eq(&queue.state.commands.fail[0].0, &old) && !Arc::ptr_eq(&old, &new));
+    assert!(Arc::ptr_eq(&queue.state.commands.fail[0].0, &old));
+    assert!(!Arc::ptr_eq(&old, &new));
     assert!(queue.state.has_waiters());
 }
 
@@ -321,7 +322,8 @@ fn a_guard_that_is_not_picked_up_is_taken_back() {
     let hold = queue.grant(&waiting());
     let settings = queue.settings.clone();
     let (next, token) = queue.state.hand_off(&hold, &settings, queue.now()).unwrap();
-    assert!(Arc::ptr_eq(&next, &waiter) && token.get() == 7);
+    assert!(Arc::ptr_eq(&next, &waiter));
+    assert_eq!(token.get(), 7);
     assert!(queue.is_pausing());
 
     queue.now += 1_000;
@@ -338,7 +340,8 @@ fn a_hold_is_released_once() {
     let hold = queue.grant(&waiting());
     hold.interrupt(LossReason::KeeperClosed, queue.now());
     assert_eq!(hold.mark_released(queue.now()), Err(LossReason::KeeperClosed));
-    assert!(hold.users.begin_wait() && !hold.users.begin_wait());
+    assert!(hold.users.begin_wait());
+    assert!(!hold.users.begin_wait());
 }
 
 #[test]

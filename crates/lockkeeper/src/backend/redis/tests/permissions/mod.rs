@@ -186,6 +186,7 @@ async fn the_guides_whole_user_works() {
 async fn a_user_limited_to_one_prefix_reaches_no_other() {
     for needs in OBJECT_NEEDS.iter().filter(|needs| !specs(&needs.object).is_empty()) {
         let trial = Trial::of(needs).await;
+
         for name in ["store:x", "shop", "x{shop:}", "SHOP:x"] {
             let spec = specs(&needs.object)[0];
             let target = samples::target(spec, Name::new(name).unwrap());
@@ -196,6 +197,7 @@ async fn a_user_limited_to_one_prefix_reaches_no_other() {
                 }
             }
         }
+
         assert!(trial.redis.server.keys().await.is_empty());
     }
 }
@@ -231,17 +233,17 @@ async fn each_base_permission_is_needed() {
             if *command == "unsubscribe" {
                 drop(subscription);
             } else {
-                until_refused(&trial, command).await;
+                wait_for_refusal(&trial, command).await;
             }
         }
 
-        until_refused(&trial, command).await;
+        wait_for_refusal(&trial, command).await;
         assert_eq!(connected.is_err(), *command == "time", "{command}");
         trial.set_user(&[&format!("+{command}")]).await;
     }
 }
 
-async fn until_refused(trial: &Trial, command: &str) {
+async fn wait_for_refusal(trial: &Trial, command: &str) {
     let wanted = ("command".to_owned(), command.to_owned());
     lockkeeper_testkit::wait_until("a refusal", LONG_TIMEOUT, async || {
         let refused = trial.refused().await;

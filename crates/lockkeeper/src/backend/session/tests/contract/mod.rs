@@ -81,7 +81,12 @@ async fn a_store_inspects_a_long_queue_like_its_model(flavour: Flavour) {
         }
 
         let entries = subject.open().await.inspect(&name).await.unwrap().entries;
-        answers.push(Vec::from_iter(entries.iter().map(|entry| entry.time_left.is_some())));
+        answers.push(
+            entries
+                .iter()
+                .map(|entry| entry.time_left.is_some())
+                .collect::<Vec<_>>(),
+        );
     }
 
     assert_eq!(answers[0], answers[1]);

@@ -77,7 +77,9 @@ async fn a_read_includes_what_it_must(one: &dyn Session, other: &dyn Session, na
     add(other, name, "c", Role::Mutex).await;
     let first = read(true, false).await;
     let second = read(true, false).await;
-    assert!(first.starts_with('a') && second.starts_with(&first) && "abc".starts_with(&second));
+    assert!(first.starts_with('a'));
+    assert!(second.starts_with(&first));
+    assert!("abc".starts_with(&second));
     assert_eq!(read(false, false).await, "abc");
     assert_eq!(read(true, false).await, "abc", "a read went back");
 
@@ -92,7 +94,8 @@ async fn a_key_is_never_used_again(one: &dyn Session, other: &dyn Session) {
     assert_eq!(remove(one, &old).await, 0);
     let new = add(one, &name, "a", Role::Mutex).await;
     assert_eq!(remove(other, &old).await, 0, "a late removal hit a later entry");
-    assert!(one.has_added(&new) && !other.has_added(&new));
+    assert!(one.has_added(&new));
+    assert!(!other.has_added(&new));
     assert_eq!(other.remove(&[old, new]).await.unwrap(), 1);
 }
 
@@ -174,7 +177,8 @@ async fn tokens_rise(sessions: [&dyn Session; 2]) {
         let snapshot = session.commit_one(adding(&name, "a", role)).await.unwrap();
         let fixed = snapshot.entries[0].token.filter(|_| role != Role::Writer);
         let TokenBlock { first, size } = fixed.unwrap_or_else(|| session.tokens_at(snapshot.revision));
-        assert!(first > last && size > 0, "a token fell from {last} to {first}");
+        assert!(first > last, "a token fell from {last} to {first}");
+        assert!(size > 0, "a token fell from {last} to {first}");
         last = first + u64::from(size) - 1;
         remove(session, &snapshot.entries[0]).await;
     }
@@ -225,7 +229,8 @@ async fn a_listing_has_every_name(session: &dyn Session) {
         found.extend(names);
         cursor = next;
     }
-    assert!(cursor.is_none() && found.is_superset(&wanted), "{found:?}");
+    assert!(cursor.is_none(), "{found:?}");
+    assert!(found.is_superset(&wanted), "{found:?}");
 
     let first = name("list:0");
     assert!(!session.delete_empty_parents(&first).await.unwrap());
@@ -300,7 +305,8 @@ async fn calls_without_a_session_work(subject: &Subject, session: &dyn Session) 
     let found = access.inspect(&name).await.unwrap().entries.remove(0);
     assert_eq!(found.text.as_deref(), Some("web-7 é"));
     assert_eq!(found.token, added.token);
-    assert!(found.session.is_some() && !found.is_foreign);
+    assert!(found.session.is_some());
+    assert!(!found.is_foreign);
     assert!(found.time_left.is_none_or(|left| left <= session.proof().timeout));
 
     assert_eq!(access.list("plain", Cursor::default()).await.unwrap().0, ["plain"]);
@@ -359,7 +365,8 @@ async fn settling_ends_unanswered_commits(subject: &Subject) {
     let mut tries = 0;
     while let Err(error) = session.settle().await {
         tries += 1;
-        assert!(error.is_transient() && tries < 5, "{error:?}");
+        assert!(error.is_transient(), "{error:?}");
+        assert!(tries < 5, "{error:?}");
     }
 
     held.release().await;
@@ -407,7 +414,8 @@ async fn a_session_takes_its_entries_along(subject: &Subject, other: &dyn Sessio
     assert_eq!(other.read(&name("ephemeral")).await.unwrap().record, None);
 
     assert!(session.commit_one(adding(&job, "c", Role::Mutex)).await.is_err());
-    assert!(session.heartbeat().await.is_err() && session.proof().is_gone());
+    assert!(session.heartbeat().await.is_err());
+    assert!(session.proof().is_gone());
 
     assert_eq!(remove(other, &marks[0]).await, 1);
     assert!(other.read(&name("mark")).await.unwrap().entries.is_empty());

@@ -223,7 +223,11 @@ impl Walk<'_> {
             .record
             .as_ref()
             .map(|record| (&record.text, seen.versions.len()));
-        let line = format!("; {}: {:?} {record:?}", NAMES[index].0, Vec::from_iter(queue.values()));
+        let line = format!(
+            "; {}: {:?} {record:?}",
+            NAMES[index].0,
+            queue.values().collect::<Vec<_>>()
+        );
 
         seen.entries = entries;
         seen.latest = Some(snapshot);
@@ -268,7 +272,9 @@ impl Walk<'_> {
         let seen = &self.names[index];
 
         let is_own = |entry: &&Entry| session.has_added(entry);
-        let own = self.random.choice(Vec::from_iter(seen.entries.iter().filter(is_own)));
+        let own = self
+            .random
+            .choice(seen.entries.iter().filter(is_own).collect::<Vec<_>>());
         let is_ahead = |entry: &&Entry| own.is_some_and(|own| entry.position < own.position);
         let ahead = seen.entries.iter().filter(is_ahead).max_by_key(|entry| entry.position);
         // Stores order the entries of one position by their keys.

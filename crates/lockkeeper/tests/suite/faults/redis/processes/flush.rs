@@ -52,19 +52,25 @@ async fn the_last_keeper_waits_for_the_release_of_another_thread(is_in_runtime: 
     assert!((ms(300)..SOON).contains(&began.elapsed()));
 }
 
-/// One node fails while the lock is held. It is either frozen, so that its connections stay open, or killed.
-#[test(timed = [true, false])]
-async fn the_end_of_a_thread_does_not_wait_for_a_failed_node_of_a_quorum(is_frozen: bool) {
+#[derive(Clone, Copy, Debug)]
+enum Failure {
+    /// The node's connections stay open.
+    Frozen,
+    Killed,
+}
+
+/// One node fails while the lock is held.
+#[test(timed = [Failure::Frozen, Failure::Killed])]
+async fn the_end_of_a_thread_does_not_wait_for_a_failed_node_of_a_quorum(failure: Failure) {
     let redis = ProxiedRedis::quorum(3, Layout::Redisson);
     let builder = Keeper::builder().flush_timeout(LONG_TIMEOUT);
     let keeper = builder.connect(&redis.url()).await.unwrap();
     let guard = keeper.mutex("a").lock().await.unwrap();
     redis.wait_for_copies("a", 3).await;
 
-    if is_frozen {
-        redis.servers[0].freeze();
-    } else {
-        redis.servers[0].kill();
+    match failure {
+        Failure::Frozen => redis.servers[0].freeze(),
+        Failure::Killed => redis.servers[0].kill(),
     }
     let waited = time_to_end((guard, keeper));
 
