@@ -16,12 +16,17 @@ use lockkeeper::{Credentials, Keeper};
 use lockkeeper_testkit::{RedisServer, free_address, wait_until};
 use tracing_subscriber::fmt::MakeWriter;
 
+/// Everything that has been logged so far.
 #[derive(Clone, Default)]
 struct Lines(Arc<Mutex<Vec<u8>>>);
 
 impl Lines {
     fn text(&self) -> String {
         String::from_utf8(self.0.lock().unwrap().clone()).unwrap()
+    }
+
+    async fn wait_for(&self, event: &str) {
+        wait_until(event, Duration::from_secs(15), async || self.text().contains(event)).await;
     }
 }
 
@@ -45,38 +50,42 @@ impl<'a> MakeWriter<'a> for Lines {
 }
 
 /// A fair mutex has a channel for each waiter, named after its owner id. The server refuses the subscription.
-async fn a_refused_subscription(lines: &Lines, owners: &mut Vec<String>) {
+async fn provoke_a_refused_subscription(lines: &Lines, owners: &mut Vec<String>) {
     let server = RedisServer::builder()
         .user("deaf", "on nopass ~* +@all -subscribe")
         .start();
     let address = server.address();
     let holder = Keeper::connect(&format!("redis://{address}")).await.unwrap();
     let waiter = Keeper::connect(&format!("redis://deaf:x@{address}")).await.unwrap();
+
     let guard = holder.fair_mutex("queued").lock().await.unwrap();
     owners.push(guard.owner().to_owned());
+
     let mutex = waiter.fair_mutex("queued");
     let (next, ()) = tokio::join!(mutex.lock(), async {
-        let event = "waiting without a confirmed subscription";
-        wait_until(event, Duration::from_secs(15), async || lines.text().contains(event)).await;
+        lines.wait_for("waiting without a confirmed subscription").await;
         drop(guard);
     });
     owners.push(next.unwrap().owner().to_owned());
 }
 
 /// Lazy keepers log why they are not connected, but not their credentials.
-async fn connecting_lazily(lines: &Lines) {
-    let logged = async |event| wait_until(event, Duration::from_secs(15), async || lines.text().contains(event)).await;
+async fn check_logs_of_lazy_connects(lines: &Lines) {
     let server = RedisServer::start();
     server.kill();
+
     // The short form of the loopback address counts as another machine.
     let url = format!("redis://127.1:{}", server.address().port());
     let _anonymous = Keeper::connect_lazy(&url).unwrap();
-    logged("not connected yet").await;
+    lines.wait_for("not connected yet").await;
+
     server.restart_empty();
-    logged("connected after failed attempts").await;
+    lines.wait_for("connected after failed attempts").await;
+
     let builder = Keeper::builder().credentials(|_| async { Ok(Credentials::password("hunter2").user("hunter3")) });
     let refused = builder.clone().connect_lazy(&url).unwrap();
-    logged("cannot connect").await;
+    lines.wait_for("cannot connect").await;
+
     let text = format!("{} {builder:?} {refused:?}", lines.text());
     assert!(!text.contains("hunter"), "{text}");
     for once in ["connecting without a password", "not connected yet"] {
@@ -85,7 +94,7 @@ async fn connecting_lazily(lines: &Lines) {
 }
 
 /// A keeper warns of a replica once, however many calls meet it.
-async fn meeting_a_replica(lines: &Lines) {
+async fn check_warning_of_a_replica(lines: &Lines) {
     let replica = RedisServer::start();
     let () = replica
         .query(redis::cmd("REPLICAOF").arg("127.0.0.1").arg(free_address().port()))
@@ -119,14 +128,16 @@ fn owner_ids_and_control_characters_never_reach_a_log() {
         .with_ansi(false)
         .with_writer(lines.clone())
         .finish();
-    let mut owners = Vec::new();
     tracing::subscriber::set_global_default(subscriber).unwrap();
+
+    let mut owners = Vec::new();
     in_a_runtime(async || {
         events::exercise_the_library(&Keeper::embedded(), &mut owners).await;
-        a_refused_subscription(&lines, &mut owners).await;
-        connecting_lazily(&lines).await;
-        meeting_a_replica(&lines).await;
+        provoke_a_refused_subscription(&lines, &mut owners).await;
+        check_logs_of_lazy_connects(&lines).await;
+        check_warning_of_a_replica(&lines).await;
     });
+
     let text = lines.text();
     for word in [
         "lock acquired",
@@ -138,14 +149,15 @@ fn owner_ids_and_control_characters_never_reach_a_log() {
     ] {
         assert!(text.contains(word), "no {word} in:\n{text}");
     }
+
     assert_eq!(owners.len(), 5);
     for owner in &owners {
         let (uuid, number) = owner.split_once(':').unwrap();
-        assert!(
-            !text.contains(number) && !text.contains(uuid),
-            "an owner text in:\n{text}"
-        );
+        assert!(!text.contains(number), "an owner id in:\n{text}");
+        assert!(!text.contains(uuid), "an owner id in:\n{text}");
     }
+
+    // The name of one lock contains a line break, followed by this word.
     assert!(
         !text.lines().any(|line| line.starts_with("FORGED")),
         "a forged line in:\n{text}"

@@ -1,4 +1,7 @@
-//! The callers of a chaos run. Each performs its `Job` in a loop, and records its holds in the history.
+//! The callers of a chaos run. Each is a task that acquires, holds and releases in a loop, as its `Job` describes.
+//!
+//! The callers leave two kinds of evidence for the checker. They record each attempt and each hold in the history.
+//! Under the lock [`HOT`] they also increment the two [`Registers`], and log each suspicious write in [`WRITES`].
 
 use std::fs::File;
 use std::io::Write;
@@ -9,21 +12,42 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use lockkeeper::{Error, HoldState, HoldView, Keeper};
+use lockkeeper::{Error, HoldState, HoldView, Keeper, Lease, Token};
 use lockkeeper_testkit::boot_time_ns;
-use lockkeeper_testkit::history::{RecordedHold, Recorder};
+use lockkeeper_testkit::history::{Attempt, RecordedHold, Recorder};
 use lockkeeper_testkit::register::RegisterClient;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::job::{HOT, Job, Work};
+use super::job::{HOT, Held, Job, Work};
 use crate::fixture::{LONG_TIMEOUT, ms};
 
 /// How long a call may outlast its timeout before it counts as hung.
 const HUNG_AFTER: Duration = Duration::from_secs(8);
 
-/// The file, shared by all processes, with a line for each late, harmed or refused write.
+/// The file, shared by all processes, with one word for each suspicious write to the registers:
+///
+/// - `late`: the writer had lost its hold by the end of the write.
+/// - `refused`: the writer still held the lock, but the fenced register had seen a higher token.
+/// - `harmed`: the writer still held the lock, but the blind register had changed since its read.
 pub(super) const WRITES: &str = "writes.log";
+
+/// The two numbers that the lock [`HOT`] protects. `T` is a register's server, its address or its client.
+pub(super) struct Registers<T> {
+    /// Refuses a write whose token is lower than an earlier one.
+    pub(super) fenced: T,
+    /// Accepts every write, and counts those that overwrite an unread change.
+    pub(super) blind: T,
+}
+
+impl<T> Registers<T> {
+    pub(super) fn map<U>(&self, convert: impl Fn(&T) -> U) -> Registers<U> {
+        Registers {
+            fenced: convert(&self.fenced),
+            blind: convert(&self.blind),
+        }
+    }
+}
 
 /// All callers of one process.
 pub(super) struct Callers {
@@ -31,32 +55,33 @@ pub(super) struct Callers {
     tasks: JoinSet<()>,
 }
 
+/// What the callers of one process share.
 struct Shared {
     jobs: Vec<Job>,
     /// The number of grants of each job.
     grants: Vec<AtomicU64>,
-    is_over: AtomicBool,
+    is_stopping: AtomicBool,
     recorder: Recorder,
-    /// The register with fencing, and the one without.
-    registers: [SocketAddr; 2],
-    writes: File,
+    registers: Registers<SocketAddr>,
+    /// The file [`WRITES`].
+    write_log: File,
 }
 
 impl Callers {
     /// The callers record their history in `folder`, in a file named after `process`.
-    pub(super) fn new(jobs: Vec<Job>, folder: &Path, process: &str, registers: [SocketAddr; 2]) -> Self {
+    pub(super) fn new(jobs: Vec<Job>, folder: &Path, process: &str, registers: Registers<SocketAddr>) -> Self {
+        let recorder = Recorder::open(folder.join(format!("{process}.jsonl")), process).unwrap();
+        let write_log = File::options().create(true).append(true).open(folder.join(WRITES));
+
         let shared = Shared {
             grants: jobs.iter().map(|_| AtomicU64::new(0)).collect(),
             jobs,
-            is_over: AtomicBool::new(false),
-            recorder: Recorder::open(folder.join(format!("{process}.jsonl")), process).unwrap(),
+            is_stopping: AtomicBool::new(false),
+            recorder,
             registers,
-            writes: File::options()
-                .create(true)
-                .append(true)
-                .open(folder.join(WRITES))
-                .unwrap(),
+            write_log: write_log.unwrap(),
         };
+
         Self {
             shared: Arc::new(shared),
             tasks: JoinSet::new(),
@@ -65,15 +90,17 @@ impl Callers {
 
     /// Starts `count` callers for each job.
     pub(super) fn start(&mut self, keeper: &Keeper, count: usize, random: &mut Rng) {
-        for job in (0..count).flat_map(|_| 0..self.shared.jobs.len()) {
-            let caller = Caller {
-                shared: Arc::clone(&self.shared),
-                job,
-                keeper: keeper.clone(),
-                random: random.fork(),
-                registers: None,
-            };
-            self.tasks.spawn(caller.repeat());
+        for _ in 0..count {
+            for job_index in 0..self.shared.jobs.len() {
+                let caller = Caller {
+                    shared: Arc::clone(&self.shared),
+                    job_index,
+                    keeper: keeper.clone(),
+                    random: random.fork(),
+                    registers: None,
+                };
+                self.tasks.spawn(caller.run_until_stopped());
+            }
         }
     }
 
@@ -83,8 +110,9 @@ impl Callers {
         self.shared.jobs.iter().zip(counts)
     }
 
+    /// Lets each caller finish its current call, and passes on its panic, if any.
     pub(super) async fn stop(&mut self) {
-        self.shared.is_over.store(true, Ordering::SeqCst);
+        self.shared.is_stopping.store(true, Ordering::SeqCst);
         while let Some(task) = timeout(LONG_TIMEOUT, self.tasks.join_next())
             .await
             .expect("every waiter ends")
@@ -94,125 +122,196 @@ impl Callers {
     }
 }
 
+/// One task that performs one job.
 struct Caller {
     shared: Arc<Shared>,
-    /// The index of its job.
-    job: usize,
+    job_index: usize,
     keeper: Keeper,
     random: Rng,
-    registers: Option<[RegisterClient; 2]>,
+    /// Connected on first use.
+    registers: Option<Registers<RegisterClient>>,
+}
+
+/// How a caller's use of a hold has ended.
+#[derive(PartialEq)]
+enum HoldEnd {
+    StillHeld,
+    Lost,
 }
 
 impl Caller {
-    async fn repeat(mut self) {
-        let job = self.shared.jobs[self.job].clone();
-        while !self.shared.is_over.load(Ordering::SeqCst) {
-            if let Err(error) = self.turn(&job).await {
+    async fn run_until_stopped(mut self) {
+        let job = self.shared.jobs[self.job_index].clone();
+
+        while !self.shared.is_stopping.load(Ordering::SeqCst) {
+            if let Err(error) = self.acquire_hold_and_release(&job).await {
+                // A job with a wait timeout may fail in any way.
                 let is_expected = job.wait.is_some() || error.is_retryable() || error.is_lost();
                 assert!(is_expected, "{job:?}: {error:?}");
                 sleep(ms(20)).await;
             }
+
             if !job.pause.is_zero() {
                 sleep(job.pause.mul_f64(self.random.f64())).await;
             }
         }
     }
 
-    /// Acquires, holds and releases once.
-    async fn turn(&mut self, job: &Job) -> Result<(), Error> {
+    async fn acquire_hold_and_release(&mut self, job: &Job) -> Result<(), Error> {
         let work = *self.random.choice(&job.works).unwrap();
         let lease = *self.random.choice(&job.leases).unwrap();
-        let count = if work == Work::Multi { 2 } else { 1 };
-        let first = self.random.usize(..job.names.len());
-        let names: Vec<&str> = (first..first + count)
-            .map(|at| &*job.names[at % job.names.len()])
-            .collect();
-        let call = |name: &&str| self.shared.recorder.call(*name, work.sharing());
-        let attempts: Vec<_> = names.iter().map(call).collect();
+        let names = self.choose_names(job, work);
 
-        let is_cancelled = job.cancels && self.random.u8(0..4) == 0;
-        let call_timeout = if is_cancelled {
-            Duration::from_micros(self.random.u64(0..10_000))
-        } else {
-            job.wait.map_or(Duration::MAX, |wait| wait + HUNG_AFTER)
-        };
-        let outcome = timeout(call_timeout, job.acquire(&self.keeper, work, &names, lease)).await;
-        assert!(outcome.is_ok() || is_cancelled, "{work:?} hangs on {names:?}");
-        let Some(held) = outcome.ok().transpose()? else {
+        let attempts = self.record_attempts(work, &names);
+        let Some(held) = self.acquire_or_cancel(job, work, &names, lease).await? else {
             return Ok(());
         };
+        let records = self.record_grant(work, &names, attempts, &held.view);
 
-        let hold = &held.view;
-        let mut records = Vec::new();
-        for (name, attempt) in names.iter().zip(attempts) {
-            let token = hold.token_of(name).map(lockkeeper::Token::get);
-            records.push(attempt.granted(format!("{work:?}"), token, Some(deadline(hold))));
-        }
-        self.shared.grants[self.job].fetch_add(1, Ordering::SeqCst);
-        let seen = (names == [HOT]).then(|| self.registers()[1].read().unwrap());
-        if self.rely_on(job, hold, &records).await {
-            if let Some(seen) = seen {
-                self.write(hold, seen + 1);
+        // The read and the write enclose the hold, so that an overlapping hold causes a lost update.
+        let value_read = if names == [HOT] {
+            Some(self.registers().blind.read().unwrap())
+        } else {
+            None
+        };
+        let end = self.hold_for_a_while(job, &held.view, &records).await;
+        if end == HoldEnd::StillHeld {
+            if let Some(value) = value_read {
+                self.write_to_registers(&held.view, value + 1);
             }
-            records.iter().for_each(RecordedHold::release_called);
+            for record in &records {
+                record.release_called();
+            }
         }
+
+        // Half of the guards are unlocked, and the others are dropped.
         if self.random.bool() {
             held.unlock.await;
         }
         Ok(())
     }
 
-    /// Keeps a hold for a while and records its deadlines. Returns `false` if it is lost.
-    async fn rely_on(&mut self, job: &Job, hold: &HoldView<()>, records: &[RecordedHold]) -> bool {
+    /// A random name of the job, or two neighbouring ones for a multi-lock.
+    fn choose_names<'job>(&mut self, job: &'job Job, work: Work) -> Vec<&'job str> {
+        let count = if work == Work::Multi { 2 } else { 1 };
+        let first = self.random.usize(..job.names.len());
+        job.names
+            .iter()
+            .cycle()
+            .skip(first)
+            .take(count)
+            .map(String::as_str)
+            .collect()
+    }
+
+    /// Records the start of a call for each name. An attempt that is dropped counts as cancelled.
+    fn record_attempts(&self, work: Work, names: &[&str]) -> Vec<Attempt> {
+        let mut attempts = Vec::new();
+        for &name in names {
+            attempts.push(self.shared.recorder.call(name, work.sharing()));
+        }
+        attempts
+    }
+
+    /// Returns `None` if the caller has cancelled the call on purpose. Panics if the call hangs.
+    async fn acquire_or_cancel(
+        &mut self,
+        job: &Job,
+        work: Work,
+        names: &[&str],
+        lease: Lease,
+    ) -> Result<Option<Held>, Error> {
+        let cancels_early = job.cancels && self.random.u8(0..4) == 0;
+        let call_timeout = if cancels_early {
+            Duration::from_micros(self.random.u64(0..10_000))
+        } else {
+            job.wait.map_or(Duration::MAX, |wait| wait + HUNG_AFTER)
+        };
+
+        match timeout(call_timeout, job.acquire(&self.keeper, work, names, lease)).await {
+            Ok(acquired) => acquired.map(Some),
+            Err(_) if cancels_early => Ok(None),
+            Err(_) => panic!("{work:?} hangs on {names:?}"),
+        }
+    }
+
+    /// Records the grant of each name, and counts one grant for the job.
+    fn record_grant(
+        &self,
+        work: Work,
+        names: &[&str],
+        attempts: Vec<Attempt>,
+        hold: &HoldView<()>,
+    ) -> Vec<RecordedHold> {
+        let mut records = Vec::new();
+        for (name, attempt) in names.iter().zip(attempts) {
+            let token = hold.token_of(name).map(Token::get);
+            records.push(attempt.granted(format!("{work:?}"), token, Some(deadline(hold))));
+        }
+
+        self.shared.grants[self.job_index].fetch_add(1, Ordering::SeqCst);
+        records
+    }
+
+    /// Keeps a hold for a random time. Checks it every 20 ms, and records its current deadline.
+    async fn hold_for_a_while(&mut self, job: &Job, hold: &HoldView<()>, records: &[RecordedHold]) -> HoldEnd {
         let length = match job.long_hold {
-            Some((one_in, length)) if self.random.u32(0..one_in) == 0 => length,
+            Some(long) if self.random.u32(0..long.one_in) == 0 => long.length,
             _ => job.hold.mul_f64(self.random.f64()),
         };
         let end = Instant::now() + length;
-        let mut last_held = boot_time_ns();
+
+        let mut last_seen_held = boot_time_ns();
         loop {
             sleep(end.saturating_duration_since(Instant::now()).min(ms(20))).await;
             let now = boot_time_ns();
             let deadline = deadline(hold);
+
             if is_lost(hold) {
-                // Otherwise the hold counts until its last deadline, so that a server which ended it earlier is found.
+                // Without this record, the hold counts until its last deadline. That exposes a server which has ended
+                // it too early.
                 if job.may_vanish {
-                    records.iter().for_each(|record| record.lost_since(last_held));
+                    for record in records {
+                        record.lost_since(last_seen_held);
+                    }
                 }
-                return false;
+                return HoldEnd::Lost;
             }
-            last_held = now;
-            records.iter().for_each(|record| record.renewed(deadline));
-            if Instant::now() >= end || self.shared.is_over.load(Ordering::SeqCst) {
-                return true;
+
+            last_seen_held = now;
+            for record in records {
+                record.renewed(deadline);
+            }
+
+            if Instant::now() >= end || self.shared.is_stopping.load(Ordering::SeqCst) {
+                return HoldEnd::StillHeld;
             }
         }
     }
 
-    fn registers(&mut self) -> &mut [RegisterClient; 2] {
-        let connect = || {
-            self.shared
-                .registers
-                .map(|address| RegisterClient::connect(address).unwrap())
-        };
-        self.registers.get_or_insert_with(connect)
+    fn registers(&mut self) -> &mut Registers<RegisterClient> {
+        let addresses = &self.shared.registers;
+        self.registers
+            .get_or_insert_with(|| addresses.map(|address| RegisterClient::connect(*address).unwrap()))
     }
 
-    /// Ends a read-modify-write on both registers, and records what went wrong.
-    fn write(&mut self, hold: &HoldView<()>, value: i64) {
-        let [fenced, blind] = self.registers();
+    /// Writes `value` to both registers, and logs a suspicious outcome in [`WRITES`].
+    fn write_to_registers(&mut self, hold: &HoldView<()>, value: i64) {
+        let Registers { fenced, blind } = self.registers();
         let is_harmed = !blind.write(value).unwrap();
-        let is_refused = fenced
-            .write_guarded(hold.token_of(HOT).unwrap().get(), value)
-            .unwrap()
-            .is_err();
-        let line = match (is_lost(hold), is_harmed, is_refused) {
-            (true, ..) => "late\n",
-            (_, _, true) => "refused\n",
-            (_, true, _) => "harmed\n",
-            _ => return,
+        let token = hold.token_of(HOT).unwrap().get();
+        let is_refused = fenced.write_guarded(token, value).unwrap().is_err();
+
+        let line = if is_lost(hold) {
+            "late\n"
+        } else if is_refused {
+            "refused\n"
+        } else if is_harmed {
+            "harmed\n"
+        } else {
+            return;
         };
-        (&self.shared.writes).write_all(line.as_bytes()).unwrap();
+        (&self.shared.write_log).write_all(line.as_bytes()).unwrap();
     }
 }
 
@@ -220,7 +319,7 @@ fn is_lost(hold: &HoldView<()>) -> bool {
     matches!(hold.state(), HoldState::Lost(_))
 }
 
-/// Reads the clock first, so that the result is never too late.
+/// The hold's deadline, in nanoseconds of the boot clock. Reads the clock first, so that the result is never too late.
 fn deadline(hold: &HoldView<()>) -> u64 {
     boot_time_ns() + u64::try_from(hold.remaining().as_nanos()).unwrap()
 }

@@ -21,16 +21,17 @@ pub(super) enum Promise {
         failovers: Vec<Range<u64>>,
         lease: Duration,
     },
-    /// The server loses its data all the time.
+    /// Only that every wait ends, because the server loses its data all the time.
     Progress,
 }
 
-pub(super) fn check(promise: &Promise, history: &History, folder: &Path, blind: Tally) {
+/// Asserts that the run has kept `promise`. `blind` is the tally of the register without fencing.
+pub(super) fn assert_kept(promise: &Promise, history: &History, folder: &Path, blind: Tally) {
     match promise {
         Promise::Exclusion => {
             history.assert_sound();
             assert_eq!(history.more_than(PERMITS as usize, SEMAPHORE), []);
-            check_writes(&fs::read_to_string(folder.join(WRITES)).unwrap(), blind);
+            assert_only_late_writes_did_harm(&fs::read_to_string(folder.join(WRITES)).unwrap(), blind);
         }
         Promise::ExclusionButFor { failovers, lease } => {
             let mut faults = history.faults();
@@ -41,17 +42,27 @@ pub(super) fn check(promise: &Promise, history: &History, folder: &Path, blind: 
     }
 }
 
+/// Whether `fault` is an overlap of two holds that this failover may have caused.
+///
 /// The first hold was granted before the failover ended, and the second after it began and within a lease of its end.
 fn explains(failover: &Range<u64>, lease: Duration, fault: &Fault) -> bool {
     let Fault::Overlap(pair) = fault else { return false };
-    let [first, second] = [&pair.0, &pair.1].map(|entry| entry.grant().expect("a hold").returned);
+
+    let first_granted = pair.0.grant().expect("a hold").returned;
+    let second_granted = pair.1.grant().expect("a hold").returned;
     let lease = u64::try_from(lease.as_nanos()).unwrap();
-    first <= failover.end && (failover.start..=failover.end + lease).contains(&second)
+    first_granted <= failover.end && (failover.start..=failover.end + lease).contains(&second_granted)
 }
 
-fn check_writes(log: &str, blind: Tally) {
-    let [late, harmed, refused] = ["late", "harmed", "refused"].map(|word| log.matches(word).count() as u64);
+/// `log` is the content of [`WRITES`].
+fn assert_only_late_writes_did_harm(log: &str, blind: Tally) {
+    let count = |word: &str| log.matches(word).count() as u64;
+    let late = count("late");
+    let harmed = count("harmed");
+    let refused = count("refused");
+
     assert_eq!(refused, 0, "an active holder's write was refused");
+
     // A write after its writer's deadline loses at most two updates: itself and a concurrent one.
     assert!(blind.lost_updates <= 2 * late, "{blind:?} with {late} late writes");
     assert!(harmed <= late, "{harmed} holders were harmed by {late} late writes");

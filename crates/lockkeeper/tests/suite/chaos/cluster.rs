@@ -27,13 +27,14 @@ async fn every_overlap_is_explained_by_a_master_that_was_lost() {
     for shard in 0..3 {
         names.push(name_on(&cluster, shard).await);
     }
+
     let mut run = run_on(&names);
-    let mut failovers = Vec::new();
     for _ in 0..3 {
         run.add(&keeper(&cluster).await, 1);
     }
+
+    // The last three faults use up the replicas, so the faults cannot be repeated.
     let slot = cluster.slot(&names[0]).await;
-    // They use up the replicas, so they cannot be repeated.
     let faults = [
         Fault::MoveSlot { from: 0, to: 1 },
         Fault::MoveSlot { from: 1, to: 0 },
@@ -41,9 +42,12 @@ async fn every_overlap_is_explained_by_a_master_that_was_lost() {
         Fault::Freeze(1),
         Fault::Kill(0),
     ];
+
+    let mut failovers = Vec::new();
     run.inject(&faults, &mut async |_: &mut Run, fault: Fault| {
         sleep(HEALTHY).await;
         let began = boot_time_ns();
+
         match fault {
             Fault::MoveSlot { from, to } => {
                 let from = cluster.master(from);
@@ -60,17 +64,20 @@ async fn every_overlap_is_explained_by_a_master_that_was_lost() {
             }
             Fault::Kill(shard) => cluster.master(shard).kill(),
         }
+
         if let Fault::Freeze(shard) | Fault::Kill(shard) = fault {
             cluster.takes_over(shard).await;
             failovers.push(began..boot_time_ns());
         }
     })
     .await;
+
     // The pause exposes overlaps with holds of the dead master.
-    tokio::join!(run.is_served(1), sleep(LEASE + HEALTHY));
-    run.check(Promise::ExclusionButFor {
+    tokio::join!(run.wait_until_served(1), sleep(LEASE + HEALTHY));
+
+    let promise = Promise::ExclusionButFor {
         failovers,
         lease: LEASE,
-    })
-    .await;
+    };
+    run.check(promise).await;
 }

@@ -12,7 +12,7 @@ use lockkeeper_testkit::register::RegisterServer;
 use lockkeeper_testkit::{boot_time_ns, lanes, setting, wait_until};
 use tempfile::TempDir;
 
-use super::caller::Callers;
+use super::caller::{Callers, Registers};
 use super::checker::{self, Promise};
 use super::job::Job;
 use crate::fixture::LONG_TIMEOUT;
@@ -20,6 +20,7 @@ use crate::fixture::LONG_TIMEOUT;
 /// A history with no more grants than this proves little.
 const FEW_GRANTS: u64 = 50;
 
+/// One chaos run: the callers of this process, the registers, and the folder in which all processes keep records.
 pub(super) struct Run {
     pub(super) random: Rng,
     /// Worker processes that were killed, with the moment at which they were gone.
@@ -27,7 +28,7 @@ pub(super) struct Run {
     callers: Callers,
     /// How soon every job must be served again.
     recovery: Duration,
-    registers: [RegisterServer; 2],
+    registers: Registers<RegisterServer>,
     folder: TempDir,
 }
 
@@ -35,9 +36,14 @@ impl Run {
     pub(super) fn new(jobs: Vec<Job>, recovery: Duration) -> Self {
         let seed = lockkeeper_testkit::first_seed();
         note!("seed {seed}");
+
         let folder = TempDir::new().unwrap();
-        let registers = [(); 2].map(|()| RegisterServer::start());
-        let addresses = registers.each_ref().map(RegisterServer::address);
+        let registers = Registers {
+            fenced: RegisterServer::start(),
+            blind: RegisterServer::start(),
+        };
+        let addresses = registers.map(RegisterServer::address);
+
         Self {
             random: Rng::with_seed(seed),
             killed: Vec::new(),
@@ -54,11 +60,8 @@ impl Run {
     }
 
     /// What the callers of another process need to take part.
-    pub(super) fn folder_and_registers(&self) -> (&Path, [SocketAddr; 2]) {
-        (
-            self.folder.path(),
-            self.registers.each_ref().map(RegisterServer::address),
-        )
+    pub(super) fn folder_and_registers(&self) -> (&Path, Registers<SocketAddr>) {
+        (self.folder.path(), self.registers.map(RegisterServer::address))
     }
 
     /// Injects each fault once. `inject` also ends the fault.
@@ -76,7 +79,7 @@ impl Run {
         length: Duration,
         mut inject: impl AsyncFnMut(&mut Self, F),
     ) {
-        self.is_served(1).await;
+        self.wait_until_served(1).await;
 
         let length = setting("LOCKKEEPER_SOAK_SECONDS").map_or(length, Duration::from_secs);
         // Without a soak, a scenario takes up to about a minute.
@@ -85,32 +88,42 @@ impl Run {
         let end = Instant::now() + length;
         loop {
             self.inject(faults, &mut inject).await;
-            let grants = self
-                .callers
-                .grants()
-                .map(|(_, grants)| grants)
-                .reduce(|sum, more| sum + more);
-            let is_short = grants.is_some_and(|grants| grants <= FEW_GRANTS);
-            if Instant::now() >= if is_short { end + LONG_TIMEOUT } else { end } {
+
+            let deadline = if self.needs_more_grants() {
+                end + LONG_TIMEOUT
+            } else {
+                end
+            };
+            if Instant::now() >= deadline {
                 return;
             }
         }
     }
 
+    /// Whether this process has callers, and they have too few grants so far.
+    fn needs_more_grants(&self) -> bool {
+        let counts: Vec<u64> = self.callers.grants().map(|(_, grants)| grants).collect();
+        !counts.is_empty() && counts.iter().sum::<u64>() <= FEW_GRANTS
+    }
+
     /// Waits until each job of this process has got `count` more grants.
-    pub(super) async fn is_served(&self, count: u64) {
-        let before: Vec<_> = self.callers.grants().map(|(_, grants)| grants).collect();
+    pub(super) async fn wait_until_served(&self, count: u64) {
+        let targets: Vec<u64> = self.callers.grants().map(|(_, grants)| grants + count).collect();
+
         wait_until("every job to be served", self.recovery, async || {
-            let mut jobs = self.callers.grants().zip(&before);
-            let stuck = jobs.find(|((_, grants), before)| *grants < **before + count);
-            stuck.map_or(Ok(()), |((job, _), _)| Err(format!("{job:?}")))
+            for ((job, grants), target) in self.callers.grants().zip(&targets) {
+                if grants < *target {
+                    return Err(format!("{job:?}"));
+                }
+            }
+            Ok(())
         })
         .await;
     }
 
     /// How many writes the register with fencing has accepted.
     pub(super) fn fenced_writes(&self) -> u64 {
-        self.registers[0].register().tally().writes
+        self.registers.fenced.register().tally().writes
     }
 
     /// Sleeps for a random part of `longest`.
@@ -121,22 +134,28 @@ impl Run {
     /// Stops the callers, checks `promise`, and returns the history.
     pub(super) async fn check(mut self, promise: Promise) -> History {
         self.callers.stop().await;
-        let files = self
-            .folder
-            .path()
-            .read_dir()
-            .unwrap()
-            .map(|entry| entry.unwrap().path());
-        let files = files.filter(|file| file.extension().is_some_and(|ending| ending == "jsonl"));
+
+        let history = self.read_history();
+        let Registers { fenced, blind } = self.registers.map(|server| server.register().tally());
+        let grants = history.grants() as u64;
+        note!("{} attempts, {grants} grants, {fenced:?}", history.entries().len());
+
+        assert!(grants > FEW_GRANTS, "{grants} grants prove little");
+        checker::assert_kept(&promise, &history, self.folder.path(), blind);
+        history
+    }
+
+    /// Merges the records of all processes.
+    fn read_history(&self) -> History {
+        let entries = self.folder.path().read_dir().unwrap();
+        let files = entries
+            .map(|entry| entry.unwrap().path())
+            .filter(|file| file.extension().is_some_and(|ending| ending == "jsonl"));
+
         let mut history = History::read(files).unwrap();
         for (process, at) in &self.killed {
             history.process_ended(process, *at);
         }
-        let [fenced, blind] = self.registers.each_ref().map(|server| server.register().tally());
-        let grants = history.grants() as u64;
-        note!("{} attempts, {grants} grants, {fenced:?}", history.entries().len());
-        assert!(grants > FEW_GRANTS, "{grants} grants prove little");
-        checker::check(&promise, &history, self.folder.path(), blind);
         history
     }
 }

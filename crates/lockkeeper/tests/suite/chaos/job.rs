@@ -50,11 +50,12 @@ pub(super) struct Job {
     pub(super) names: Vec<String>,
     pub(super) layout: Layout,
     pub(super) leases: Vec<Lease>,
-    /// Without a timeout, a missed wake-up fails the run.
+    /// The wait timeout. Without one, a missed wake-up fails the run.
     pub(super) wait: Option<Duration>,
+    /// How long the caller keeps a hold.
     pub(super) hold: Duration,
-    /// One hold in so many lasts this long instead.
-    pub(super) long_hold: Option<(u32, Duration)>,
+    pub(super) long_hold: Option<LongHold>,
+    /// The pause between two turns.
     pub(super) pause: Duration,
     /// Whether one call in four is cancelled, often while its request is on the way.
     pub(super) cancels: bool,
@@ -62,10 +63,17 @@ pub(super) struct Job {
     pub(super) may_vanish: bool,
 }
 
+/// An occasional hold that lasts exactly `length`, in place of the job's usual time.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LongHold {
+    pub(super) one_in: u32,
+    pub(super) length: Duration,
+}
+
 /// A guard of any object.
 pub(super) struct Held {
     pub(super) view: HoldView<()>,
-    /// Owns the guard, which is dropped with it unless it is awaited.
+    /// Owns the guard. Awaiting it unlocks the guard, and dropping it drops the guard.
     pub(super) unlock: BoxFuture<'static, ()>,
 }
 
@@ -95,6 +103,7 @@ impl Job {
         }
     }
 
+    /// Acquires `names` in the way that `work` says. Only a multi-lock uses more than the first name.
     pub(super) async fn acquire(
         &self,
         keeper: &Keeper,
@@ -102,6 +111,7 @@ impl Job {
         names: &[&str],
         lease: Lease,
     ) -> Result<Held, Error> {
+        // These are macros because each object has its own types of handle and guard.
         macro_rules! set_up {
             ($handle:expr) => {{
                 let handle = $handle.lease(lease);
@@ -112,6 +122,7 @@ impl Job {
                 }
             }};
         }
+
         macro_rules! held {
             ($guard:expr) => {{
                 let guard = $guard;
@@ -122,8 +133,10 @@ impl Job {
                 }
             }};
         }
+
         let name = names[0];
         let lock = async |mutex: Mutex| Ok::<_, Error>(held!(set_up!(mutex).lock().await?));
+
         Ok(match work {
             Work::Mutex => lock(keeper.mutex(name).layout(self.layout)).await?,
             Work::Fair => lock(keeper.fair_mutex(name)).await?,
@@ -137,9 +150,11 @@ impl Job {
                 let began = Instant::now();
                 let reader = set_up!(keeper.rwlock(name)).read().await?;
                 let upgraded = reader.try_upgrade().await.map_err(|failed| failed.error);
+
                 if upgraded.is_err() {
                     // Only a sole reader can upgrade. Without a pause in proportion, slow readers would always overlap.
-                    tokio::time::sleep((began.elapsed() * 20).min(ms(1_000)).mul_f64(fastrand::f64())).await;
+                    let longest_pause = (began.elapsed() * 20).min(ms(1_000));
+                    tokio::time::sleep(longest_pause.mul_f64(fastrand::f64())).await;
                 }
                 held!(upgraded?)
             }

@@ -1,5 +1,6 @@
 //! Changes of leader under faults, on two real API servers behind one address.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -21,47 +22,83 @@ type Candidacies = Arc<Mutex<Vec<Candidacy>>>;
 fn leaders(candidacies: &Candidacies) -> Vec<(usize, Token)> {
     let candidacies = candidacies.lock().unwrap();
     let terms = candidacies.iter().map(Candidacy::term).enumerate();
-    let mut leaders = Vec::from_iter(terms.filter_map(|(index, term)| Some((index, term?))));
+    let mut leaders: Vec<_> = terms.filter_map(|(index, term)| Some((index, term?))).collect();
+
     leaders.retain(|(index, term)| candidacies[*index].term() == Some(*term));
     leaders
 }
 
+/// Asserts every millisecond that at most one candidate leads, and that the terms never fall.
 async fn keep_checking(candidacies: Candidacies) {
     let mut latest = None;
     loop {
         let leaders = leaders(&candidacies);
         assert!(leaders.len() <= 1, "two holders: {leaders:?}");
         for (_, term) in leaders {
-            assert!(latest.replace(term) <= Some(term), "a token has fallen to {term}");
+            assert!(latest <= Some(term), "a token has fallen to {term}");
+            latest = Some(term);
         }
+
         sleep(ms(1)).await;
     }
 }
 
-/// Breaks the requests that a candidate sends in the next 50 ms.
-async fn disturb(relay: &Relay, kind: u8) {
-    match kind {
-        0 => relay.cut(),
-        1 => relay.hold_replies(),
-        _ => relay.hold_requests(),
-    }
-    sleep(ms(50)).await;
-    if kind == 2 {
-        // The client sees a broken connection, and its request arrives later.
-        relay.strand();
-        sleep(ms(50)).await;
-    } else {
-        relay.cut();
-    }
-    relay.release();
+/// Waits for a leader whose term is higher than `previous`. Returns its index and its term.
+async fn wait_for_leader_after(candidacies: &Candidacies, previous: Option<Token>) -> (usize, Token) {
+    wait_until("the next leader", LONG_TIMEOUT, async || {
+        let leader = leaders(candidacies).pop();
+        leader.filter(|(_, term)| Some(*term) > previous).ok_or(previous)
+    })
+    .await
 }
 
+/// A fault that breaks the requests that a candidate sends in the next 50 ms.
+#[derive(Clone, Copy)]
+enum Disturbance {
+    ConnectionCut,
+    ReplyLost,
+    /// The client sees a broken connection, and its request arrives later.
+    RequestLate,
+}
+
+impl Disturbance {
+    const ALL: [Self; 3] = [Self::ConnectionCut, Self::ReplyLost, Self::RequestLate];
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::ConnectionCut => "connection cut",
+            Self::ReplyLost => "reply lost",
+            Self::RequestLate => "request late",
+        }
+    }
+
+    async fn inject(self, relay: &Relay) {
+        match self {
+            Self::ConnectionCut => relay.cut(),
+            Self::ReplyLost => relay.hold_replies(),
+            Self::RequestLate => relay.hold_requests(),
+        }
+        sleep(ms(50)).await;
+
+        if let Self::RequestLate = self {
+            relay.strand();
+            sleep(ms(50)).await;
+        } else {
+            relay.cut();
+        }
+        relay.release();
+    }
+}
+
+/// Each round ends the current term: by a fault that outlasts the lease, or by a resignation during a fault.
 #[test(long, multi_thread)]
 async fn leaders_change_under_faults() {
     let changes = run_length("LOCKKEEPER_CHANGES", 25);
     let seed = first_seed();
     note!("LOCKKEEPER_SEED={seed}");
     let mut random = fastrand::Rng::with_seed(seed);
+
+    // Each candidate reaches the two servers through a relay of its own.
     let cluster = KubernetesCluster::start(2).await;
     let address = cluster.balancer(Ipv4Addr::LOCALHOST.into()).unwrap();
     let namespace = cluster.fresh_namespace();
@@ -71,18 +108,12 @@ async fn leaders_change_under_faults() {
         let keeper = Keeper::connect_lazy(&url).unwrap();
         keeper.election("janitor").lease(Lease::renewed(LEASE))
     });
-    let candidacies = Candidacies::new(Mutex::new(elections.iter().map(|one| one.stand().unwrap()).collect()));
+
+    let standing = elections.iter().map(|election| election.stand().unwrap()).collect();
+    let candidacies = Candidacies::new(Mutex::new(standing));
     let checker = spawn(keep_checking(candidacies.clone()));
-    let leader_after = async |term: Option<Token>| {
-        let next = async || {
-            leaders(&candidacies)
-                .pop()
-                .filter(|(_, next)| Some(*next) > term)
-                .ok_or(term)
-        };
-        wait_until("the next leader", LONG_TIMEOUT, next).await
-    };
-    let resign = async |leader: usize| {
+
+    let resign_and_stand_again = async |leader: usize| {
         let candidacy = candidacies.lock().unwrap()[leader].clone();
         // A fault may leave the outcome unknown.
         drop(candidacy.resign().await);
@@ -90,14 +121,16 @@ async fn leaders_change_under_faults() {
     };
 
     let mut latest = None;
-    let mut counts = std::collections::BTreeMap::new();
+    let mut counts = BTreeMap::new();
     for change in 0..changes {
-        let (leader, term) = leader_after(latest).await;
+        let (leader, term) = wait_for_leader_after(&candidacies, latest).await;
         latest = Some(term);
+
+        // The ranges are percentages.
         let fault = match random.u8(..100) {
             0..1 => {
                 let server = random.usize(..2);
-                tokio::join!(cluster.restart(server), resign(leader));
+                tokio::join!(cluster.restart(server), resign_and_stand_again(leader));
                 "server killed"
             }
             1..3 => {
@@ -108,34 +141,36 @@ async fn leaders_change_under_faults() {
             }
             3..7 => {
                 relays[leader].hold();
-                leader_after(latest).await;
+                wait_for_leader_after(&candidacies, latest).await;
                 relays[leader].release();
                 "network silent"
             }
             7..10 => {
                 relays[leader].refuse_connections(usize::MAX);
                 relays[leader].cut();
-                leader_after(latest).await;
+                wait_for_leader_after(&candidacies, latest).await;
                 relays[leader].refuse_connections(0);
                 "connections refused"
             }
             10..20 => {
                 let labels = json!({ "metadata": { "labels": { "change": change.to_string() } } });
                 cluster.request_lease("PATCH", &namespace, "janitor", &labels);
-                resign(leader).await;
+                resign_and_stand_again(leader).await;
                 "label edited"
             }
             _ => {
                 let victim = &relays[random.usize(..CANDIDATES)];
-                let kind = random.u8(..3);
-                tokio::join!(disturb(victim, kind), resign(leader));
-                ["connection cut", "reply lost", "request late"][usize::from(kind)]
+                let disturbance = Disturbance::ALL[usize::from(random.u8(..3))];
+                tokio::join!(disturbance.inject(victim), resign_and_stand_again(leader));
+                disturbance.name()
             }
         };
+
         *counts.entry(fault).or_insert(0) += 1;
         assert!(!checker.is_finished(), "two holders, or a token has fallen");
     }
-    leader_after(latest).await;
+
+    wait_for_leader_after(&candidacies, latest).await;
     checker.abort();
     assert!(checker.await.unwrap_err().is_cancelled());
     note!("{changes} changes of leader: {counts:?}");
@@ -147,6 +182,7 @@ async fn a_leader_keeps_its_term_under_short_cuts_and_loss() {
     let network = Network::private();
     let cluster = KubernetesCluster::start(1).await;
     let url = cluster.url(&cluster.fresh_namespace());
+
     let stand = |_| Keeper::connect_lazy(&url).unwrap().election("janitor").stand().unwrap();
     let candidacies = Candidacies::new(Mutex::new((0..CANDIDATES).map(stand).collect()));
     let checker = spawn(keep_checking(candidacies.clone()));

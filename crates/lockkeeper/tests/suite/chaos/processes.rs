@@ -5,14 +5,15 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use lockkeeper::{Keeper, Layout};
+use lockkeeper_testkit::history::History;
 use lockkeeper_testkit::{Process, RedisServer, boot_time_ns, wait_until};
 use redis::cmd;
 use tokio::time::sleep;
 
-use super::caller::Callers;
+use super::caller::{Callers, Registers};
 use super::checker::Promise;
 use super::driver::Run;
-use super::job::{HOT, Job, Work};
+use super::job::{HOT, Job, LongHold, Work};
 use crate::fixture::{SOON, ms, worker};
 
 const LEASE: Duration = Duration::from_secs(1);
@@ -42,6 +43,9 @@ async fn kinds() {
     run("kinds").await;
 }
 
+/// A worker's two jobs: one on the contended name [`HOT`], and one on twenty cold names.
+///
+/// `mix` is the name of one of the tests above.
 fn jobs(mix: &str) -> Vec<Job> {
     let works: &[Work] = match mix {
         "kinds" => &[
@@ -54,52 +58,81 @@ fn jobs(mix: &str) -> Vec<Job> {
         ],
         _ => &[Work::Mutex],
     };
+
+    let layout = if mix == "plain" {
+        Layout::Plain
+    } else {
+        Layout::Redisson
+    };
     let job = Job {
-        layout: if mix == "plain" {
-            Layout::Plain
-        } else {
-            Layout::Redisson
-        },
+        layout,
         hold: ms(4),
         ..Job::new(LEASE, Some(WAIT))
     };
-    let cold: Vec<_> = (0..20).map(|number| format!("cold:{number}")).collect();
+
+    let cold_names: Vec<_> = (0..20).map(|number| format!("cold:{number}")).collect();
     let cold = Job {
         // Longer than the lease, so that renewals are needed.
-        long_hold: Some((50, LEASE + LEASE / 2)),
+        long_hold: Some(LongHold {
+            one_in: 50,
+            length: LEASE + LEASE / 2,
+        }),
         pause: ms(50),
-        ..job.doing(works, &cold)
+        ..job.doing(works, &cold_names)
     };
+
     vec![job.doing(works, &[HOT]), cold]
 }
 
-pub(super) async fn start_worker(run: &mut Run, url: &str, mix: &str) -> (String, Process) {
-    let seed = run.random.u64(..).to_string();
-    let (folder, [fenced, blind]) = run.folder_and_registers();
-    let arguments = [
-        url.to_owned(),
-        mix.to_owned(),
-        folder.display().to_string(),
-        fenced.to_string(),
-        blind.to_string(),
-        seed.clone(),
-    ];
-    let mut process = worker::start("chaos", &arguments);
-    process.line_starting_with("> ready", SOON).await.expect("a worker");
-    (seed, process)
+/// A process that runs callers, in [`work`].
+pub(super) struct Worker {
+    /// Its name in the history.
+    name: String,
+    pub(super) process: Process,
 }
 
-pub(super) async fn stop_workers(workers: &mut [(String, Process)]) {
-    workers.iter_mut().for_each(|(_, process)| process.close_input());
-    for (name, process) in workers {
-        let status = process.wait(WAIT + SOON).await;
-        assert!(status.as_ref().is_ok_and(ExitStatus::success), "{name}: {status:?}");
+impl Worker {
+    /// Starts a worker, and waits until its callers run.
+    pub(super) async fn start(run: &mut Run, url: &str, mix: &str) -> Self {
+        let seed = run.random.u64(..).to_string();
+        let (folder, registers) = run.folder_and_registers();
+        let arguments = [
+            url.to_owned(),
+            mix.to_owned(),
+            folder.display().to_string(),
+            registers.fenced.to_string(),
+            registers.blind.to_string(),
+            seed.clone(),
+        ];
+
+        let mut process = worker::start("chaos", &arguments);
+        process.line_starting_with("> ready", SOON).await.expect("a worker");
+        Self { name: seed, process }
+    }
+
+    /// Kills the process, and records the time of its end.
+    pub(super) fn kill(mut self, run: &mut Run) {
+        self.process.kill().unwrap();
+        run.killed.push((self.name, boot_time_ns()));
+    }
+
+    fn assert_running_and_thaw(&mut self) {
+        let process = &mut self.process;
+        assert!(process.is_running(), "a frozen worker has ended: {:?}", process.kill());
+        process.thaw();
     }
 }
 
-fn thaw(worker: &mut Process) {
-    assert!(worker.is_running(), "a frozen worker has ended: {:?}", worker.kill());
-    worker.thaw();
+/// Asks the workers to stop, and asserts that each exits successfully.
+pub(super) async fn stop_workers(workers: &mut [Worker]) {
+    for worker in workers.iter_mut() {
+        worker.process.close_input();
+    }
+
+    for Worker { name, process } in workers {
+        let status = process.wait(WAIT + SOON).await;
+        assert!(status.as_ref().is_ok_and(ExitStatus::success), "{name}: {status:?}");
+    }
 }
 
 /// The worker's main function. The seed is also its name. Runs until standard input closes.
@@ -107,63 +140,51 @@ pub(crate) async fn work(arguments: &[&str]) {
     let [url, mix, folder, fenced, blind, seed] = arguments else {
         panic!("arguments: {arguments:?}")
     };
-    let registers = [fenced, blind].map(|address| address.parse().unwrap());
+
+    let registers = Registers { fenced, blind }.map(|address| address.parse().unwrap());
     let mut callers = Callers::new(jobs(mix), Path::new(folder), seed, registers);
     let keeper = Keeper::builder().fair_grace(ms(500)).connect(url).await.unwrap();
+
     callers.start(&keeper, 4, &mut fastrand::Rng::with_seed(seed.parse().unwrap()));
     println!("> ready");
     // The callers run on other threads meanwhile.
     drop(std::io::copy(&mut std::io::stdin(), &mut std::io::sink()));
+
     callers.stop().await;
     let report = keeper.close().await;
     assert!(report.unconfirmed.is_empty(), "{report:?}");
 }
 
+/// Runs four workers under the faults. This process has no callers of its own.
 async fn run(mix: &str) {
     let server = RedisServer::builder().append_only().config("appendfsync", "always");
     let server = server.start();
     let mut run = Run::new(Vec::new(), SOON);
     let url = format!("{}?response-timeout=500ms", server.url());
+
     let mut workers = Vec::new();
-    let mut healed = Vec::new();
     for _ in 0..4 {
-        workers.push(start_worker(&mut run, &url, mix).await);
+        workers.push(Worker::start(&mut run, &url, mix).await);
     }
+
     let faults = [
         Fault::KillWorker,
         Fault::FreezeWorkers,
         Fault::CrashServer,
         Fault::KillWorker,
     ];
+    let mut fault_ends = Vec::new();
     run.repeat(&faults, Duration::ZERO, async |run, fault| {
         sleep(ms(500)).await;
-        match fault {
-            Fault::KillWorker => {
-                let (name, mut process) = workers.remove(0);
-                process.kill().unwrap();
-                run.killed.push((name, boot_time_ns()));
-            }
-            Fault::FreezeWorkers => {
-                let long = 1;
-                let short = 2;
-                workers[long].1.freeze();
-                workers[short].1.freeze();
-                sleep(LEASE / 4).await;
-                thaw(&mut workers[short].1);
-                sleep(LEASE * 2).await;
-                thaw(&mut workers[long].1);
-            }
-            Fault::CrashServer => {
-                server.kill();
-                server.restart();
-            }
-        }
-        healed.push(boot_time_ns());
+        inject(run, &server, &mut workers, fault).await;
+        fault_ends.push(boot_time_ns());
+
         if workers.len() < 4 {
-            workers.push(start_worker(run, &url, mix).await);
+            workers.push(Worker::start(run, &url, mix).await);
         }
     })
     .await;
+
     // The recovery from the last fault must be visible.
     sleep(LEASE * 2 + ms(500)).await;
     wait_until("enough writes to prove something", SOON, async || {
@@ -174,16 +195,44 @@ async fn run(mix: &str) {
 
     let history = run.check(Promise::Exclusion).await;
     assert!(history.grants() > 500, "{} grants prove little", history.grants());
-    for at in healed {
-        let hot = history.entries().iter().filter(|entry| entry.object == HOT);
-        let waited = hot.filter_map(|entry| entry.grant()?.returned.checked_sub(at)).min();
-        let waited = waited.map(Duration::from_nanos);
-        assert!(
-            waited.is_some_and(|waited| waited < LEASE + Duration::from_secs(2)),
-            "the first grant after a fault came after {waited:?}"
-        );
+    for fault_end in fault_ends {
+        assert_hot_lock_granted_soon_after(fault_end, &history);
     }
     assert_nothing_left(&server).await;
+}
+
+async fn inject(run: &mut Run, server: &RedisServer, workers: &mut Vec<Worker>, fault: Fault) {
+    match fault {
+        Fault::KillWorker => workers.remove(0).kill(run),
+        Fault::FreezeWorkers => {
+            let long = 1;
+            let short = 2;
+            workers[long].process.freeze();
+            workers[short].process.freeze();
+
+            sleep(LEASE / 4).await;
+            workers[short].assert_running_and_thaw();
+
+            sleep(LEASE * 2).await;
+            workers[long].assert_running_and_thaw();
+        }
+        Fault::CrashServer => {
+            server.kill();
+            server.restart();
+        }
+    }
+}
+
+/// `fault_end` is in nanoseconds of the boot clock.
+fn assert_hot_lock_granted_soon_after(fault_end: u64, history: &History) {
+    let hot = history.entries().iter().filter(|entry| entry.object == HOT);
+    let delays = hot.filter_map(|entry| entry.grant()?.returned.checked_sub(fault_end));
+    let waited = delays.min().map(Duration::from_nanos);
+
+    assert!(
+        waited.is_some_and(|waited| waited < LEASE + Duration::from_secs(2)),
+        "the first grant after a fault came after {waited:?}"
+    );
 }
 
 /// Asserts that only expiring records remain after the leases.
@@ -191,27 +240,30 @@ async fn run(mix: &str) {
 /// Two of Redisson's structures are exempt: the fenced mutex's token, and the fair mutex's queue. A killed waiter stays
 /// in that queue until the next request.
 async fn assert_nothing_left(server: &RedisServer) {
-    let ours = async || {
+    let own_keys = async || {
         let mut keys = server.keys().await;
         keys.retain(|key| !key.starts_with("redisson_lock_"));
         keys
     };
+
     wait_until("an empty server", SOON, async || {
-        let mut keys = ours().await;
+        let mut keys = own_keys().await;
         keys.retain(|key| !key.starts_with("lockkeeper_yield:"));
         // A killed fair waiter may leave a wake-up record.
         keys.retain(|key| !key.contains(":woken:"));
-        let left = (keys, server.pubsub_channels().await);
-        if left.0.is_empty() && left.1.is_empty() {
+
+        let channels = server.pubsub_channels().await;
+        if keys.is_empty() && channels.is_empty() {
             Ok(())
         } else {
-            Err(left)
+            Err((keys, channels))
         }
     })
     .await;
-    for key in ours().await {
-        let left: i64 = server.query(cmd("PTTL").arg(&key)).await;
-        // A yield record may expire after the listing, which gives -2.
-        assert!(left != -1 && left <= 660_000, "{key} lives for {left} ms");
+
+    for key in own_keys().await {
+        let ttl_ms: i64 = server.query(cmd("PTTL").arg(&key)).await;
+        // -1 means no expiry. A yield record may expire after the listing, which gives -2.
+        assert!(ttl_ms != -1 && ttl_ms <= 660_000, "{key} lives for {ttl_ms} ms");
     }
 }

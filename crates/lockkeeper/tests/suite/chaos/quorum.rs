@@ -7,7 +7,7 @@ use lockkeeper_testkit::Matcher;
 
 use super::checker::Promise;
 use super::driver::Run;
-use super::job::{HOT, Job, Work};
+use super::job::{HOT, Job, LongHold, Work};
 use crate::fixture::{LONG_TIMEOUT, ProxiedRedis, ms};
 
 const LEASE: Duration = ms(800);
@@ -39,40 +39,46 @@ async fn run(redis: ProxiedRedis) {
     let job = Job {
         layout: redis.layout,
         leases: vec![Lease::renewed(LEASE), Lease::fixed(LEASE)],
-        // A renewed hold survives that, and a fixed one is lost.
-        long_hold: Some((24, LEASE + LEASE / 4)),
+        // A renewed hold survives this length, and a fixed one is lost.
+        long_hold: Some(LongHold {
+            one_in: 24,
+            length: LEASE + LEASE / 4,
+        }),
         may_vanish: true,
         ..Job::new(LEASE, Some(ms(1_500)))
     };
-    let mut run = Run::new(
-        NAMES.map(|name| job.doing(&[Work::Mutex], &[name])).into(),
-        LONG_TIMEOUT,
-    );
+    let jobs = NAMES.map(|name| job.doing(&[Work::Mutex], &[name]));
+    let mut run = Run::new(jobs.into(), LONG_TIMEOUT);
+
     let url = redis.forgetful_url() + "&response-timeout=300ms";
     let mut keepers = Vec::new();
     for index in 0..3 {
         keepers.push(Keeper::connect(&url).await.unwrap());
         run.add(&keepers[index], 2);
     }
+
     let faults = [Restart, Freeze, Reset, Delay, Outage, RestartMinority];
     run.repeat(&faults, Duration::ZERO, async |run, fault| {
         inject(run, &redis, fault).await;
     })
     .await;
-    run.is_served(1).await;
+
+    run.wait_until_served(1).await;
     run.check(Promise::Exclusion).await;
     for name in NAMES {
         redis.wait_for_copies(name, 0).await;
     }
 }
 
-/// The consequences of a fault may last into the next one.
+/// Hits a random node, after a pause. The consequences of a fault may last into the next one.
 async fn inject(run: &mut Run, redis: &ProxiedRedis, fault: Fault) {
     tokio::time::sleep(ms(run.random.u64(100..400))).await;
+
     let nodes = redis.servers.len();
     let node = run.random.usize(..nodes);
     let server = &redis.servers[node];
     let proxy = &redis.proxies[node];
+
     match fault {
         Fault::Restart => server.restart_empty(),
         Fault::Freeze => {
@@ -91,6 +97,10 @@ async fn inject(run: &mut Run, redis: &ProxiedRedis, fault: Fault) {
             run.sleep_up_to(ms(600)).await;
             server.restart_empty();
         }
-        Fault::RestartMinority => (0..nodes / 2).for_each(|step| redis.servers[(node + step) % nodes].restart_empty()),
+        Fault::RestartMinority => {
+            for step in 0..nodes / 2 {
+                redis.servers[(node + step) % nodes].restart_empty();
+            }
+        }
     }
 }

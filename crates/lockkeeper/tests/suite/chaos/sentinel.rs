@@ -50,16 +50,19 @@ pub(super) fn run_on(names: &[impl ToString]) -> Run {
     Run::new(jobs.collect(), 5 * LEASE)
 }
 
+/// Fails the master over in each way. `promise` gets the times of the failovers, and returns what the run must keep.
 async fn run(parameters: &str, promise: fn(Vec<Range<u64>>) -> Promise) {
     let group = ReplicatedGroup::builder().failover_timeout(ms(3_000)).start().await;
     // A frozen server must not cost more time than a failover does.
     let url = format!("{}?connect-timeout=1s&response-timeout=1s{parameters}", group.url());
+
     let mut run = run_on(&[HOT, "warm"]);
-    let mut failovers = Vec::new();
     for _ in 0..3 {
         run.add(&Keeper::connect(&url).await.unwrap(), 1);
     }
+
     let faults = [Fault::Force, Fault::Kill, Fault::Freeze];
+    let mut failovers = Vec::new();
     run.repeat(&faults, Duration::ZERO, async |run, fault| {
         sleep(HEALTHY).await;
         let master = wait_until("a master", LONG_TIMEOUT, async || {
@@ -67,6 +70,7 @@ async fn run(parameters: &str, promise: fn(Vec<Range<u64>>) -> Promise) {
         })
         .await;
         let node = &group.nodes()[master];
+
         let began = boot_time_ns();
         match fault {
             Fault::Force => _ = group.fail_over().await,
@@ -82,10 +86,12 @@ async fn run(parameters: &str, promise: fn(Vec<Range<u64>>) -> Promise) {
             }
         }
         failovers.push(began..boot_time_ns());
+
         group.wait_until_replicating().await;
-        run.is_served(1).await;
+        run.wait_until_served(1).await;
     })
     .await;
+
     // The pause exposes overlaps with holds of the last master.
     sleep(LEASE).await;
     run.check(promise(failovers)).await;

@@ -21,6 +21,18 @@ enum Fault {
     BecomeReplica,
 }
 
+impl Fault {
+    const ALL: [Self; 7] = [
+        Self::CutConnections,
+        Self::FlushScripts,
+        Self::FlushData,
+        Self::Freeze,
+        Self::RestartEmpty,
+        Self::RunOutOfMemory,
+        Self::BecomeReplica,
+    ];
+}
+
 /// Sends each line as a command, with a pause after it.
 pub(super) async fn send(server: &RedisServer, lines: &[&str], pause_ms: u64) {
     for line in lines {
@@ -30,6 +42,7 @@ pub(super) async fn send(server: &RedisServer, lines: &[&str], pause_ms: u64) {
     }
 }
 
+/// The commands that cut the connections of all other clients.
 pub(super) const CUTS: [&str; 2] = ["CLIENT KILL TYPE normal SKIPME yes", "CLIENT KILL TYPE pubsub"];
 
 async fn inject(server: &RedisServer, fault: Fault) {
@@ -77,28 +90,32 @@ pub(super) fn jobs() -> Vec<Job> {
     ]
 }
 
-#[test(multi_thread, long = [Fault::CutConnections, Fault::FlushScripts, Fault::FlushData, Fault::Freeze, Fault::RestartEmpty, Fault::RunOutOfMemory, Fault::BecomeReplica])]
+#[test(multi_thread, long = Fault::ALL)]
 async fn no_holds_overlap_under_a_repeated_fault(fault: Fault) {
     let loses_data = matches!(fault, Fault::FlushData | Fault::RestartEmpty);
     let server = RedisServer::start();
+
     let mut run = Run::new(jobs(), SOON);
     let keepers = [keeper(&server).await, keeper(&server).await];
     let semaphore = keepers[0].semaphore(SEMAPHORE);
     semaphore.set_permits(PERMITS).await.unwrap();
-    keepers.iter().for_each(|keeper| run.add(keeper, 3));
+    for keeper in &keepers {
+        run.add(keeper, 3);
+    }
 
     run.repeat(&[fault], ms(1_500), async |_, fault| inject(&server, fault).await)
         .await;
     if loses_data {
         semaphore.set_permits(PERMITS).await.unwrap();
     }
-    run.is_served(6).await;
-    run.check(if loses_data {
+
+    run.wait_until_served(6).await;
+    let promise = if loses_data {
         Promise::Progress
     } else {
         Promise::Exclusion
-    })
-    .await;
+    };
+    run.check(promise).await;
 
     wait_until("all permits", SOON, async || {
         let counts = [semaphore.available_permits().await, semaphore.total_permits().await].map(Result::unwrap);
@@ -109,10 +126,13 @@ async fn no_holds_overlap_under_a_repeated_fault(fault: Fault) {
         }
     })
     .await;
+
     for keeper in &keepers {
         let report = keeper.close().await;
         assert!(report.unconfirmed.is_empty(), "{report:?}");
     }
+
+    // A `PTTL` of -1 means that the key has no expiry.
     for key in server.keys().await {
         let ttl: i64 = server.query(cmd("PTTL").arg(&key)).await;
         let may_stay = key == SEMAPHORE || key.starts_with("redisson_lock_token");

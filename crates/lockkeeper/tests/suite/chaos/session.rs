@@ -15,7 +15,7 @@ pub(super) const SESSION_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
-    /// Hits the member that many places after the leader, until the others serve all jobs again.
+    /// Hits one member until the others serve all jobs again. The number is its distance from the leader.
     Lasting(MemberFault, usize),
     /// The same, but it ends at a random moment, such as during the election.
     Transient(MemberFault, usize),
@@ -24,8 +24,15 @@ enum Fault {
 
 #[test(multi_thread, long = MemberFault::on_each_store())]
 async fn no_holds_overlap_whichever_member_fails((store, fault): (Store, MemberFault)) {
-    let faults = [Fault::Lasting, Fault::Transient].map(|length| [length(fault, 0), length(fault, 1)]);
-    run(store, faults.as_flattened()).await;
+    let leader = 0;
+    let follower = 1;
+    let faults = [
+        Fault::Lasting(fault, leader),
+        Fault::Lasting(fault, follower),
+        Fault::Transient(fault, leader),
+        Fault::Transient(fault, follower),
+    ];
+    run(store, &faults).await;
 }
 
 #[test(multi_thread, long = Store::ALL)]
@@ -33,6 +40,7 @@ async fn no_holds_overlap_when_all_members_are_killed(store: Store) {
     run(store, &[Fault::AllKilled]).await;
 }
 
+/// A job for each kind of hold that a store with sessions has. No call has a wait timeout.
 pub(super) fn jobs() -> Vec<Job> {
     let job = Job {
         leases: vec![
@@ -46,12 +54,14 @@ pub(super) fn jobs() -> Vec<Job> {
         cancels: true,
         ..Job::new(ms(1_000), None)
     };
+
     // It holds for seconds, so that a fault finds it held.
     let long = Job {
         leases: vec![Lease::renewed(SESSION_TIMEOUT)],
         hold: SESSION_TIMEOUT.mul_f64(1.5),
         ..job.doing(&[Work::Mutex], &["long"])
     };
+
     vec![
         long,
         job.doing(&[Work::Mutex], &[HOT]),
@@ -66,22 +76,28 @@ pub(super) fn jobs() -> Vec<Job> {
 async fn run(store: Store, faults: &[Fault]) {
     let ensemble = quick_to_elect(store).await;
     let mut run = Run::new(jobs(), LONG_TIMEOUT);
-    // A keeper that knows only one member cannot move, so it loses its holds with that member.
+
+    // Three keepers know only one member each. They cannot move, so they lose their holds with that member.
+    // The other two know all three members.
     let keepers = [(0, 1), (1, 1), (2, 1), (0, 3), (1, 3)].map(|(first, count)| {
         let url = url_from(&ensemble, first, count);
         Keeper::connect_lazy(&url).unwrap()
     });
-    keepers.iter().for_each(|keeper| run.add(keeper, 1));
+    for keeper in &keepers {
+        run.add(keeper, 1);
+    }
+
     run.repeat(faults, Duration::ZERO, async |run, fault| {
         inject(run, &ensemble, fault).await;
     })
     .await;
+
     run.check(Promise::Exclusion).await;
-    all_names_become_free(&keepers[3]).await;
+    wait_until_all_names_are_free(&keepers[3]).await;
 }
 
-/// While the sessions are open, an entry that was forgotten stays for good.
-pub(super) async fn all_names_become_free(keeper: &Keeper) {
+/// Waits until no name has a holder or a waiter. While the sessions are open, a forgotten entry would stay for good.
+pub(super) async fn wait_until_all_names_are_free(keeper: &Keeper) {
     for name in jobs().iter().flat_map(|job| &job.names) {
         wait_until("the last entry's removal", LONG_TIMEOUT, async || {
             match keeper.inspect(name).await {
@@ -94,22 +110,30 @@ pub(super) async fn all_names_become_free(keeper: &Keeper) {
 }
 
 async fn inject(run: &mut Run, ensemble: &Ensemble, fault: Fault) {
-    if let Fault::Lasting(failure, after_leader) | Fault::Transient(failure, after_leader) = fault {
-        let member = (ensemble.leader().await + after_leader) % 3;
-        failure.begin(ensemble, member);
-        if matches!(fault, Fault::Lasting(..)) {
+    match fault {
+        Fault::Lasting(failure, after_leader) => {
+            let member = (ensemble.leader().await + after_leader) % 3;
+            failure.begin(ensemble, member);
             ensemble.leader().await;
-            run.is_served(1).await;
-        } else {
-            run.sleep_up_to(2 * SESSION_TIMEOUT).await;
+            run.wait_until_served(1).await;
+            failure.end(ensemble, member).await;
         }
-        failure.end(ensemble, member).await;
-    } else {
-        (0..3).for_each(|member| ensemble.kill(member));
-        run.sleep_up_to(3 * SESSION_TIMEOUT).await;
-        for member in 0..3 {
-            ensemble.restart(member).await;
+        Fault::Transient(failure, after_leader) => {
+            let member = (ensemble.leader().await + after_leader) % 3;
+            failure.begin(ensemble, member);
+            run.sleep_up_to(2 * SESSION_TIMEOUT).await;
+            failure.end(ensemble, member).await;
+        }
+        Fault::AllKilled => {
+            for member in 0..3 {
+                ensemble.kill(member);
+            }
+            run.sleep_up_to(3 * SESSION_TIMEOUT).await;
+            for member in 0..3 {
+                ensemble.restart(member).await;
+            }
         }
     }
-    run.is_served(1).await;
+
+    run.wait_until_served(1).await;
 }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::capability::Capability;
 use super::multi::{NAMES, is_free};
-use super::timing::{assert_just_expired, cancel, let_others_run, times_out};
+use super::timing::{assert_just_expired, assert_times_out, cancel, let_others_run};
 use super::{StoreSet, StoreUnderTest};
 use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, succeeding, wait_for};
 
@@ -30,27 +30,29 @@ async fn hold_all(keeper: &Keeper, names: &[String]) -> Vec<MultiLockGuard> {
 }
 
 /// Waits until the keeper has sent more than `least` requests, and then none for a while.
-async fn falls_quiet(keeper: &Keeper, least: u64) {
+async fn wait_until_quiet(keeper: &Keeper, least: u64) {
     let is_quiet = async || {
         let before = keeper.round_trips();
         // untimed: the pause between two looks at a state.
         sleep(ms(100)).await;
         before > least && keeper.round_trips() == before
     };
+
     let quiet = timeout(ALL_ROUNDS, async { while !is_quiet().await {} });
     quiet.await.expect("a quiet keeper");
 }
 
 /// Starts a waiter for `names`, and returns when its keeper has fallen quiet.
-async fn quiet_waiter(keeper: &Keeper, names: &[impl AsRef<str>]) -> JoinHandle<Result<MutexGuard, Error>> {
+async fn spawn_quiet_waiter(keeper: &Keeper, names: &[impl AsRef<str>]) -> JoinHandle<Result<MutexGuard, Error>> {
     let ids = keeper.any_mutex(names);
     let before = keeper.round_trips();
     let waiting = spawn(async move { ids.lock().await });
-    falls_quiet(keeper, before).await;
+
+    wait_until_quiet(keeper, before).await;
     waiting
 }
 
-async fn no_waiter_is_left(keeper: &Keeper) {
+async fn wait_until_no_waiter_is_left(keeper: &Keeper) {
     for name in NAMES {
         wait_for("no waiter", async || {
             keeper.inspect(name).await.unwrap().waiting.is_empty()
@@ -71,7 +73,9 @@ async fn a_hundred_callers_get_one_name_each(store: StoreUnderTest) {
     }
     let guards = timeout(ALL_ROUNDS, callers.join_all()).await.unwrap();
 
-    assert_eq!(BTreeSet::from_iter(guards.iter().map(|guard| guard.name())).len(), 100);
+    let held_names: BTreeSet<_> = guards.iter().map(|guard| guard.name()).collect();
+    assert_eq!(held_names.len(), 100);
+
     let found = keepers[0].inspect(guards[0].name()).await.unwrap();
     assert_eq!(found.holders[0].owner, guards[0].owner());
 }
@@ -81,13 +85,10 @@ async fn a_waiter_in_the_plain_layout_gets_the_name_that_is_released(store: Stor
     let keeper = store.keeper().await;
     let other = store.keeper().await;
     let names = numbered(8);
-    let mut held = try_join_all(
-        names
-            .iter()
-            .map(async |name| other.mutex(name).layout(Layout::Plain).lock().await),
-    )
-    .await
-    .unwrap();
+    let locks = names
+        .iter()
+        .map(async |name| other.mutex(name).layout(Layout::Plain).lock().await);
+    let mut held = try_join_all(locks).await.unwrap();
 
     let ids = keeper.any_mutex(&names).layout(Layout::Plain);
     let before = keeper.round_trips();
@@ -103,15 +104,14 @@ async fn a_waiter_in_the_plain_layout_gets_the_name_that_is_released(store: Stor
 #[test(on = STORES.shared_layer())]
 async fn callers_start_at_different_names(store: StoreUnderTest) {
     let keeper = store.keeper().await;
+
     let mut chosen = BTreeSet::new();
     for _ in 0..20 {
         let ids = keeper.any_mutex(numbered(100));
-        chosen.insert(
-            ids.run(async |hold| Ok::<_, Error>(hold.name().to_owned()))
-                .await
-                .unwrap(),
-        );
+        let name = ids.run(async |hold| Ok::<_, Error>(hold.name().to_owned())).await;
+        chosen.insert(name.unwrap());
     }
+
     assert!(chosen.len() > 5, "{chosen:?}");
 }
 
@@ -144,22 +144,23 @@ async fn a_release_of_any_name_wakes_a_waiter(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let other = store.keeper().await;
     let names = numbered(6);
-    let mut held = try_join_all(names.iter().map(async |name| other.mutex(name).lock().await))
-        .await
-        .unwrap();
+    let locks = names.iter().map(async |name| other.mutex(name).lock().await);
+    let mut held = try_join_all(locks).await.unwrap();
 
     for _ in 0..3 {
         let ids = keeper.any_mutex(&names);
         let before = keeper.round_trips();
         let waiting = spawn(async move { ids.lock().await });
-        falls_quiet(&keeper, before + 3).await;
+        wait_until_quiet(&keeper, before + 3).await;
 
         let released = held.remove(0);
         let name = released.name().to_owned();
         let token = released.token();
         released.unlock().await.unwrap();
+
         let guard = soon("the released name", waiting).await.unwrap().unwrap();
-        assert!(guard.name() == name && guard.token() > token, "{guard:?}");
+        assert_eq!(guard.name(), name);
+        assert!(guard.token() > token, "{guard:?}");
         held.push(guard);
     }
 }
@@ -170,6 +171,7 @@ async fn a_name_whose_holder_crashed_is_found(store: StoreUnderTest) {
     let other = store.keeper().await;
     let names = numbered(50);
     let _held = hold_all(&other, &names[1..]).await;
+
     let crashed = other.mutex("id:0").lease(Lease::fixed(ms(500)));
     let _crashed = crashed.lock().await.unwrap();
     let began = Instant::now();
@@ -195,7 +197,7 @@ async fn waiters_share_their_reads_and_are_quiet(store: StoreUnderTest) {
     }
 
     // On sessions, one request may read many names.
-    falls_quiet(&keeper, before + if store.has_sessions() { 20 } else { 2_048 }).await;
+    wait_until_quiet(&keeper, before + if store.has_sessions() { 20 } else { 2_048 }).await;
     let requests = keeper.round_trips() - before;
     assert!(requests < 6 * 1_024, "{requests} requests");
 
@@ -212,7 +214,7 @@ async fn a_waiter_for_many_names_is_woken(store: StoreUnderTest) {
     let other = store.keeper().await;
     let _held = hold_all(&other, &names[1..]).await;
     let last = other.mutex("id:0").lock().await.unwrap();
-    let waiting = quiet_waiter(&keeper, &names).await;
+    let waiting = spawn_quiet_waiter(&keeper, &names).await;
 
     last.unlock().await.unwrap();
     let guard = timeout(ALL_ROUNDS, waiting).await.unwrap().unwrap().unwrap();
@@ -222,14 +224,17 @@ async fn a_waiter_for_many_names_is_woken(store: StoreUnderTest) {
 #[test(on = STORES)]
 async fn more_callers_than_names_take_turns(store: StoreUnderTest) {
     let keepers = join_all((0..3).map(|_| store.keeper())).await;
-    let users = NAMES.map(|_| tokio::sync::Mutex::new(0));
+    // For each name, the token of its latest holder. A holder keeps this entry locked, which exposes a second one.
+    let last_tokens = NAMES.map(|_| tokio::sync::Mutex::new(0));
 
     let callers = keepers.iter().cycle().take(12).map(async |keeper| {
         for _ in 0..8 {
             let guard = keeper.any_mutex(NAMES).lock().await.unwrap();
             let index = NAMES.iter().position(|name| *name == guard.name()).unwrap();
-            let mut last_token = users[index].try_lock().expect("never two holders");
-            assert!(std::mem::replace(&mut *last_token, guard.token().get()) < guard.token().get());
+
+            let mut last_token = last_tokens[index].try_lock().expect("never two holders");
+            assert!(*last_token < guard.token().get());
+            *last_token = guard.token().get();
             let_others_run(keeper).await;
         }
     });
@@ -278,6 +283,7 @@ async fn a_standing_queue_starves_no_waiter(store: StoreUnderTest) {
         let mutex = rival.mutex("id:0");
         rivals.spawn(async move { while mutex.run(|_| succeeding(sleep(ms(50)))).await.is_ok() {} });
     }
+
     wait_for("a queue", async || {
         other.inspect("id:0").await.unwrap().waiting.len() > 1
     })
@@ -292,19 +298,17 @@ async fn a_call_that_fails_leaves_nothing(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let other = store.keeper().await;
     let _held = other.multi_lock(NAMES).lock().await.unwrap();
-    assert_eq!(
-        keeper.any_mutex(NAMES).try_lock().await.unwrap_err().to_string(),
-        "\"a or 2 others\" is busy"
-    );
-    cancel(quiet_waiter(&keeper, &NAMES).await).await;
-    no_waiter_is_left(&other).await;
 
-    let waiting = quiet_waiter(&keeper, &NAMES).await;
+    let busy = keeper.any_mutex(NAMES).try_lock().await.unwrap_err();
+    assert_eq!(busy.to_string(), "\"a or 2 others\" is busy");
+
+    cancel(spawn_quiet_waiter(&keeper, &NAMES).await).await;
+    wait_until_no_waiter_is_left(&other).await;
+
+    let waiting = spawn_quiet_waiter(&keeper, &NAMES).await;
     keeper.close().await;
-    assert!(matches!(
-        soon("the end", waiting).await.unwrap().unwrap_err(),
-        Error::Closed
-    ));
+    let error = soon("the end", waiting).await.unwrap().unwrap_err();
+    assert!(matches!(error, Error::Closed));
 }
 
 #[test(on = STORES.in_virtual_time())]
@@ -312,8 +316,9 @@ async fn a_wait_that_times_out_leaves_nothing(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let other = store.keeper().await;
     let _held = other.multi_lock(NAMES).lock().await.unwrap();
-    times_out(ms(200), keeper.any_mutex(NAMES).max_wait(ms(200)).lock()).await;
-    no_waiter_is_left(&other).await;
+
+    assert_times_out(ms(200), keeper.any_mutex(NAMES).max_wait(ms(200)).lock()).await;
+    wait_until_no_waiter_is_left(&other).await;
 }
 
 #[test(on = STORES.shared_layer())]

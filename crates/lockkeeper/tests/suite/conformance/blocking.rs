@@ -30,6 +30,7 @@ impl Pair {
                 [first, second]
             }
         };
+
         Self { first, second, store }
     }
 
@@ -46,10 +47,12 @@ fn locks_and_excludes(pair: &Pair) {
     let (first, second) = pair.two("a");
     let guard = first.blocking_lock().unwrap();
     assert!(matches!(second.blocking_try_lock(), Err(Error::Busy { .. })));
+
     let token = guard.token();
     assert_eq!(guard.unlock().unwrap(), Unlocked::Freed);
     let guard = second.blocking_try_lock().unwrap();
     assert!(guard.token() > token);
+
     drop(guard);
     drop(first.blocking_lock().unwrap());
 }
@@ -80,11 +83,13 @@ fn a_thread_reenters(pair: &Pair) {
 #[test(on = STORES.shared_layer())]
 fn threads_lose_no_update(pair: &Pair) {
     let counter = Arc::new(AtomicU64::new(0));
+
     thread::scope(|scope| {
         for number in 0..6 {
             let (first, second) = pair.two("counter");
             let mutex = if number % 2 == 0 { first } else { second };
             let counter = Arc::clone(&counter);
+
             scope.spawn(move || {
                 for _ in 0..20 {
                     let guard = mutex.blocking_lock().unwrap();
@@ -122,9 +127,11 @@ fn a_movable_guard_ends_in_another_thread(pair: &Pair) {
 fn closing_frees(pair: &Pair) {
     let (first, second) = pair.two("closed");
     let guard = first.blocking_lock().unwrap();
+
     let report = pair.first.blocking_close().unwrap();
     assert_eq!(report.freed, ["closed"]);
     drop(second.blocking_try_lock().unwrap());
+
     drop(guard);
     assert!(matches!(first.blocking_lock(), Err(Error::Closed)));
 }

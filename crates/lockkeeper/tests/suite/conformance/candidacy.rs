@@ -15,11 +15,11 @@ const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::Election]).a
 /// The default lease, within which a leader learns of a loss.
 const LEASE: Duration = Duration::from_secs(30);
 
-async fn elected(candidacy: &mut Candidacy) -> Token {
+async fn wait_for_term(candidacy: &mut Candidacy) -> Token {
     soon("a term", candidacy.changed()).await.unwrap().expect("a term")
 }
 
-async fn standing(keeper: &Keeper) -> Candidacy {
+async fn start_candidacy(keeper: &Keeper) -> Candidacy {
     let candidacy = keeper.election("jobs").stand().unwrap();
     let_others_run(keeper).await;
     candidacy
@@ -29,21 +29,25 @@ async fn standing(keeper: &Keeper) -> Candidacy {
 async fn a_standby_takes_over_when_the_leader_resigns(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
+
     let mut leader = first.election("jobs").candidate("one").stand().unwrap();
-    let term = elected(&mut leader).await;
-    let mut standby = standing(&second).await;
+    let term = wait_for_term(&mut leader).await;
+    let mut standby = start_candidacy(&second).await;
+
     let seen = second.election("jobs").leader().await.unwrap().unwrap();
     assert_eq!(seen.candidate.as_str(), "one");
     assert_eq!(seen.term, leader.term());
-    assert!(leader.is_leader() && !standby.is_leader(), "two holders");
+    assert!(leader.is_leader());
+    assert!(!standby.is_leader(), "two holders");
 
     let lost = leader.hold().unwrap().lost();
     let clone = leader.clone();
     let (reason, resigned) = tokio::join!(soon("the end of the term", lost), clone.resign());
     assert_eq!(reason, LossReason::Resigned);
     resigned.unwrap();
+
     assert!(!leader.is_leader(), "two holders");
-    assert!(elected(&mut standby).await > term, "a token has fallen");
+    assert!(wait_for_term(&mut standby).await > term, "a token has fallen");
 
     assert_eq!(leader.changed().await.unwrap(), None);
     assert_lost!(leader.changed().await, LossReason::Resigned);
@@ -54,16 +58,17 @@ async fn a_standby_takes_over_when_the_leader_resigns(store: StoreUnderTest) {
 async fn the_last_clone_resigns_when_it_is_dropped(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
-    let mut leader = standing(&first).await;
-    let term = elected(&mut leader).await;
+    let mut leader = start_candidacy(&first).await;
+    let term = wait_for_term(&mut leader).await;
+
     let clone = leader.clone();
     drop((leader, first));
-    let mut standby = standing(&second).await;
+    let mut standby = start_candidacy(&second).await;
     assert_eq!(clone.term(), Some(term));
     assert_eq!(standby.term(), None);
 
     drop(clone);
-    assert!(elected(&mut standby).await > term, "a token has fallen");
+    assert!(wait_for_term(&mut standby).await > term, "a token has fallen");
 }
 
 #[test(on = STORES)]
@@ -71,20 +76,22 @@ async fn a_standby_that_has_withdrawn_is_not_elected(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
     let leadership = first.election("jobs").campaign().await.unwrap();
-    drop(standing(&second).await);
-    let mut resigned = standing(&second).await;
+
+    drop(start_candidacy(&second).await);
+    let mut resigned = start_candidacy(&second).await;
     soon("the resignation", resigned.resign()).await.unwrap();
+
     leadership.unlock().await.unwrap();
-    elected(&mut standing(&first).await).await;
+    wait_for_term(&mut start_candidacy(&first).await).await;
     assert_lost!(resigned.changed().await, LossReason::Resigned);
 }
 
 #[test(on = STORES.shared_layer())]
 async fn closing_the_keeper_ends_its_candidacies(store: StoreUnderTest) {
     let keeper = store.keeper().await;
-    let mut leader = standing(&keeper).await;
-    elected(&mut leader).await;
-    let mut standby = standing(&keeper).await;
+    let mut leader = start_candidacy(&keeper).await;
+    wait_for_term(&mut leader).await;
+    let mut standby = start_candidacy(&keeper).await;
 
     assert_eq!(keeper.close().await.freed, ["jobs"]);
     assert_eq!(leader.changed().await.unwrap(), None);
@@ -97,10 +104,13 @@ async fn closing_the_keeper_ends_its_candidacies(store: StoreUnderTest) {
 #[test(on = STORES.in_virtual_time())]
 async fn a_loop_that_ignores_the_end_does_not_spin(store: StoreUnderTest) {
     let keeper = store.keeper().await;
-    let mut candidacy = standing(&keeper).await;
+    let mut candidacy = start_candidacy(&keeper).await;
     keeper.close().await;
+
+    // Each method reports the end once, and then never returns again. A clone reports it anew.
     assert!(matches!(candidacy.next_error().await, Error::Closed));
     assert!(matches!(candidacy.changed().await, Err(Error::Closed)));
+
     assert!(timeout(LEASE, candidacy.next_error()).await.is_err());
     assert!(timeout(LEASE, candidacy.changed()).await.is_err());
     assert!(matches!(candidacy.clone().changed().await, Err(Error::Closed)));
@@ -110,6 +120,8 @@ async fn a_loop_that_ignores_the_end_does_not_spin(store: StoreUnderTest) {
 async fn a_leader_whose_work_returns_resigns_and_campaigns_again(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
+
+    // The work reports its token and the term that another process sees, and returns at once.
     let (on_term, mut terms) = tokio::sync::mpsc::unbounded_channel();
     let observer = second.election("jobs");
     let leading = tokio::spawn(first.election("jobs").lead(async move |hold| {
@@ -120,12 +132,10 @@ async fn a_leader_whose_work_returns_resigns_and_campaigns_again(store: StoreUnd
     let (term, seen) = soon("the first term", terms.recv()).await.unwrap();
     assert_eq!(seen, Some(term));
 
-    drop(
-        soon("the resignation", second.election("jobs").campaign())
-            .await
-            .unwrap(),
-    );
-    assert!(soon("the next term", terms.recv()).await.unwrap().0 > term);
+    let rival = soon("the resignation", second.election("jobs").campaign()).await;
+    drop(rival.unwrap());
+    let (next_term, _) = soon("the next term", terms.recv()).await.unwrap();
+    assert!(next_term > term);
 
     first.close().await;
     soon("the end of the loop", leading).await.unwrap().unwrap();
@@ -135,13 +145,13 @@ async fn a_leader_whose_work_returns_resigns_and_campaigns_again(store: StoreUnd
 async fn a_deposed_leader_campaigns_again(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let operator = store.keeper().await;
-    let mut leader = standing(&keeper).await;
-    let term = elected(&mut leader).await;
+    let mut leader = start_candidacy(&keeper).await;
+    let term = wait_for_term(&mut leader).await;
     let hold = leader.hold().unwrap();
 
     assert!(operator.force_unlock("jobs").await.unwrap());
     assert!(matches!(timeout(LEASE, leader.changed()).await.unwrap(), Ok(None)));
-    assert!(elected(&mut leader).await > term, "a token has fallen");
+    assert!(wait_for_term(&mut leader).await > term, "a token has fallen");
 
     // The candidacy has dropped that term's guard, and work that looks late must still stop.
     assert_eq!(soon("the old term", hold.lost()).await, LossReason::GoneOnServer);
@@ -158,12 +168,13 @@ async fn the_next_term_begins_only_after_the_margin(store: StoreUnderTest) {
         .margin(ms(800))
         .stand()
         .unwrap();
-    elected(&mut leader).await;
-    let mut standby = standing(&second).await;
+
+    wait_for_term(&mut leader).await;
+    let mut standby = start_candidacy(&second).await;
 
     assert_eq!(leader.changed().await.unwrap(), None);
     let lost = Instant::now();
-    elected(&mut standby).await;
+    wait_for_term(&mut standby).await;
     assert!((ms(800)..ms(1_000)).contains(&lost.elapsed()), "{:?}", lost.elapsed());
 }
 
@@ -174,8 +185,9 @@ async fn a_resignation_waits_for_the_work_within_the_margin(store: StoreUnderTes
     for (is_lost, time_to_stop) in [(false, ms(300)), (false, LEASE), (true, ms(300))] {
         let election = first.election("jobs").max_hold(ms(5_000)).margin(ms(800));
         let mut leader = election.stand().unwrap();
-        elected(&mut leader).await;
+        wait_for_term(&mut leader).await;
 
+        // The work keeps its view of the hold for `time_to_stop` after the term has ended.
         let hold = leader.hold().unwrap();
         spawn(async move {
             hold.lost().await;
@@ -188,13 +200,15 @@ async fn a_resignation_waits_for_the_work_within_the_margin(store: StoreUnderTes
 
         let began = Instant::now();
         let expected = time_to_stop.min(ms(800));
-        let (resigned, early) = tokio::join!(leader.resign(), async {
+        let leader_just_before = async {
             sleep(expected - ms(50)).await;
             second.election("jobs").leader().await.unwrap()
-        });
+        };
+        let (resigned, early) = tokio::join!(leader.resign(), leader_just_before);
 
         assert!(early.is_some(), "two holders are possible");
-        assert!(resigned.is_ok() && began.elapsed() < expected + ms(50), "{resigned:?}");
+        assert!(resigned.is_ok(), "{resigned:?}");
+        assert!(began.elapsed() < expected + ms(50));
         assert_eq!(second.election("jobs").leader().await.unwrap(), None);
     }
 }

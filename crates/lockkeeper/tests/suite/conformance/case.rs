@@ -28,6 +28,7 @@ impl Setting {
         } else {
             lanes::Runtime::MultiThread
         };
+
         let runtime = kind.build();
         let store = runtime.block_on(StoreUnderTest::on(self.topology, self.layout));
         (runtime, store)

@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
+use futures_util::future::poll_immediate;
 use lockkeeper::{CountingSemaphore, Error, InvalidInput, ObjectKind};
 use lockkeeper_testkit::assert_invalid;
 use tokio::time::sleep;
 
 use super::capability::Capability;
-use super::timing::times_out;
-use super::{StoreSet, StoreUnderTest};
+use super::timing::assert_times_out;
+use super::{StoreSet, StoreUnderTest, assert_invalid_input};
 use crate::fixture::{ALL_ROUNDS, HOUR, SOON, ms, soon, spawn, wait_for};
 
 const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::CountingSemaphore]);
@@ -32,14 +33,9 @@ async fn zero_permits_succeed_at_once(store: StoreUnderTest) {
     semaphore.try_acquire_many(0).await.unwrap();
     semaphore.release(0).await.unwrap();
     assert!(!semaphore.release_if_exists(0).await.unwrap());
+
     assert_invalid(semaphore.acquire_many(u32::MAX).await, "permits are too many");
-    assert!(matches!(
-        keeper.counting_semaphore("").acquire().await,
-        Err(Error::Invalid {
-            what: InvalidInput::Name,
-            ..
-        })
-    ));
+    assert_invalid_input(keeper.counting_semaphore("").acquire().await, InvalidInput::Name);
 
     assert_eq!(keeper.round_trips(), before, "nothing was sent");
     assert_eq!(available(&semaphore).await, 0);
@@ -88,8 +84,10 @@ async fn permits_expire_with_their_ttl(store: StoreUnderTest) {
     let semaphore = keeper.counting_semaphore("set");
     let ttl = ms(400);
     assert!(semaphore.try_set_permits_for(1, ttl).await.unwrap());
+
     sleep(ttl - ms(1)).await;
     assert_eq!(available(&semaphore).await, 1);
+
     sleep(ms(2)).await;
     assert_eq!(available(&semaphore).await, 0);
     assert_eq!(keeper.inspect("set").await.unwrap().kind, None);
@@ -105,6 +103,7 @@ async fn adding_may_go_below_zero(store: StoreUnderTest) {
     semaphore.release(10).await.unwrap();
     assert_eq!(available(&semaphore).await, 5);
     semaphore.acquire_many(5).await.unwrap();
+
     semaphore.add_permits(4).await.unwrap();
     semaphore.release(10).await.unwrap();
     semaphore.acquire_many(5).await.unwrap();
@@ -134,6 +133,7 @@ async fn adding_permits_satisfies_a_waiter_for_several(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
     let here = first.counting_semaphore("addition");
+
     here.try_set_permits(2).await.unwrap();
     here.acquire().await.unwrap();
     here.acquire().await.unwrap();
@@ -156,6 +156,7 @@ async fn a_timed_wait_ends_with_the_permits_or_on_time(store: StoreUnderTest) {
     assert!(matches!(here.try_acquire_many(4).await, Err(Error::Busy { .. })));
     let zero = here.clone().max_wait(Duration::ZERO).acquire_many(4).await;
     assert!(matches!(zero, Err(Error::Busy { .. })), "{zero:?}");
+
     here.clone()
         .max_wait(Duration::ZERO)
         .acquire_many(2)
@@ -163,7 +164,8 @@ async fn a_timed_wait_ends_with_the_permits_or_on_time(store: StoreUnderTest) {
         .expect("zero is one full attempt");
     here.release(2).await.unwrap();
 
-    times_out(ms(200), here.clone().max_wait(ms(200)).acquire_many(4)).await;
+    assert_times_out(ms(200), here.clone().max_wait(ms(200)).acquire_many(4)).await;
+
     let waiting = spawn(async move { second.counting_semaphore("timed").max_wait(SOON).acquire_many(4).await });
     here.release(1).await.unwrap();
     here.release(1).await.unwrap();
@@ -174,8 +176,10 @@ async fn a_timed_wait_ends_with_the_permits_or_on_time(store: StoreUnderTest) {
 async fn draining_takes_what_is_available(store: StoreUnderTest) {
     let semaphore = store.keeper().await.counting_semaphore("drained");
     assert_eq!(semaphore.drain_permits().await.unwrap(), 0);
+
     semaphore.try_set_permits(10).await.unwrap();
     semaphore.acquire_many(3).await.unwrap();
+
     assert_eq!(semaphore.drain_permits().await.unwrap(), 7);
     assert_eq!(available(&semaphore).await, 0);
     assert_eq!(semaphore.drain_permits().await.unwrap(), 0);
@@ -186,6 +190,7 @@ async fn a_release_may_ask_that_the_semaphore_is_there(store: StoreUnderTest) {
     let semaphore = store.keeper().await.counting_semaphore("there");
     assert!(!semaphore.release_if_exists(2).await.unwrap());
     assert_eq!(available(&semaphore).await, 0);
+
     assert!(semaphore.try_set_permits(1).await.unwrap(), "nothing was made");
     assert!(semaphore.release_if_exists(2).await.unwrap());
     assert_eq!(available(&semaphore).await, 3);
@@ -201,21 +206,21 @@ async fn one_permit_loses_no_update(store: StoreUnderTest) {
         .unwrap();
 
     let counter = Arc::new(AtomicI64::new(0));
-    let tasks: Vec<_> = (0..15)
-        .map(|number| {
-            let semaphore = keepers[number % 2].counting_semaphore("counter");
-            let counter = Arc::clone(&counter);
-            spawn(async move {
-                for _ in 0..10 {
-                    semaphore.acquire().await.unwrap();
-                    let read = counter.load(Ordering::SeqCst);
-                    tokio::task::yield_now().await;
-                    counter.store(read + 1, Ordering::SeqCst);
-                    semaphore.release(1).await.unwrap();
-                }
-            })
-        })
-        .collect();
+    let mut tasks = Vec::new();
+    for number in 0..15 {
+        let semaphore = keepers[number % 2].counting_semaphore("counter");
+        let counter = Arc::clone(&counter);
+        tasks.push(spawn(async move {
+            for _ in 0..10 {
+                semaphore.acquire().await.unwrap();
+                let read = counter.load(Ordering::SeqCst);
+                tokio::task::yield_now().await;
+                counter.store(read + 1, Ordering::SeqCst);
+                semaphore.release(1).await.unwrap();
+            }
+        }));
+    }
+
     for task in tasks {
         tokio::time::timeout(ALL_ROUNDS, task)
             .await
@@ -237,18 +242,18 @@ async fn the_largest_numbers_do_not_overflow(store: StoreUnderTest) {
         .await
         .unwrap();
 
-    let tasks: Vec<_> = (0..4_usize)
-        .map(|number| {
-            let semaphore = keepers[number % 2].counting_semaphore("large");
-            spawn(async move {
-                for round in 0..10 {
-                    let wanted = if (number + round) % 2 == 0 { 1 } else { MOST };
-                    semaphore.acquire_many(wanted).await.unwrap();
-                    semaphore.release(wanted).await.unwrap();
-                }
-            })
-        })
-        .collect();
+    let mut tasks = Vec::new();
+    for number in 0..4_usize {
+        let semaphore = keepers[number % 2].counting_semaphore("large");
+        tasks.push(spawn(async move {
+            for round in 0..10 {
+                let wanted = if (number + round) % 2 == 0 { 1 } else { MOST };
+                semaphore.acquire_many(wanted).await.unwrap();
+                semaphore.release(wanted).await.unwrap();
+            }
+        }));
+    }
+
     for task in tasks {
         tokio::time::timeout(ALL_ROUNDS, task)
             .await
@@ -269,9 +274,12 @@ async fn taken_permits_stay_taken(store: StoreUnderTest) {
     let second = store.keeper().await;
     let there = second.counting_semaphore("taken");
     there.try_set_permits(3).await.unwrap();
+
     first.counting_semaphore("taken").acquire_many(2).await.unwrap();
     let report = first.close().await;
-    assert!(report.freed.is_empty() && report.unconfirmed.is_empty(), "{report:?}");
+
+    assert!(report.freed.is_empty(), "{report:?}");
+    assert!(report.unconfirmed.is_empty(), "{report:?}");
     assert_eq!(available(&there).await, 1);
 }
 
@@ -284,12 +292,11 @@ async fn dropped_waits_take_nothing(store: StoreUnderTest) {
     here.try_set_permits(1).await.unwrap();
 
     for polls in 1..12 {
-        let wait = second.counting_semaphore("dropped");
-        let mut wait = Box::pin(wait.acquire());
+        let there = second.counting_semaphore("dropped");
+        let mut wait = Box::pin(there.acquire());
         let mut taken = false;
         for _ in 0..polls {
-            let polled = std::future::poll_fn(|cx| std::task::Poll::Ready(wait.as_mut().poll(cx))).await;
-            if polled.is_ready() {
+            if poll_immediate(&mut wait).await.is_some() {
                 taken = true;
                 break;
             }
@@ -326,10 +333,11 @@ async fn a_name_of_another_kind_is_rejected(store: StoreUnderTest) {
         semaphore.available_permits().await.map(drop),
         semaphore.remove().await.map(drop),
     ] {
-        assert!(
-            matches!(&rejected, Err(Error::WrongKind { wanted: ObjectKind::CountingSemaphore, found, .. }) if *found == ObjectKind::Other("hash")),
-            "{rejected:?}"
-        );
+        let Err(Error::WrongKind { wanted, found, .. }) = rejected else {
+            panic!("{rejected:?}")
+        };
+        assert_eq!(wanted, ObjectKind::CountingSemaphore);
+        assert_eq!(found, ObjectKind::Other("hash"));
     }
 
     guard.unlock().await.expect("the lock is as it was");

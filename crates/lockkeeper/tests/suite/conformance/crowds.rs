@@ -8,16 +8,17 @@ use tokio::task::JoinSet;
 
 const CROWD: usize = 1000;
 
-async fn crowd<G, F>(what: &str, keeper: &Keeper, held: G, take: impl Fn(Keeper) -> F)
+/// Queues a crowd behind the guard `held`, cancels every second caller and releases. All others must be served.
+async fn assert_crowd_is_served<G, F>(what: &str, keeper: &Keeper, held: G, take: impl Fn(Keeper) -> F)
 where
     F: Future<Output = Result<G, Error>> + Send + 'static,
     G: Send + 'static,
 {
-    let mut stay = JoinSet::new();
-    let mut go = JoinSet::new();
+    let mut staying = JoinSet::new();
+    let mut leaving = JoinSet::new();
     for number in 0..CROWD {
         let taking = take(keeper.clone());
-        let set = if number % 2 == 0 { &mut stay } else { &mut go };
+        let set = if number % 2 == 0 { &mut staying } else { &mut leaving };
         set.spawn(async move { taking.await.map(drop) });
         if number % 50 == 0 {
             tokio::task::yield_now().await;
@@ -25,24 +26,25 @@ where
     }
 
     tokio::time::sleep(Duration::from_millis(300)).await;
-    go.abort_all();
+    leaving.abort_all();
     drop(held);
 
     let all = async {
-        while let Some(taken) = stay.join_next().await {
+        while let Some(taken) = staying.join_next().await {
             taken.unwrap().unwrap_or_else(|error| panic!("{what}: {error:?}"));
         }
     };
     let ended = tokio::time::timeout(Duration::from_secs(60), all).await;
-    assert!(ended.is_ok(), "{} of {what} still wait", stay.len());
+    assert!(ended.is_ok(), "{} of {what} still wait", staying.len());
 }
 
-async fn crowds(keeper: Keeper) {
+async fn assert_every_object_serves_a_crowd(keeper: Keeper) {
+    // Makes each call once to hold its object, and then for a whole crowd.
     macro_rules! each {
         ($($what:literal: |$keeper:ident| $call:expr;)*) => {$({
             let call = |$keeper: Keeper| async move { $call.await };
             let held = call(keeper.clone()).await.unwrap();
-            crowd($what, &keeper, held, call).await;
+            assert_crowd_is_served($what, &keeper, held, call).await;
         })*};
     }
 
@@ -58,30 +60,34 @@ async fn crowds(keeper: Keeper) {
         "election": |keeper| keeper.election("election").campaign();
     }
 
+    // For a crowd of readers, the first guard is a downgraded one.
     let held = keeper.rwlock("rwlock").write().await.unwrap();
     let held = held.downgrade().await.unwrap();
-    crowd("readers", &keeper, held, |keeper| async move {
+    assert_crowd_is_served("readers", &keeper, held, |keeper| async move {
         keeper.rwlock("rwlock").read().await
     })
     .await;
 
-    let met = keeper.barrier("meet", u32::try_from(CROWD).unwrap());
-    let mut parties = JoinSet::new();
-    for _ in 0..CROWD {
-        let met = met.clone();
-        parties.spawn(async move { met.wait().await.unwrap().index });
-    }
-    let all = tokio::time::timeout(Duration::from_secs(60), parties.join_all()).await;
-
-    let mut all = all.expect("all parties meet");
-    all.sort_unstable();
-    assert!(
-        all.iter()
-            .enumerate()
-            .all(|(position, index)| u32::try_from(position) == Ok(*index))
-    );
+    assert_crowd_meets_at_a_barrier(&keeper).await;
 
     assert!(keeper.close().await.unconfirmed.is_empty());
+}
+
+/// No participant cancels here, because that would break the barrier.
+async fn assert_crowd_meets_at_a_barrier(keeper: &Keeper) {
+    let parties = u32::try_from(CROWD).unwrap();
+    let barrier = keeper.barrier("meet", parties);
+
+    let mut participants = JoinSet::new();
+    for _ in 0..CROWD {
+        let barrier = barrier.clone();
+        participants.spawn(async move { barrier.wait().await.unwrap().index });
+    }
+    let met = tokio::time::timeout(Duration::from_secs(60), participants.join_all()).await;
+
+    let mut indices = met.expect("all parties meet");
+    indices.sort_unstable();
+    assert!(indices.into_iter().eq(0..parties));
 }
 
 #[test(long, multi_thread)]
@@ -89,10 +95,10 @@ async fn nobody_of_a_thousand_is_forgotten_on_redis() {
     let server = RedisServer::start();
     // On a busy machine some callers wait long for a reply. That must not fail this test.
     let keeper = Keeper::builder().unreachable_after(Duration::from_secs(60));
-    crowds(keeper.connect(&server.url()).await.unwrap()).await;
+    assert_every_object_serves_a_crowd(keeper.connect(&server.url()).await.unwrap()).await;
 }
 
 #[test(paused)]
 async fn nobody_of_a_thousand_is_forgotten_on_the_embedded_engine() {
-    crowds(Keeper::embedded()).await;
+    assert_every_object_serves_a_crowd(Keeper::embedded()).await;
 }

@@ -6,7 +6,7 @@ use lockkeeper::{Error, ObjectKind};
 use lockkeeper_testkit::assert_invalid;
 
 use super::capability::Capability;
-use super::timing::{blocked, times_out};
+use super::timing::{assert_times_out, spawn_waiter};
 use super::{StoreSet, StoreUnderTest};
 use crate::fixture::soon;
 
@@ -30,6 +30,7 @@ async fn an_acquire_creates_and_restores_the_total(store: StoreUnderTest) {
 
     stored.set_permits(9).await.unwrap();
     assert_eq!(total_after_use().await, 5);
+
     stored.remove().await.unwrap();
     assert_eq!(total_after_use().await, 5);
 }
@@ -68,23 +69,30 @@ async fn a_higher_total_wakes_the_waiters(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let other = store.keeper().await;
     let _first = keeper.semaphore("grows").permits(1).acquire().await.unwrap();
+
     let undeclared = other.semaphore("grows");
-    let waiter = blocked(&other, async move { undeclared.acquire().await }).await;
+    let waiter = spawn_waiter(&other, async move { undeclared.acquire().await }).await;
+
     let _second = keeper.semaphore("grows").permits(3).try_acquire().await.unwrap();
     drop(soon("the waiter", waiter).await.unwrap().unwrap());
 }
 
 #[test(on = STORES.in_virtual_time())]
 async fn waiters_with_different_totals_do_not_wake_each_other(store: StoreUnderTest) {
-    let one = store.keeper().await;
+    let first = store.keeper().await;
     let other = store.keeper().await;
     let wait = Duration::from_millis(200);
-    let _held = one.semaphore("disputed").permits(3).acquire_many(2).await.unwrap();
-    let high = one.semaphore("disputed").permits(3).max_wait(wait);
+    let _held = first.semaphore("disputed").permits(3).acquire_many(2).await.unwrap();
+
+    let high = first.semaphore("disputed").permits(3).max_wait(wait);
     let low = other.semaphore("disputed").permits(2).max_wait(wait);
-    let before = one.round_trips();
-    tokio::join!(times_out(wait, high.acquire_many(2)), times_out(wait, low.acquire()));
-    assert!(one.round_trips() - before < 20);
+
+    let before = first.round_trips();
+    tokio::join!(
+        assert_times_out(wait, high.acquire_many(2)),
+        assert_times_out(wait, low.acquire())
+    );
+    assert!(first.round_trips() - before < 20);
 }
 
 #[test(on = STORES)]

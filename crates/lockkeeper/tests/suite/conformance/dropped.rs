@@ -16,10 +16,14 @@ use crate::fixture::{SOON, hourly, soon, spawn};
 /// For each number of polls, the microseconds after which the other holder releases.
 const PAUSES: [u64; 9] = [0, 300, 2_000, 700, 5_000, 1_000, 0, 3_000, 400];
 
-type Call = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
-type Make = Box<dyn Fn(&Keeper) -> Call + Send + Sync>;
+const MULTI_NAMES: [&str; 3] = ["multi:1", "multi:2", "multi:3"];
 
-fn call<F>(make: impl Fn(Keeper) -> F + Send + Sync + 'static) -> Make
+type Call = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
+
+/// Creates a new future of one call, on a keeper.
+type MakeCall = Box<dyn Fn(&Keeper) -> Call + Send + Sync>;
+
+fn call<F>(make: impl Fn(Keeper) -> F + Send + Sync + 'static) -> MakeCall
 where
     F: Future<Output = Result<(), Error>> + Send + 'static,
 {
@@ -48,105 +52,81 @@ async fn poll_and_drop(mut call: Call, times: usize) -> bool {
     .await
 }
 
-/// The calls to drop. Each one that completes excludes the other calls of its group.
-fn calls() -> Vec<(&'static str, Make)> {
-    let lease = Lease::renewed(Duration::from_secs(60));
+/// The calls to drop, each with the name of its row.
+fn calls() -> Vec<(&'static str, MakeCall)> {
+    const LEASE: Lease = Lease::renewed(Duration::from_secs(60));
+
+    let mutex = call(|keeper| async move { keeper.mutex("mutex").lease(LEASE).lock().await.map(drop) });
+    let mutex_unlock = call(|keeper| async move {
+        let guard = keeper.mutex("mutex").lease(LEASE).lock().await?;
+        guard.extend(Duration::from_secs(90)).await?;
+        guard.unlock().await.map(drop)
+    });
+
+    let fair = call(|keeper| async move {
+        let guard = keeper.fair_mutex("fair").lease(LEASE).lock().await?;
+        guard.unlock().await.map(drop)
+    });
+    let fenced = call(|keeper| async move {
+        let mutex = keeper.redisson_fenced_mutex("fenced").lease(LEASE);
+        mutex.lock().await.map(drop)
+    });
+    let spin = call(|keeper| async move { keeper.spin_mutex("spin").lease(LEASE).lock().await.map(drop) });
+
+    let multi = call(|keeper| async move {
+        let guard = keeper.multi_lock(MULTI_NAMES).lease(LEASE).lock().await?;
+        guard.unlock().await.map(drop)
+    });
+
+    let write_and_downgrade = call(|keeper| async move {
+        let guard = keeper.rwlock("rwlock").lease(LEASE).write().await?;
+        let guard = guard.downgrade().await?;
+        guard.unlock().await.map(drop)
+    });
+    let read_and_upgrade = call(|keeper| async move {
+        let guard = keeper.rwlock("rwlock").lease(LEASE).read().await?;
+        let guard = guard.try_upgrade().await?;
+        guard.unlock().await.map(drop)
+    });
+
+    let permits = call(|keeper| async move {
+        let permit = keeper.semaphore("permits").lease(LEASE).acquire_many(3).await?;
+        permit.unlock().await.map(drop)
+    });
+
+    // Counted permits have no guard. Once the call completes, only the caller can release them.
+    let counter = call(|keeper| async move { keeper.counting_semaphore("counter").acquire_many(3).await });
+    let counter_release = call(|keeper| async move { keeper.counting_semaphore("given").release(3).await });
+
+    let election = call(|keeper| async move {
+        let term = keeper.election("election").lease(LEASE).campaign().await?;
+        term.unlock().await.map(drop)
+    });
+
+    // The work fails with `None`, which leaves no mark, so the next call takes the lock too.
+    let job = call(|keeper| async move {
+        let job = hourly(&keeper, "job").lease(LEASE);
+        let outcome = job.run(async |_| Err::<(), Option<Error>>(None)).await;
+        match outcome {
+            Err(Some(error)) => Err(error),
+            Err(None) | Ok(_) => Ok(()),
+        }
+    });
+
     vec![
-        (
-            "mutex",
-            call(move |keeper| async move { keeper.mutex("mutex").lease(lease).lock().await.map(drop) }),
-        ),
-        (
-            "mutex unlock",
-            call(move |keeper| async move {
-                let guard = keeper.mutex("mutex").lease(lease).lock().await?;
-                guard.extend(Duration::from_secs(90)).await?;
-                guard.unlock().await.map(drop)
-            }),
-        ),
-        (
-            "fair",
-            call(move |keeper| async move {
-                let guard = keeper.fair_mutex("fair").lease(lease).lock().await?;
-                guard.unlock().await.map(drop)
-            }),
-        ),
-        (
-            "fenced",
-            call(move |keeper| async move {
-                keeper
-                    .redisson_fenced_mutex("fenced")
-                    .lease(lease)
-                    .lock()
-                    .await
-                    .map(drop)
-            }),
-        ),
-        (
-            "spin",
-            call(move |keeper| async move { keeper.spin_mutex("spin").lease(lease).lock().await.map(drop) }),
-        ),
-        (
-            "multi",
-            call(move |keeper| async move {
-                let guard = keeper
-                    .multi_lock(["multi:1", "multi:2", "multi:3"])
-                    .lease(lease)
-                    .lock()
-                    .await?;
-                guard.unlock().await.map(drop)
-            }),
-        ),
-        (
-            "write and downgrade",
-            call(move |keeper| async move {
-                let guard = keeper.rwlock("rwlock").lease(lease).write().await?;
-                let guard = guard.downgrade().await?;
-                guard.unlock().await.map(drop)
-            }),
-        ),
-        (
-            "read and upgrade",
-            call(move |keeper| async move {
-                let guard = keeper.rwlock("rwlock").lease(lease).read().await?;
-                let guard = guard.try_upgrade().await?;
-                guard.unlock().await.map(drop)
-            }),
-        ),
-        (
-            "permits",
-            call(move |keeper| async move {
-                let permit = keeper.semaphore("permits").lease(lease).acquire_many(3).await?;
-                permit.unlock().await.map(drop)
-            }),
-        ),
-        (
-            "counter",
-            call(move |keeper| async move {
-                // Counted permits have no guard. Once the call completes, only the caller can release them.
-                keeper.counting_semaphore("counter").acquire_many(3).await
-            }),
-        ),
-        (
-            "counter release",
-            call(move |keeper| async move { keeper.counting_semaphore("given").release(3).await }),
-        ),
-        (
-            "election",
-            call(move |keeper| async move {
-                let term = keeper.election("election").lease(lease).campaign().await?;
-                term.unlock().await.map(drop)
-            }),
-        ),
-        (
-            "job",
-            call(move |keeper| async move {
-                // A run that fails leaves no mark, so the next call takes the lock too.
-                let job = hourly(&keeper, "job").lease(lease);
-                let failed = job.run(async |_| Err::<(), Option<Error>>(None)).await;
-                failed.err().flatten().map_or(Ok(()), Err)
-            }),
-        ),
+        ("mutex", mutex),
+        ("mutex unlock", mutex_unlock),
+        ("fair", fair),
+        ("fenced", fenced),
+        ("spin", spin),
+        ("multi", multi),
+        ("write and downgrade", write_and_downgrade),
+        ("read and upgrade", read_and_upgrade),
+        ("permits", permits),
+        ("counter", counter),
+        ("counter release", counter_release),
+        ("election", election),
+        ("job", job),
     ]
 }
 
@@ -162,11 +142,7 @@ async fn take_all(keeper: &Keeper) -> impl Sized + use<> {
             keeper.fair_mutex("fair").lock().await.unwrap(),
             keeper.redisson_fenced_mutex("fenced").lock().await.unwrap(),
             keeper.spin_mutex("spin").lock().await.unwrap(),
-            keeper
-                .multi_lock(["multi:1", "multi:2", "multi:3"])
-                .lock()
-                .await
-                .unwrap(),
+            keeper.multi_lock(MULTI_NAMES).lock().await.unwrap(),
             keeper.rwlock("rwlock").write().await.unwrap(),
             keeper.semaphore("permits").acquire_many(3).await.unwrap(),
             keeper.election("election").campaign().await.unwrap(),
@@ -177,36 +153,40 @@ async fn take_all(keeper: &Keeper) -> impl Sized + use<> {
 }
 
 /// Releases the counting semaphore's permits if the call completed. A dropped call must undo itself.
-async fn give_back(counter: &CountingSemaphore, what: &str, ended: bool) {
-    if what == "counter" && ended {
+async fn give_back(counter: &CountingSemaphore, what: &str, has_completed: bool) {
+    if what == "counter" && has_completed {
         counter.release(3).await.unwrap();
     }
 }
 
-async fn drop_everywhere(keeper: &Keeper, other: &Keeper, what: &str) {
+/// Drops the call named `what` after each number of polls. After each, `other` must be able to acquire everything.
+async fn assert_drops_leave_nothing_taken(keeper: &Keeper, other: &Keeper, what: &str) {
     keeper.semaphore("permits").try_set_permits(3).await.unwrap();
     let counter = other.counting_semaphore("counter");
     counter.try_set_permits(3).await.unwrap();
     let (_, make) = calls().into_iter().find(|(name, _)| *name == what).unwrap();
 
     for (polls, pause) in PAUSES.into_iter().enumerate() {
-        // First on a free object. Then on one that is released just before or after the drop.
-        let ended = poll_and_drop(make(keeper), polls).await;
-        give_back(&counter, what, ended).await;
+        // First on a free object.
+        let has_completed = poll_and_drop(make(keeper), polls).await;
+        give_back(&counter, what, has_completed).await;
 
+        // Then on one that is released just before or after the drop.
         let held = take_all(other).await;
         let call = spawn(poll_and_drop(make(keeper), polls));
         // untimed: the pause only varies the order of the release and the drop, and every order must pass.
         tokio::time::sleep(Duration::from_micros(pause)).await;
         drop(held);
-        let ended = tokio::time::timeout(SOON, call)
+
+        let has_completed = tokio::time::timeout(SOON, call)
             .await
             .unwrap_or_else(|_| panic!("{what} after {polls} polls still waits"))
             .unwrap();
-        give_back(&counter, what, ended).await;
+        give_back(&counter, what, has_completed).await;
 
         // In-flight requests must not leave anything held.
         drop(take_all(other).await);
+
         wait_until(
             &format!("three permits after {polls} polls of {what}"),
             SOON,
@@ -225,13 +205,13 @@ async fn nothing_stays_taken_on_redis(what: &'static str) {
     let keeper = Keeper::connect(&server.url()).await.unwrap();
     let other = Keeper::connect(&server.url()).await.unwrap();
 
-    drop_everywhere(&keeper, &other, what).await;
-    let report = (keeper.close().await, other.close().await);
-    assert!(
-        report.0.unconfirmed.is_empty() && report.1.unconfirmed.is_empty(),
-        "{report:?}"
-    );
+    assert_drops_leave_nothing_taken(&keeper, &other, what).await;
 
+    for report in [keeper.close().await, other.close().await] {
+        assert!(report.unconfirmed.is_empty(), "{report:?}");
+    }
+
+    // A `PTTL` of -1 means that the key has no expiry, and -2 that it is gone.
     for key in server.keys().await {
         let ttl: i64 = server.query(cmd("PTTL").arg(&key)).await;
         let stays = ["permits", "counter", "given"].contains(&&*key) || key.starts_with("redisson_lock_token");
@@ -244,5 +224,5 @@ async fn nothing_stays_taken_on_redis(what: &'static str) {
 async fn nothing_stays_taken_on_the_embedded_engine(what: &'static str) {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
-    drop_everywhere(&keeper, &other, what).await;
+    assert_drops_leave_nothing_taken(&keeper, &other, what).await;
 }

@@ -4,20 +4,45 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use lockkeeper::{Error, HoldState, InvalidInput, Lease, LossReason, ObjectKind, Unlocked};
+use lockkeeper::{Error, HoldState, InvalidInput, Leader, Lease, LossReason, ObjectKind, Observation, Unlocked};
 use tokio::time::Instant;
 
 use super::capability::Capability;
-use super::timing::{assert_just_expired, blocked, cancel, let_others_run, times_out};
-use super::{GONE, StoreSet, StoreUnderTest};
+use super::timing::{assert_just_expired, assert_times_out, cancel, let_others_run, spawn_waiter};
+use super::{GONE, StoreSet, StoreUnderTest, assert_invalid_input};
 use crate::fixture::{SOON, hourly, ms, runs, soon, spawn};
 
 const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::Election]).and_kubernetes();
+
+/// Skips the vacancies between two terms.
+async fn next_leader(observation: &mut Observation) -> Leader {
+    loop {
+        if let Some(leader) = observation.changed().await.unwrap() {
+            return leader;
+        }
+    }
+}
+
+/// `wanted` and `found` are kinds as the error prints them.
+#[track_caller]
+fn assert_wrong_kind(outcome: Result<(), Error>, wanted: &str, found: &str) {
+    let Err(Error::WrongKind {
+        wanted: reported_wanted,
+        found: reported_found,
+        ..
+    }) = outcome
+    else {
+        panic!("{outcome:?}");
+    };
+    assert_eq!(reported_wanted.to_string(), wanted);
+    assert_eq!(reported_found.to_string(), found);
+}
 
 #[test(on = STORES.core())]
 async fn one_candidate_leads_and_the_next_follows(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
+
     let leadership = first.election("jobs").candidate("one").campaign().await.unwrap();
     assert_eq!(leadership.state(), HoldState::Held);
     for keeper in [&first, &second] {
@@ -26,9 +51,10 @@ async fn one_candidate_leads_and_the_next_follows(store: StoreUnderTest) {
     }
 
     let next = second.election("jobs").candidate("two");
-    let campaigning = blocked(&second, async move { next.campaign().await }).await;
+    let campaigning = spawn_waiter(&second, async move { next.campaign().await }).await;
     assert_eq!(leadership.unlock().await.unwrap(), Unlocked::Freed);
     let next = soon("the next leader", campaigning).await.unwrap().unwrap();
+
     let leader = first.election("jobs").leader().await.unwrap().unwrap();
     assert_eq!(leader.candidate.as_str(), "two");
     assert_eq!(leader.term, Some(next.token()));
@@ -40,7 +66,7 @@ async fn a_campaign_ends_on_time(store: StoreUnderTest) {
     let second = store.keeper().await;
     let _leadership = first.election("jobs").campaign().await.unwrap();
     for keeper in [first, second] {
-        times_out(ms(50), keeper.election("jobs").max_wait(ms(50)).campaign()).await;
+        assert_times_out(ms(50), keeper.election("jobs").max_wait(ms(50)).campaign()).await;
     }
 }
 
@@ -57,6 +83,7 @@ async fn candidates_take_turns_and_terms_rise(store: StoreUnderTest) {
             let election = keeper.election("turns");
             let leading = Arc::clone(&leading);
             let terms = Arc::clone(&terms);
+
             campaigns.push(spawn(async move {
                 for _ in 0..TERMS {
                     let leadership = election.campaign().await.unwrap();
@@ -69,6 +96,7 @@ async fn candidates_take_turns_and_terms_rise(store: StoreUnderTest) {
             }));
         }
     }
+
     for campaign in campaigns {
         soon("every term", campaign).await.unwrap();
     }
@@ -125,6 +153,7 @@ async fn an_observation_reports_each_change(store: StoreUnderTest) {
             early = observation.changed() => panic!("{early:?}"),
             () = let_others_run(&second) => {}
         }
+
         leadership.unlock().await.unwrap();
         assert_eq!(soon("a vacancy", observation.changed()).await.unwrap(), None);
     }
@@ -132,16 +161,11 @@ async fn an_observation_reports_each_change(store: StoreUnderTest) {
     // Re-electing the same candidate is a change too, because the term is new.
     let before = election.campaign().await.unwrap();
     assert!(soon("a leader", observation.changed()).await.unwrap().is_some());
+
     before.unlock().await.unwrap();
     let after = election.campaign().await.unwrap();
-    let leader = soon("the new term", async {
-        loop {
-            if let Some(leader) = observation.changed().await.unwrap() {
-                break leader;
-            }
-        }
-    });
-    assert_eq!(leader.await.term, Some(after.token()));
+    let leader = soon("the new term", next_leader(&mut observation)).await;
+    assert_eq!(leader.term, Some(after.token()));
 
     // A new observer first gets the current leader.
     let leader = second.election("observed").observe().changed().await.unwrap().unwrap();
@@ -168,17 +192,12 @@ async fn an_observation_sees_a_leader_that_died(store: StoreUnderTest) {
     let reason = soon("the loss", leadership.lost()).await;
     assert_eq!(reason, LossReason::DeadlinePassed);
     let _dead = std::mem::ManuallyDrop::new(leadership);
+
     let next = soon("a successor", successor).await.unwrap();
     assert_just_expired(before, lease);
 
-    let leader = soon("the change", async {
-        loop {
-            if let Some(leader) = observation.changed().await.unwrap() {
-                break leader;
-            }
-        }
-    });
-    assert_eq!(leader.await.term, Some(next.token()));
+    let leader = soon("the change", next_leader(&mut observation)).await;
+    assert_eq!(leader.term, Some(next.token()));
 }
 
 #[test(on = STORES)]
@@ -188,7 +207,7 @@ async fn a_cancelled_campaign_leaves_nothing(store: StoreUnderTest) {
     let leadership = first.election("cancelled").campaign().await.unwrap();
     for keeper in [&first, &second] {
         let election = keeper.election("cancelled");
-        cancel(blocked(keeper, async move { election.campaign().await }).await).await;
+        cancel(spawn_waiter(keeper, async move { election.campaign().await }).await).await;
     }
 
     leadership.unlock().await.unwrap();
@@ -209,6 +228,7 @@ async fn a_leader_learns_that_it_was_deposed(store: StoreUnderTest) {
     assert!(!second.force_unlock("deposed").await.unwrap());
     let next = second.election("deposed").campaign().await.unwrap();
     assert!(next.token() > leadership.token());
+
     assert_eq!(soon("the loss", leadership.lost()).await, LossReason::GoneOnServer);
     assert!(matches!(leadership.unlock().await, Err(Error::Lost { .. })));
     assert_eq!(next.state(), HoldState::Held);
@@ -219,10 +239,12 @@ async fn a_deposed_leader_leaves_its_successor_alone(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
     let leadership = first.election("deposed").campaign().await.unwrap();
+
     assert!(second.force_unlock("deposed").await.unwrap());
     assert!(!second.force_unlock("deposed").await.unwrap());
     let next = second.election("deposed").campaign().await.unwrap();
     assert!(next.token() > leadership.token());
+
     assert_lost!(leadership.unlock().await, GONE);
     assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
 }
@@ -230,14 +252,6 @@ async fn a_deposed_leader_leaves_its_successor_alone(store: StoreUnderTest) {
 #[test(on = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]))]
 async fn an_election_and_a_lock_reject_each_other(store: StoreUnderTest) {
     let keeper = store.keeper().await;
-    let wrong = |outcome: Result<(), Error>, wanted: &str, found: &str| match outcome {
-        Err(Error::WrongKind {
-            wanted: asked,
-            found: there,
-            ..
-        }) => assert_eq!((&*asked.to_string(), &*there.to_string()), (wanted, found)),
-        other => panic!("{other:?}"),
-    };
 
     let leadership = keeper.election("both").campaign().await.unwrap();
     let of_redis = store.only_redis([
@@ -249,19 +263,20 @@ async fn an_election_and_a_lock_reject_each_other(store: StoreUnderTest) {
         (keeper.spin_mutex("both"), "mutex"),
         (keeper.fair_mutex("both"), "fair mutex"),
     ]) {
-        wrong(mutex.try_lock().await.map(drop), word, "election");
-        wrong(soon("no wait", mutex.lock()).await.map(drop), word, "election");
+        assert_wrong_kind(mutex.try_lock().await.map(drop), word, "election");
+        assert_wrong_kind(soon("no wait", mutex.lock()).await.map(drop), word, "election");
     }
-    wrong(runs(&hourly(&keeper, "both")).await.map(drop), "mutex", "election");
+
+    assert_wrong_kind(runs(&hourly(&keeper, "both")).await.map(drop), "mutex", "election");
     assert_eq!(leadership.unlock().await.unwrap(), Unlocked::Freed);
 
     let guard = keeper.mutex("both").lock().await.unwrap();
     let election = keeper.election("both");
     let found = if store.has_sessions() { "mutex" } else { "hash" };
-    wrong(election.try_campaign().await.map(drop), "election", found);
-    wrong(soon("no wait", election.campaign()).await.map(drop), "election", found);
-    wrong(election.leader().await.map(drop), "election", "mutex");
-    wrong(election.observe().changed().await.map(drop), "election", "mutex");
+    assert_wrong_kind(election.try_campaign().await.map(drop), "election", found);
+    assert_wrong_kind(soon("no wait", election.campaign()).await.map(drop), "election", found);
+    assert_wrong_kind(election.leader().await.map(drop), "election", "mutex");
+    assert_wrong_kind(election.observe().changed().await.map(drop), "election", "mutex");
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
@@ -277,30 +292,11 @@ async fn candidate_values_are_arbitrary_within_limits(store: StoreUnderTest) {
     }
 
     let election = keeper.election("texts").candidate("x".repeat(1025));
-    let rejected = election.campaign().await;
-    assert!(
-        matches!(
-            rejected,
-            Err(Error::Invalid {
-                what: InvalidInput::Candidate,
-                ..
-            })
-        ),
-        "{rejected:?}"
-    );
+    assert_invalid_input(election.campaign().await, InvalidInput::Candidate);
     assert_eq!(election.leader().await.unwrap(), None);
 
     let rejected = keeper.election("").observe().changed().await;
-    assert!(
-        matches!(
-            rejected,
-            Err(Error::Invalid {
-                what: InvalidInput::Name,
-                ..
-            })
-        ),
-        "{rejected:?}"
-    );
+    assert_invalid_input(rejected, InvalidInput::Name);
 }
 
 #[test(on = STORES)]
@@ -308,23 +304,22 @@ async fn a_closing_keeper_ends_its_terms_and_observations(store: StoreUnderTest)
     let first = store.keeper().await;
     let second = store.keeper().await;
     let leadership = first.election("closed").campaign().await.unwrap();
+
     let mut observation = first.election("closed").observe();
     assert!(observation.changed().await.unwrap().is_some());
+
     let observing = spawn(async move {
         loop {
-            match observation.changed().await {
-                Ok(_) => {}
-                Err(error) => return error,
+            if let Err(error) = observation.changed().await {
+                return error;
             }
         }
     });
 
     assert_eq!(first.close().await.freed, ["closed"]);
     assert_eq!(leadership.state(), HoldState::Lost(LossReason::KeeperClosed));
-    assert!(matches!(
-        soon("the end of the observation", observing).await.unwrap(),
-        Error::Closed
-    ));
+    let error = soon("the end of the observation", observing).await.unwrap();
+    assert!(matches!(error, Error::Closed));
 
     let next = second.election("closed").try_campaign().await.unwrap();
     next.unlock().await.unwrap();

@@ -20,7 +20,8 @@ const SHAPE: &str = "LOCKKEEPER_TEST_SHAPE";
 #[test(worker)]
 fn program() {
     static KEEPER: OnceLock<Keeper> = OnceLock::new();
-    let [url, shape] = [URL, SHAPE].map(|name| std::env::var(name).unwrap());
+    let url = std::env::var(URL).unwrap();
+    let shape = std::env::var(SHAPE).unwrap();
     let runtime = if shape.ends_with("one thread") {
         Runtime::CurrentThread
     } else {
@@ -31,6 +32,7 @@ fn program() {
         let keeper = Keeper::connect(&url).await.unwrap();
         let mutex = keeper.mutex(&shape);
 
+        // Declared after the keeper, so that it is dropped first unless the shape says otherwise.
         let _guard;
         match shape.split(',').next().unwrap() {
             "guard first" => _guard = mutex.lock().await.unwrap(),
@@ -67,7 +69,8 @@ fn start(url: &str, shape: &str) -> Process {
     Process::from_command(command).unwrap()
 }
 
-async fn let_return(mut program: Process) {
+/// Lets the program's `main` return, and waits for its successful exit.
+async fn wait_for_return(mut program: Process) {
     program.close_input();
     assert!(program.wait(SOON).await.unwrap().success());
 }
@@ -76,6 +79,7 @@ async fn let_return(mut program: Process) {
 async fn returning_from_main_frees_the_lock(store: StoreUnderTest) {
     let Some(url) = store.url() else { return };
     let keeper = store.keeper().await;
+
     let mut still_held = Vec::new();
     for shape in [
         "guard first",
@@ -89,7 +93,8 @@ async fn returning_from_main_frees_the_lock(store: StoreUnderTest) {
         let program = start(url, shape);
         let is_held = async || keeper.inspect(shape).await.unwrap().is_held();
         wait_for("the hold", is_held).await;
-        let_return(program).await;
+
+        wait_for_return(program).await;
         if is_held().await {
             still_held.push(shape);
         }
@@ -102,7 +107,7 @@ async fn returning_from_main_frees_the_lock(store: StoreUnderTest) {
 async fn returning_from_main_keeps_a_lock_that_is_left_to_expire(store: StoreUnderTest) {
     let Some(url) = store.url() else { return };
     let mutex = store.keeper().await.mutex("left to expire");
-    let_return(start(url, "left to expire")).await;
+    wait_for_return(start(url, "left to expire")).await;
     assert!(mutex.is_locked().await.unwrap());
 }
 
@@ -123,7 +128,7 @@ async fn returning_from_main_leaves_the_queue(store: StoreUnderTest) {
         let waiters = async || keeper.inspect(shape).await.unwrap().waiting.len();
         wait_for("the waiter", async || waiters().await == 1).await;
 
-        let_return(program).await;
+        wait_for_return(program).await;
         assert_eq!(waiters().await, 0, "{shape}");
     }
 }
@@ -134,6 +139,7 @@ async fn returning_from_main_leaves_a_barrier(store: StoreUnderTest) {
     let program = start(url, "participant");
     let barrier = store.keeper().await.barrier("participant", 2);
     wait_for("the participant", async || matches!(barrier.waiting().await, Ok(1))).await;
-    let_return(program).await;
+
+    wait_for_return(program).await;
     assert_eq!(barrier.waiting().await.unwrap(), 0);
 }

@@ -14,7 +14,7 @@ const LEASE: Duration = Duration::from_secs(30);
 /// So long that more than [`LEASE`] is left after any case.
 const LONGER: Duration = Duration::from_secs(100);
 
-async fn is_extended(store: &StoreUnderTest, keeper: &Keeper, name: &str, remaining: Duration) {
+async fn assert_extended(store: &StoreUnderTest, keeper: &Keeper, name: &str, remaining: Duration) {
     store.check_extended(remaining, LEASE);
     let found = keeper.inspect(name).await.unwrap();
     store.check_ttl(found.holders[0].time_left, LEASE..=LONGER);
@@ -25,10 +25,12 @@ async fn a_mutex_is_extended_and_never_shortened(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let mutex = store.mutex(&keeper, "mutex").lease(Lease::fixed(LEASE));
     let guard = mutex.lock().await.unwrap();
+
     for length in [LONGER, LEASE / 2] {
         guard.extend(length).await.unwrap();
-        is_extended(&store, &keeper, "mutex", guard.remaining()).await;
+        assert_extended(&store, &keeper, "mutex", guard.remaining()).await;
     }
+
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
@@ -37,14 +39,15 @@ async fn the_other_kinds_are_extended(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let all = every_kind(&keeper).lease(Lease::fixed(LEASE));
     let guard = all.lock().await.unwrap();
+
     guard.extend(LONGER).await.unwrap();
     for name in guard.names() {
-        is_extended(&store, &keeper, name, guard.remaining()).await;
+        assert_extended(&store, &keeper, name, guard.remaining()).await;
     }
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 
     let election = keeper.election("election").lease(Lease::fixed(LEASE));
     let leadership = election.campaign().await.unwrap();
     leadership.extend(LONGER).await.unwrap();
-    is_extended(&store, &keeper, "election", leadership.remaining()).await;
+    assert_extended(&store, &keeper, "election", leadership.remaining()).await;
 }

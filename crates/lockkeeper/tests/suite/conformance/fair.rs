@@ -1,3 +1,6 @@
+//! The fair mutex, which serves the callers of all processes in the order of their arrival.
+
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -7,13 +10,13 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::capability::Capability;
-use super::timing::{assert_just_expired, times_out};
+use super::timing::{assert_just_expired, assert_times_out};
 use super::{StoreSet, StoreUnderTest};
 use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, wait_for};
 
 const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
-async fn queued(keeper: &Keeper, name: &str, count: usize) -> Inspection {
+async fn wait_for_queue_length(keeper: &Keeper, name: &str, count: usize) -> Inspection {
     wait_for(&format!("{count} queued"), async || {
         let found = keeper.inspect(name).await.unwrap();
         if found.waiting.len() == count {
@@ -26,7 +29,7 @@ async fn queued(keeper: &Keeper, name: &str, count: usize) -> Inspection {
     keeper.inspect(name).await.unwrap()
 }
 
-fn locking(keeper: &Keeper, name: &str) -> JoinHandle<Result<MutexGuard, Error>> {
+fn spawn_lock(keeper: &Keeper, name: &str) -> JoinHandle<Result<MutexGuard, Error>> {
     let mutex = keeper.fair_mutex(name);
     spawn(async move { mutex.lock().await })
 }
@@ -36,10 +39,9 @@ async fn a_fair_lock_excludes_and_frees(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
     let guard = first.fair_mutex("order:1").lock().await.unwrap();
-    assert!(matches!(
-        second.fair_mutex("order:1").try_lock().await,
-        Err(Error::Busy { .. })
-    ));
+
+    let tried = second.fair_mutex("order:1").try_lock().await;
+    assert!(matches!(tried, Err(Error::Busy { .. })));
     assert!(
         matches!(second.mutex("order:1").try_lock().await, Err(Error::Busy { .. })),
         "two holders: a plain mutex of this name is the same lock"
@@ -67,7 +69,7 @@ async fn callers_of_all_processes_are_served_in_arrival_order(store: StoreUnderT
             served.lock().unwrap().push(number);
             guard.unlock().await.unwrap();
         }));
-        let found = queued(&keepers[0], "served", number + 1).await;
+        let found = wait_for_queue_length(&keepers[0], "served", number + 1).await;
         assert_eq!(found.kind, Some(store.fair_kind()));
     }
 
@@ -76,7 +78,7 @@ async fn callers_of_all_processes_are_served_in_arrival_order(store: StoreUnderT
         soon("a turn", caller).await.unwrap();
     }
     assert_eq!(*served.lock().unwrap(), (0..12).collect::<Vec<_>>());
-    queued(&keepers[0], "served", 0).await;
+    wait_for_queue_length(&keepers[0], "served", 0).await;
 }
 
 #[test(on = STORES)]
@@ -84,23 +86,16 @@ async fn a_try_overtakes_nobody(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
     let guard = first.fair_mutex("try").lock().await.unwrap();
-    let waiting = locking(&second, "try");
-    queued(&first, "try", 1).await;
+    let waiting = spawn_lock(&second, "try");
+    wait_for_queue_length(&first, "try", 1).await;
 
     guard.unlock().await.unwrap();
     // The lock is briefly free or already with the waiter. The try must fail either way.
-    assert!(matches!(
-        first.fair_mutex("try").try_lock().await,
-        Err(Error::Busy { .. })
-    ));
+    let tried = first.fair_mutex("try").try_lock().await;
+    assert!(matches!(tried, Err(Error::Busy { .. })));
 
-    soon("the waiter", waiting)
-        .await
-        .unwrap()
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
+    let guard = soon("the waiter", waiting).await.unwrap().unwrap();
+    guard.unlock().await.unwrap();
 
     soon("the lock that nobody waits for", async {
         while first.fair_mutex("try").try_lock().await.is_err() {
@@ -115,10 +110,13 @@ async fn a_wait_that_ends_leaves_the_queue(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
     let guard = first.fair_mutex("timed").lock().await.unwrap();
-    times_out(ms(200), second.fair_mutex("timed").max_wait(ms(200)).lock()).await;
-    queued(&first, "timed", 0).await;
-    let behind = locking(&second, "timed");
-    queued(&first, "timed", 1).await;
+
+    assert_times_out(ms(200), second.fair_mutex("timed").max_wait(ms(200)).lock()).await;
+    wait_for_queue_length(&first, "timed", 0).await;
+
+    let behind = spawn_lock(&second, "timed");
+    wait_for_queue_length(&first, "timed", 1).await;
+
     guard.unlock().await.unwrap();
     drop(soon("the one behind", behind).await.unwrap().unwrap());
 }
@@ -128,24 +126,19 @@ async fn a_dropped_wait_leaves_the_queue(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
     let guard = first.fair_mutex("dropped").lock().await.unwrap();
-    let head = locking(&second, "dropped");
-    queued(&first, "dropped", 1).await;
-    let behind = locking(&first, "dropped");
-    queued(&first, "dropped", 2).await;
+    let head = spawn_lock(&second, "dropped");
+    wait_for_queue_length(&first, "dropped", 1).await;
+    let behind = spawn_lock(&first, "dropped");
+    wait_for_queue_length(&first, "dropped", 2).await;
 
     head.abort();
-    let found = queued(&first, "dropped", 1).await;
+    let found = wait_for_queue_length(&first, "dropped", 1).await;
     assert_eq!(found.holders.len(), 1);
 
     guard.unlock().await.unwrap();
-    soon("the one behind", behind)
-        .await
-        .unwrap()
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
-    queued(&first, "dropped", 0).await;
+    let guard = soon("the one behind", behind).await.unwrap().unwrap();
+    guard.unlock().await.unwrap();
+    wait_for_queue_length(&first, "dropped", 0).await;
 }
 
 /// From redisson/redisson#3730.
@@ -177,12 +170,12 @@ async fn a_zero_wait_is_one_attempt_and_does_not_enqueue(store: StoreUnderTest) 
     let first = store.keeper().await;
     let second = store.keeper().await;
     let mutex = second.fair_mutex("zero").max_wait(Duration::ZERO);
+
     let guard = mutex.lock().await.unwrap();
-    assert!(matches!(
-        first.fair_mutex("zero").max_wait(Duration::ZERO).lock().await,
-        Err(Error::Busy { .. })
-    ));
+    let tried = first.fair_mutex("zero").max_wait(Duration::ZERO).lock().await;
+    assert!(matches!(tried, Err(Error::Busy { .. })));
     assert_eq!(first.inspect("zero").await.unwrap().waiting, []);
+
     guard.unlock().await.unwrap();
 }
 
@@ -196,10 +189,10 @@ async fn queue_entries_last_as_long_as_the_wait(store: StoreUnderTest) {
     let lease = Lease::renewed(ms(600));
     let guard = first.fair_mutex("long").lease(lease).lock().await.unwrap();
 
-    let head = locking(&second, "long");
-    let begun = queued(&first, "long", 1).await;
-    let behind = locking(&first, "long");
-    queued(&first, "long", 2).await;
+    let head = spawn_lock(&second, "long");
+    let begun = wait_for_queue_length(&first, "long", 1).await;
+    let behind = spawn_lock(&first, "long");
+    wait_for_queue_length(&first, "long", 2).await;
 
     // Sleep past the first expiry of the head's entry.
     let first_end = grace + lease.duration();
@@ -223,8 +216,8 @@ async fn short_waits_do_not_postpone_other_entries(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
     let _guard = first.fair_mutex("drift").lock().await.unwrap();
-    let _waiting = locking(&second, "drift");
-    queued(&first, "drift", 1).await;
+    let _waiting = spawn_lock(&second, "drift");
+    wait_for_queue_length(&first, "drift", 1).await;
 
     let mut callers = tokio::task::JoinSet::new();
     for caller in 0..3 {
@@ -232,16 +225,19 @@ async fn short_waits_do_not_postpone_other_entries(store: StoreUnderTest) {
         callers.spawn(async move {
             for _ in 0..20 {
                 let wait = Duration::from_millis(20 + 7 * caller as u64);
-                times_out(wait, mutex.clone().max_wait(wait).lock()).await;
+                assert_times_out(wait, mutex.clone().max_wait(wait).lock()).await;
             }
         });
     }
+
     while let Some(caller) = soon("short waits", callers.join_next()).await {
         caller.unwrap();
     }
 
-    let last = locking(&first, "drift");
-    let found = queued(&first, "drift", 2).await;
+    let last = spawn_lock(&first, "drift");
+    let found = wait_for_queue_length(&first, "drift", 2).await;
+
+    // These are the defaults.
     let lease = Duration::from_secs(30);
     let grace = Duration::from_secs(5);
     for (position, waiter) in (1..).zip(&found.waiting) {
@@ -256,17 +252,18 @@ async fn waiters_are_served_in_order_when_leases_expire(store: StoreUnderTest) {
     let keepers = [store.keeper().await, store.keeper().await];
     let served = Arc::new(Mutex::new(Vec::new()));
 
-    let mut guards = Vec::new();
+    let mut callers = Vec::new();
     for number in 0..6 {
         let mutex = keepers[number % 2].fair_mutex("lapse");
         let mutex = mutex.lease(Lease::fixed(ms(300)));
         let turns = Arc::clone(&served);
-        guards.push(spawn(async move {
+        callers.push(spawn(async move {
             let guard = mutex.lock().await.unwrap();
             turns.lock().unwrap().push(number);
             // Kept until it is lost.
             guard.lost().await;
         }));
+
         wait_for("a queue entry or the lock", async || {
             // Read first, so that a waiter who is served meanwhile does not count twice.
             let had_turns = served.lock().unwrap().len();
@@ -277,8 +274,8 @@ async fn waiters_are_served_in_order_when_leases_expire(store: StoreUnderTest) {
         .await;
     }
 
-    for guard in guards {
-        soon("a turn", guard).await.unwrap();
+    for caller in callers {
+        soon("a turn", caller).await.unwrap();
     }
     assert_eq!(*served.lock().unwrap(), (0..6).collect::<Vec<_>>());
 }
@@ -286,32 +283,32 @@ async fn waiters_are_served_in_order_when_leases_expire(store: StoreUnderTest) {
 #[test(on = STORES)]
 async fn a_counter_under_a_fair_lock_loses_no_update(store: StoreUnderTest) {
     let keepers = [store.keeper().await, store.keeper().await, store.keeper().await];
-    let counter = Arc::new(Mutex::new((0_u32, false)));
+    let rounds = Arc::new(AtomicU32::new(0));
+    let is_held = Arc::new(AtomicBool::new(false));
 
     let mut tasks = tokio::task::JoinSet::new();
     for task in 0..9 {
         let mutex = keepers[task % 3].fair_mutex("counter");
-        let counter = Arc::clone(&counter);
+        let rounds = Arc::clone(&rounds);
+        let is_held = Arc::clone(&is_held);
         tasks.spawn(async move {
             for _ in 0..20 {
                 let guard = mutex.lock().await.unwrap();
-                assert!(!std::mem::replace(&mut counter.lock().unwrap().1, true), "two holders");
+                assert!(!is_held.swap(true, Ordering::SeqCst), "two holders");
                 tokio::task::yield_now().await;
-                {
-                    let mut seen = counter.lock().unwrap();
-                    seen.0 += 1;
-                    seen.1 = false;
-                }
+                rounds.fetch_add(1, Ordering::SeqCst);
+                is_held.store(false, Ordering::SeqCst);
                 assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
             }
         });
     }
+
     while let Some(task) = tokio::time::timeout(ALL_ROUNDS, tasks.join_next()).await.unwrap() {
         task.unwrap();
     }
 
-    assert_eq!(counter.lock().unwrap().0, 9 * 20);
-    queued(&keepers[0], "counter", 0).await;
+    assert_eq!(rounds.load(Ordering::SeqCst), 9 * 20);
+    wait_for_queue_length(&keepers[0], "counter", 0).await;
 }
 
 #[test(on = STORES)]
@@ -319,12 +316,13 @@ async fn a_forced_unlock_wakes_the_next(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
     let _guard = first.fair_mutex("forced").lock().await.unwrap();
-    let waiting = locking(&second, "forced");
-    queued(&first, "forced", 1).await;
+    let waiting = spawn_lock(&second, "forced");
+    wait_for_queue_length(&first, "forced", 1).await;
 
     assert!(first.force_unlock("forced").await.unwrap());
     let next = soon("the next", waiting).await.unwrap().unwrap();
     assert_eq!(first.inspect("forced").await.unwrap().holders[0].owner, next.owner());
+
     next.unlock().await.unwrap();
     assert!(!first.force_unlock("forced").await.unwrap());
 }
@@ -333,16 +331,18 @@ async fn a_forced_unlock_wakes_the_next(store: StoreUnderTest) {
 async fn closing_the_keeper_frees_the_lock_and_leaves_the_queue(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
+
     let _held = first.fair_mutex("held").lock().await.unwrap();
     let held = second.fair_mutex("waited").lock().await.unwrap();
-    let waiting = locking(&first, "waited");
-    queued(&second, "waited", 1).await;
+    let waiting = spawn_lock(&first, "waited");
+    wait_for_queue_length(&second, "waited", 1).await;
 
     let report = soon("the end", first.close()).await;
     assert_eq!(report.freed, ["held"]);
     assert_eq!(report.unconfirmed, [""; 0]);
     assert!(matches!(soon("the waiter", waiting).await.unwrap(), Err(Error::Closed)));
-    queued(&second, "waited", 0).await;
+
+    wait_for_queue_length(&second, "waited", 0).await;
     drop(second.fair_mutex("held").try_lock().await.unwrap());
     held.unlock().await.unwrap();
 }

@@ -1,3 +1,5 @@
+//! Redisson's fenced mutex, and the spin mutex. Each is the same lock as the ordinary mutex of its name.
+
 use lockkeeper::{Error, Layout, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 
@@ -11,14 +13,13 @@ const STORES: StoreSet = StoreSet::ONE_LAYOUT;
 async fn fenced_locks_exclude_and_their_tokens_rise(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
+
     let mut last = None;
     for round in 0..10 {
         let keeper = if round % 2 == 0 { &first } else { &second };
         let guard = keeper.redisson_fenced_mutex("ledger").lock().await.unwrap();
-        assert!(matches!(
-            first.redisson_fenced_mutex("ledger").try_lock().await,
-            Err(Error::Busy { .. })
-        ));
+        let tried = first.redisson_fenced_mutex("ledger").try_lock().await;
+        assert!(matches!(tried, Err(Error::Busy { .. })));
 
         assert!(last < Some(guard.token()), "token {last:?} then {:?}", guard.token());
         last = Some(guard.token());
@@ -31,11 +32,13 @@ async fn fenced_locks_exclude_and_their_tokens_rise(store: StoreUnderTest) {
 async fn a_plain_mutex_and_a_fenced_one_of_a_name_share_the_lock_and_the_order_of_tokens(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
+
     let mut last = None;
     for round in 0..10 {
         let mutex = first.mutex("both");
         let other = second.redisson_fenced_mutex("both");
         let (mutex, other) = if round % 2 == 0 { (mutex, other) } else { (other, mutex) };
+
         let guard = mutex.lock().await.unwrap();
         assert!(matches!(other.try_lock().await, Err(Error::Busy { .. })));
         assert!(last < Some(guard.token()), "token {last:?} then {:?}", guard.token());
@@ -54,11 +57,10 @@ async fn the_plain_layout_has_no_fenced_mutex(store: StoreUnderTest) {
 async fn a_spin_mutex_excludes_and_waits_by_asking(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
+
     let guard = first.spin_mutex("spin").lock().await.unwrap();
-    assert!(matches!(
-        second.spin_mutex("spin").try_lock().await,
-        Err(Error::Busy { .. })
-    ));
+    let tried = second.spin_mutex("spin").try_lock().await;
+    assert!(matches!(tried, Err(Error::Busy { .. })));
     assert!(matches!(second.mutex("spin").try_lock().await, Err(Error::Busy { .. })));
 
     let waiting = spawn(async move { second.spin_mutex("spin").lock().await });

@@ -15,6 +15,7 @@ async fn one_permit_is_released_by_its_id(store: StoreUnderTest) {
     let other = store.keeper().await;
     let semaphore = keeper.semaphore("one");
     semaphore.set_permits(2).await.unwrap();
+
     let stuck = semaphore.acquire().await.unwrap();
     let kept = semaphore.acquire().await.unwrap();
     let waiting = {
@@ -29,6 +30,7 @@ async fn one_permit_is_released_by_its_id(store: StoreUnderTest) {
     assert_lost!(stuck.unlock().await, LossReason::GoneOnServer);
     assert!(!other.force_unlock_holder("one", &id).await.unwrap(), "once");
     assert_eq!(semaphore.acquired_permits().await.unwrap(), 2);
+
     kept.unlock().await.unwrap();
     permit.unlock().await.unwrap();
     assert_eq!(semaphore.available_permits().await.unwrap(), 2);
@@ -49,6 +51,7 @@ async fn all_permits_are_released(store: StoreUnderTest) {
 
     drop((many, one));
     let again = semaphore.acquire_many(130).await.unwrap();
+
     // Releases by the former holders must not add permits.
     wait_for("their clean-up", async || {
         matches!(semaphore.available_permits().await, Ok(0)) && matches!(semaphore.acquired_permits().await, Ok(130))
@@ -63,6 +66,7 @@ async fn the_holders_of_released_permits_learn_of_it(store: StoreUnderTest) {
     let operator = store.keeper().await;
     let semaphore = keeper.semaphore("told").lease(Lease::renewed(ms(1_000)));
     semaphore.set_permits(130).await.unwrap();
+
     let many = semaphore.acquire_many(123).await.unwrap();
     let stuck = semaphore.acquire().await.unwrap();
     let kept = semaphore.acquire().await.unwrap();
@@ -105,8 +109,8 @@ async fn an_unknown_holder_changes_nothing(store: StoreUnderTest) {
     assert_invalid(keeper.force_unlock("").await, "name: it is empty");
 }
 
-/// Checks that an inspection ends its own hold, and not the one that follows.
-async fn spares_the_next<G>(operator: &Keeper, name: &str, acquire: impl AsyncFn() -> Result<G, Error>) {
+/// Asserts that a forced unlock by an inspection ends the inspected hold, and not the one that follows.
+async fn assert_next_hold_is_spared<G>(operator: &Keeper, name: &str, acquire: impl AsyncFn() -> Result<G, Error>) {
     let first = acquire().await.unwrap();
     let seen = operator.inspect(name).await.unwrap();
     assert!(operator.force_unlock_inspected(&seen).await.unwrap(), "{name}");
@@ -120,18 +124,26 @@ async fn spares_the_next<G>(operator: &Keeper, name: &str, acquire: impl AsyncFn
 #[test(on = StoreSet::ONE_LAYOUT.needing(&[Capability::Election]).core().and_kubernetes())]
 async fn a_late_release_spares_the_next_leader(store: StoreUnderTest) {
     let campaign = async || store.keeper().await.election("leader").campaign().await;
-    spares_the_next(&store.keeper().await, "leader", campaign).await;
+    assert_next_hold_is_spared(&store.keeper().await, "leader", campaign).await;
 }
 
 #[test(on = STORES.core())]
 async fn a_late_release_spares_the_next_holder(store: StoreUnderTest) {
     let operator = store.keeper().await;
-    let new = async || store.keeper().await;
-    spares_the_next(&operator, "mutex", async || new().await.mutex("mutex").lock().await).await;
-    spares_the_next(&operator, "fair", async || new().await.fair_mutex("fair").lock().await).await;
-    spares_the_next(&operator, "write", async || new().await.rwlock("write").write().await).await;
-    spares_the_next(&operator, "read", async || new().await.rwlock("read").read().await).await;
+    let new_keeper = async || store.keeper().await;
 
-    let permits = async || new().await.semaphore("permits").permits(3).acquire_many(3).await;
-    spares_the_next(&operator, "permits", permits).await;
+    let mutex = async || new_keeper().await.mutex("mutex").lock().await;
+    assert_next_hold_is_spared(&operator, "mutex", mutex).await;
+
+    let fair = async || new_keeper().await.fair_mutex("fair").lock().await;
+    assert_next_hold_is_spared(&operator, "fair", fair).await;
+
+    let write = async || new_keeper().await.rwlock("write").write().await;
+    assert_next_hold_is_spared(&operator, "write", write).await;
+
+    let read = async || new_keeper().await.rwlock("read").read().await;
+    assert_next_hold_is_spared(&operator, "read", read).await;
+
+    let permits = async || new_keeper().await.semaphore("permits").permits(3).acquire_many(3).await;
+    assert_next_hold_is_spared(&operator, "permits", permits).await;
 }

@@ -8,12 +8,12 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use super::capability::Capability;
-use super::{GONE, StoreSet, StoreUnderTest};
+use super::{GONE, StoreSet, StoreUnderTest, assert_invalid_input};
 use crate::fixture::{HOUR, hour, hourly, ms, runs, soon, spawn, succeeding, wait_for};
 
 const STORES: StoreSet = StoreSet::BOTH_LAYOUTS.needing(&[Capability::OtherObjects]);
 
-/// The job "job" as two processes see it.
+/// Returns the first of two keepers, and the job "job" as each of them sees it.
 async fn two_replicas(store: &StoreUnderTest) -> (Keeper, Job, Job) {
     let first = store.keeper().await;
     let second = store.keeper().await;
@@ -41,6 +41,7 @@ impl Run {
         let (on_start, started) = oneshot::channel();
         let (end, ended) = oneshot::channel();
         let job = job.clone();
+
         let work = async |_| {
             on_start.send(()).unwrap();
             match ended.await.unwrap() {
@@ -67,7 +68,7 @@ impl Run {
 }
 
 /// Calls the job in a task, and returns when it waits for the lock.
-async fn waiting(store: &StoreUnderTest, keeper: &Keeper, job: &Job) -> JoinHandle<Result<bool, Error>> {
+async fn start_waiter(store: &StoreUnderTest, keeper: &Keeper, job: &Job) -> JoinHandle<Result<bool, Error>> {
     let job = job.clone();
     let call = spawn(async move { runs(&job).await });
 
@@ -84,6 +85,7 @@ async fn waiting(store: &StoreUnderTest, keeper: &Keeper, job: &Job) -> JoinHand
 #[test(on = STORES.core())]
 async fn a_job_runs_once_in_each_period(store: StoreUnderTest) {
     let (keeper, one, other) = two_replicas(&store).await;
+
     for (job, due, is_first) in [
         (&one, hour(1), true),
         (&one, hour(1), false),
@@ -94,6 +96,7 @@ async fn a_job_runs_once_in_each_period(store: StoreUnderTest) {
         assert_eq!(runs(&job.clone().due(due)).await.unwrap(), is_first, "{due:?}");
     }
 
+    // Without another time, the job is due in hour 0.
     let late = runs(&one).await;
     assert!(
         matches!(late, Err(Error::Superseded { due, mark, .. }) if (due, mark) == (hour(0), hour(2))),
@@ -103,28 +106,26 @@ async fn a_job_runs_once_in_each_period(store: StoreUnderTest) {
     let found = keeper.inspect("job").await.unwrap();
     assert_eq!(found.kind, Some(ObjectKind::Job));
     assert_eq!(found.mark, Some(hour(2)));
-    assert!(!found.is_held() && !found.is_foreign());
-    drop(
-        store
-            .mutex(&keeper, "job")
-            .try_lock()
-            .await
-            .expect("a mark blocks no lock"),
-    );
+    assert!(!found.is_held());
+    assert!(!found.is_foreign());
+
+    let locked = store.mutex(&keeper, "job").try_lock().await;
+    drop(locked.expect("a mark blocks no lock"));
 }
 
 #[test(on = STORES)]
 async fn a_waiting_replica_runs_the_job_unless_the_run_succeeds(store: StoreUnderTest) {
     let (keeper, one, other) = two_replicas(&store).await;
+
     for (number, end) in (0..).zip([End::Succeeds, End::Fails, End::Panics, End::IsCancelled]) {
         let run = Run::start(&one.clone().due(hour(number))).await;
-        let waiter = waiting(&store, &keeper, &other.clone().due(hour(number))).await;
-        assert_eq!(matches!(run.end(end).await, Some(Ok(Some(())))), end == End::Succeeds);
-        assert_eq!(
-            soon("the waiter", waiter).await.unwrap().unwrap(),
-            end != End::Succeeds,
-            "{end:?}"
-        );
+        let waiter = start_waiter(&store, &keeper, &other.clone().due(hour(number))).await;
+
+        let result = run.end(end).await;
+        assert_eq!(matches!(result, Some(Ok(Some(())))), end == End::Succeeds);
+
+        let waiter_has_run = soon("the waiter", waiter).await.unwrap().unwrap();
+        assert_eq!(waiter_has_run, end != End::Succeeds, "{end:?}");
     }
 }
 
@@ -157,6 +158,7 @@ async fn at_most_once_counts_every_run_that_has_started(store: StoreUnderTest) {
         let [one, other] = [&one, &other].map(|job| job.clone().at_most_once().due(hour(number)));
         let run = Run::start(&one).await;
         assert!(!soon("a skip during the run", runs(&other)).await.unwrap());
+
         run.end(end).await;
         assert!(!runs(&one).await.unwrap(), "{end:?}");
     }
@@ -197,6 +199,8 @@ async fn a_forced_unlock_ends_the_hold_and_never_clears_the_mark(store: StoreUnd
 
     assert!(keeper.force_unlock("job").await.unwrap());
     let result = run.end(End::Fails).await.unwrap();
+
+    // The call reports the work's own error, which is `Closed`, or the loss.
     if !matches!(result, Err(Error::Closed)) {
         assert_lost!(result, GONE);
     }
@@ -204,6 +208,7 @@ async fn a_forced_unlock_ends_the_hold_and_never_clears_the_mark(store: StoreUnd
 
     assert!(!keeper.force_unlock("job").await.unwrap());
     assert_eq!(keeper.inspect("job").await.unwrap().mark, Some(hour(0)));
+
     assert!(keeper.clear_mark("job").await.unwrap());
     assert_eq!(keeper.inspect("job").await.unwrap().kind, None);
     assert!(runs(&other).await.unwrap());
@@ -228,6 +233,7 @@ async fn a_scan_finds_a_job_by_its_mark_after_its_keeper_has_closed(store: Store
         assert_eq!(job.mark, Some(hour(0)));
         found.push(job.name);
     }
+
     found.sort();
     assert_eq!(found, ["job:a", &longest, "job:{tag}:b"]);
 }
@@ -256,17 +262,7 @@ async fn the_extreme_periods_and_times_work_and_others_are_invalid(store: StoreU
         (HOUR, UNIX_EPOCH - second),
         (HOUR, hour(30_000_000)),
     ] {
-        let result = runs(&job(period, due)).await;
-        assert!(
-            matches!(
-                result,
-                Err(Error::Invalid {
-                    what: InvalidInput::Schedule,
-                    ..
-                })
-            ),
-            "{result:?}"
-        );
+        assert_invalid_input(runs(&job(period, due)).await, InvalidInput::Schedule);
     }
 }
 
@@ -275,6 +271,7 @@ async fn clearing_the_mark_ends_no_hold(store: StoreUnderTest) {
     let (keeper, one, _) = two_replicas(&store).await;
     assert!(runs(&one).await.unwrap());
     let run = Run::start(&one.due(hour(1))).await;
+
     assert!(keeper.clear_mark("job").await.unwrap());
     assert!(!keeper.clear_mark("job").await.unwrap());
     assert!(matches!(run.end(End::Succeeds).await, Some(Ok(Some(())))));

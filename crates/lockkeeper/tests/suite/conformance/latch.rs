@@ -7,14 +7,14 @@ use lockkeeper::{CountDownLatch, Error, InvalidInput, Keeper, LatchEnd, ObjectKi
 use tokio::task::JoinHandle;
 
 use super::capability::Capability;
-use super::timing::times_out;
-use super::{StoreSet, StoreUnderTest};
+use super::timing::assert_times_out;
+use super::{StoreSet, StoreUnderTest, assert_invalid_input};
 use crate::fixture::{SOON, ms, soon, spawn, wait_for};
 
 const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
 /// Starts a wait, which is polled once before this returns.
-fn waiting(latch: &CountDownLatch) -> JoinHandle<Result<LatchEnd, Error>> {
+fn start_waiter(latch: &CountDownLatch) -> JoinHandle<Result<LatchEnd, Error>> {
     let latch = latch.clone();
     let mut wait = Box::pin(async move { latch.wait().await });
     match (&mut wait).now_or_never() {
@@ -24,14 +24,14 @@ fn waiting(latch: &CountDownLatch) -> JoinHandle<Result<LatchEnd, Error>> {
 }
 
 /// Sets the count and checks it once, which loads every script that a wait needs.
-async fn set(latch: &CountDownLatch, count: u32) {
+async fn set_and_warm_up(latch: &CountDownLatch, count: u32) {
     assert!(latch.try_set_count(count).await.unwrap());
     let timed_out = latch.clone().max_wait(Duration::ZERO).wait().await;
     assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
 }
 
 /// Waits until each waiter has checked twice. It then sleeps until a signal or a re-check.
-async fn all_wait(store: &StoreUnderTest, keeper: &Keeper, name: &str, before: u64, waits: u64) {
+async fn wait_until_waiters_sleep(store: &StoreUnderTest, keeper: &Keeper, name: &str, before: u64, waits: u64) {
     if store.has_sessions() {
         // The waiters of a process share their requests here, and one check is enough. This call runs after it.
         keeper.latch(name).count().await.unwrap();
@@ -74,6 +74,7 @@ async fn the_count_is_set_once_and_a_removed_latch_is_none(store: StoreUnderTest
     let second = store.keeper().await;
     let latch = first.latch("once");
     let other = second.latch("once");
+
     assert!(!latch.try_set_count(0).await.unwrap(), "zero is open already");
     assert!(!latch.remove().await.unwrap());
 
@@ -94,23 +95,23 @@ async fn every_local_waiter_continues_with_the_last_count_down(store: StoreUnder
     let second = store.keeper().await;
     let latch = first.latch("all");
     let other = second.latch("all");
-    set(&latch, 5).await;
+    set_and_warm_up(&latch, 5).await;
 
     let before = first.round_trips();
-    let waits: Vec<_> = (0..5).map(|_| waiting(&latch)).collect();
-    let threads: Vec<_> = (0..2)
-        .map(|_| {
-            let keeper = first.clone();
-            let latch = latch.clone();
-            tokio::task::spawn_blocking(move || keeper.block_on(latch.wait()))
-        })
-        .collect();
-    all_wait(&store, &first, "all", before, 7).await;
+    let waits: Vec<_> = (0..5).map(|_| start_waiter(&latch)).collect();
+    let mut threads = Vec::new();
+    for _ in 0..2 {
+        let keeper = first.clone();
+        let latch = latch.clone();
+        threads.push(tokio::task::spawn_blocking(move || keeper.block_on(latch.wait())));
+    }
+    wait_until_waiters_sleep(&store, &first, "all", before, 7).await;
 
     for left in (0..5).rev() {
         assert!(waits.iter().chain(&threads).all(|wait| !wait.is_finished()), "{left}");
         assert_eq!(other.count_down().await.unwrap(), left);
     }
+
     for wait in waits.into_iter().chain(threads) {
         assert_eq!(soon("a waiter", wait).await.unwrap().unwrap(), LatchEnd::Open);
     }
@@ -124,16 +125,18 @@ async fn as_many_count_downs_as_waiters_open_it_for_all(store: StoreUnderTest) {
     let latch = first.latch("many");
     latch.try_set_count(MANY).await.unwrap();
 
-    let waits: Vec<_> = (0..MANY)
-        .map(|number| waiting(&if number % 2 == 0 { &first } else { &second }.latch("many")))
-        .collect();
+    let mut waits = Vec::new();
+    for number in 0..MANY {
+        let keeper = if number % 2 == 0 { &first } else { &second };
+        waits.push(start_waiter(&keeper.latch("many")));
+    }
 
-    let downs: Vec<_> = (0..MANY)
-        .map(|_| {
-            let latch = second.latch("many");
-            spawn(async move { latch.count_down().await })
-        })
-        .collect();
+    let mut downs = Vec::new();
+    for _ in 0..MANY {
+        let latch = second.latch("many");
+        downs.push(spawn(async move { latch.count_down().await }));
+    }
+
     let mut reported = Vec::new();
     for down in downs {
         reported.push(down.await.unwrap().unwrap());
@@ -152,15 +155,16 @@ async fn a_timed_wait_ends_with_the_latch_or_on_time(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
     let latch = first.latch("timed");
-    set(&latch, 1).await;
-    times_out(ms(200), latch.clone().max_wait(ms(200)).wait()).await;
+    set_and_warm_up(&latch, 1).await;
+    assert_times_out(ms(200), latch.clone().max_wait(ms(200)).wait()).await;
 
     let before = first.round_trips();
     let long = spawn({
         let latch = latch.clone();
         async move { latch.max_wait(SOON).wait().await }
     });
-    all_wait(&store, &first, "timed", before, 1).await;
+    wait_until_waiters_sleep(&store, &first, "timed", before, 1).await;
+
     second.latch("timed").count_down().await.unwrap();
     assert_eq!(soon("a long wait", long).await.unwrap().unwrap(), LatchEnd::Open);
 }
@@ -175,7 +179,7 @@ async fn a_zero_wait_is_one_check(store: StoreUnderTest) {
         LatchEnd::Open
     );
 
-    set(&latch, 1).await;
+    set_and_warm_up(&latch, 1).await;
     let before = keeper.round_trips();
     let timed_out = latch.clone().max_wait(Duration::ZERO).wait().await;
     assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
@@ -187,10 +191,11 @@ async fn a_removed_latch_ends_waits_with_a_result_of_its_own(store: StoreUnderTe
     let first = store.keeper().await;
     let second = store.keeper().await;
     let latch = first.latch("removed");
-    set(&latch, 3).await;
+    set_and_warm_up(&latch, 3).await;
+
     let before = first.round_trips();
-    let waits: Vec<_> = (0..3).map(|_| waiting(&latch)).collect();
-    all_wait(&store, &first, "removed", before, 3).await;
+    let waits: Vec<_> = (0..3).map(|_| start_waiter(&latch)).collect();
+    wait_until_waiters_sleep(&store, &first, "removed", before, 3).await;
 
     assert!(second.latch("removed").remove().await.unwrap());
     for wait in waits {
@@ -213,10 +218,10 @@ async fn a_wait_outlives_a_latch_that_is_set_again(store: StoreUnderTest) {
     assert_eq!(latch.wait().await.unwrap(), LatchEnd::Open);
 
     for ended in [LatchEnd::Open, LatchEnd::Removed] {
-        set(&other, 1).await;
+        set_and_warm_up(&other, 1).await;
         let before = first.round_trips();
-        let wait = waiting(&latch);
-        all_wait(&store, &first, "again", before, 1).await;
+        let wait = start_waiter(&latch);
+        wait_until_waiters_sleep(&store, &first, "again", before, 1).await;
 
         if ended == LatchEnd::Open {
             assert_eq!(other.count_down().await.unwrap(), 0);
@@ -244,11 +249,13 @@ async fn a_name_of_another_kind_is_rejected(store: StoreUnderTest) {
         latch.wait().await.map(drop),
         latch.clone().max_wait(Duration::ZERO).wait().await.map(drop),
     ] {
-        assert!(
-            matches!(&rejected, Err(Error::WrongKind { wanted: ObjectKind::Latch, found, .. }) if *found == store.kind_of_mutex()),
-            "{rejected:?}"
-        );
+        let Err(Error::WrongKind { wanted, found, .. }) = rejected else {
+            panic!("{rejected:?}")
+        };
+        assert_eq!(wanted, ObjectKind::Latch);
+        assert_eq!(found, store.kind_of_mutex());
     }
+
     guard.unlock().await.expect("the lock is as it was");
 
     latch.try_set_count(1).await.unwrap();
@@ -261,30 +268,19 @@ async fn a_name_of_another_kind_is_rejected(store: StoreUnderTest) {
 async fn a_name_that_cannot_be_used_is_reported_by_the_first_call(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let latch = keeper.latch("a{b");
-    assert!(matches!(
-        latch.count().await,
-        Err(Error::Invalid {
-            what: InvalidInput::Name,
-            ..
-        })
-    ));
-    assert!(matches!(
-        latch.wait().await,
-        Err(Error::Invalid {
-            what: InvalidInput::Name,
-            ..
-        })
-    ));
+    assert_invalid_input(latch.count().await, InvalidInput::Name);
+    assert_invalid_input(latch.wait().await, InvalidInput::Name);
 }
 
 #[test(on = STORES.shared_layer())]
 async fn closing_ends_waits(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let latch = keeper.latch("closing");
-    set(&latch, 1).await;
+    set_and_warm_up(&latch, 1).await;
+
     let before = keeper.round_trips();
-    let wait = waiting(&latch);
-    all_wait(&store, &keeper, "closing", before, 1).await;
+    let wait = start_waiter(&latch);
+    wait_until_waiters_sleep(&store, &keeper, "closing", before, 1).await;
 
     keeper.close().await;
     assert!(matches!(soon("the waiter", wait).await.unwrap(), Err(Error::Closed)));
@@ -296,11 +292,14 @@ async fn inspection_reports_the_count(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     keeper.latch("told").try_set_count(4).await.unwrap();
     keeper.latch("told").count_down().await.unwrap();
+
     let found = keeper.inspect("told").await.unwrap();
     assert_eq!(found.kind, Some(ObjectKind::Latch));
     assert_eq!(found.latch_count(), Some(3));
     assert_eq!(found.number(), None);
-    assert!(found.holders.is_empty() && found.layout.is_none());
+    assert!(found.holders.is_empty());
+    assert_eq!(found.layout, None);
+
     keeper.latch("told").remove().await.unwrap();
     assert_eq!(keeper.inspect("told").await.unwrap().kind, None);
 }

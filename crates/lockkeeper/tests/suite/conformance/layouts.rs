@@ -33,8 +33,10 @@ async fn a_keepers_layout_applies_unless_the_handle_has_one(store: StoreUnderTes
 async fn a_keepers_layout_applies_to_jobs_but_not_to_fair_mutexes(store: StoreUnderTest) {
     let keeper = store.keeper_from(Keeper::builder().layout(Layout::Plain)).await;
     let job = hourly(&keeper, "job");
+
     let in_run = job.run(|_| succeeding(layout_of(&keeper, "job"))).await;
     let _guard = keeper.fair_mutex("fair").lock().await.unwrap();
+
     assert_eq!(in_run.unwrap(), Some(Layout::Plain));
     assert_eq!(layout_of(&keeper, "fair").await, Layout::Redisson);
 }
@@ -44,8 +46,10 @@ async fn the_error_beside_a_plain_lock_names_that_layout(store: StoreUnderTest) 
     let old = store.keeper().await;
     let new = store.keeper().await;
     let _guard = old.mutex("a").layout(Layout::Plain).lock().await.unwrap();
+
     let error = new.mutex("a").try_lock().await.unwrap_err();
     assert!(error.to_string().contains("Layout::Plain"), "{error}");
+
     let shared = new.any_mutex(["a"]).layout(Layout::Plain).try_lock().await;
     assert!(matches!(shared, Err(Error::Busy { .. })), "two holders: {shared:?}");
 }

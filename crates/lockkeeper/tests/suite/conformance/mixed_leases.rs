@@ -15,9 +15,12 @@ async fn each_hold_has_its_own_lease_and_all_count_together(store: StoreUnderTes
     let keeper = store.keeper().await;
     let leases = [Lease::renewed(SHORTER), Lease::renewed(LONGER)];
     let [short, long] = leases.map(|lease| keeper.semaphore("permits").permits(2).lease(lease));
+
     let first = short.acquire().await.unwrap();
     let second = long.acquire().await.unwrap();
-    assert!(first.remaining() < SHORTER && second.remaining() > SHORTER);
+    assert!(first.remaining() < SHORTER);
+    assert!(second.remaining() > SHORTER);
+
     assert!(
         matches!(long.try_acquire().await, Err(Error::Busy { .. })),
         "two holders"
@@ -30,6 +33,7 @@ async fn each_hold_has_its_own_lease_and_all_count_together(store: StoreUnderTes
     let second = long.read().await.unwrap();
     assert!(first.try_upgrade().await.is_err(), "two holders");
     drop(second);
+
     let writer = long.write().await.unwrap();
     assert!(matches!(short.try_read().await, Err(Error::Busy { .. })), "two holders");
     let reader = writer.downgrade().await.unwrap();

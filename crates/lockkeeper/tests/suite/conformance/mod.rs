@@ -48,10 +48,20 @@ mod thousands;
 mod timing;
 mod waiting;
 
-use lockkeeper::LossReason;
+use lockkeeper::{Error, InvalidInput, LossReason};
 
 pub(crate) use self::table::StoreSet;
 use crate::fixture::StoreUnderTest;
 
 /// The reason for the loss of a hold that was removed on the server.
 const GONE: LossReason = LossReason::GoneOnServer;
+
+/// Asserts that a call has failed with [`Error::Invalid`], and that the error blames this input.
+#[track_caller]
+fn assert_invalid_input<T>(result: Result<T, Error>, expected: InvalidInput) {
+    let error = result.err();
+    assert!(
+        matches!(&error, Some(Error::Invalid { what, .. }) if *what == expected),
+        "{error:?}"
+    );
+}

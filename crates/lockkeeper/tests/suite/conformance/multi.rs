@@ -1,3 +1,5 @@
+//! The multi lock, which holds all of its names or none. Here they are mutexes of one keeper.
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -6,7 +8,7 @@ use lockkeeper::{Error, HoldState, Keeper, Lease, ObjectKind, Token, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 use tokio::task::JoinSet;
 
-use super::timing::{cancel, times_out};
+use super::timing::{assert_times_out, cancel};
 use super::{StoreSet, StoreUnderTest};
 use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, wait_for};
 
@@ -18,12 +20,12 @@ pub(super) async fn is_free(keeper: &Keeper, name: &str) -> bool {
     !keeper.inspect(name).await.unwrap().is_held()
 }
 
-pub(super) async fn becomes_free(keeper: &Keeper, name: &str) {
+pub(super) async fn wait_until_free(keeper: &Keeper, name: &str) {
     wait_for(&format!("{name} to be free"), async || is_free(keeper, name).await).await;
 }
 
 /// Starts a waiter for the multi mutex, and returns once it has tried its names and begun to wait.
-pub(super) async fn waiting(
+pub(super) async fn start_waiter(
     keeper: &Keeper,
     names: &'static [&'static str],
 ) -> tokio::task::JoinHandle<Result<lockkeeper::MultiLockGuard, Error>> {
@@ -38,6 +40,7 @@ pub(super) async fn waiting(
 async fn all_names_are_locked_and_freed(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
+
     let several = first.multi_lock(NAMES).lease(Lease::fixed(Duration::from_secs(60)));
     let guard = soon("all of them", several.lock()).await.unwrap();
     assert_eq!(guard.state(), HoldState::Held);
@@ -49,6 +52,7 @@ async fn all_names_are_locked_and_freed(store: StoreUnderTest) {
         assert_eq!(found.holders.len(), 1);
         assert_eq!(found.holders[0].owner, owner);
         assert_eq!(found.token, store.stored_token(guard.token_of(name).unwrap()));
+
         for keeper in [&first, &second] {
             let busy = keeper.mutex(name).try_lock().await;
             assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
@@ -85,6 +89,7 @@ async fn of_many_callers_one_gets_all_and_the_others_nothing(store: StoreUnderTe
         0 if store.may_split() => {}
         several => panic!("two holders or none: {several} have all"),
     }
+
     assert!(
         busy.iter().all(|busy| matches!(busy, Err(Error::Busy { .. }))),
         "{busy:?}"
@@ -123,7 +128,7 @@ async fn a_waiter_is_woken_by_whichever_name_frees_last(store: StoreUnderTest) {
             held.push(first.mutex(name).lock().await.unwrap());
         }
 
-        let waiter = waiting(&second, &NAMES).await;
+        let waiter = start_waiter(&second, &NAMES).await;
         for guard in held {
             assert!(!waiter.is_finished());
             guard.unlock().await.unwrap();
@@ -140,6 +145,7 @@ async fn a_single_lock_waits_for_the_set_that_has_it(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
     let guard = first.multi_lock(NAMES).lock().await.unwrap();
+
     let mut waiters = JoinSet::new();
     for name in NAMES {
         let mutex = second.mutex(name);
@@ -166,6 +172,7 @@ async fn callers_of_one_set_take_turns(store: StoreUnderTest) {
             keeper.multi_lock(["b", "a"])
         };
         let inside = Arc::clone(&inside);
+
         callers.spawn(async move {
             for _ in 0..10 {
                 let guard = mutex.lock().await.unwrap();
@@ -185,66 +192,74 @@ async fn overlapping_sets_all_finish_and_lose_no_update(store: StoreUnderTest) {
     overlap([store.keeper().await, store.keeper().await, store.keeper().await]).await;
 }
 
-/// Runs many callers that lock overlapping sets of names, until all finish their rounds.
+const OVERLAPPING_NAMES: usize = 6;
+
+/// For each of the overlapping names, a counter that only its lock protects.
+type Counters = [AtomicU64; OVERLAPPING_NAMES];
+
+/// Runs many callers that lock overlapping sets of names. Asserts that all finish, and that no update is lost.
 pub(crate) async fn overlap(keepers: [Keeper; 3]) {
-    const NAMES: usize = 6;
-    const ROUNDS: u64 = 12;
-    let counters: Arc<[AtomicU64; NAMES]> = Arc::default();
+    let counters: Arc<Counters> = Arc::default();
 
     let mut workers = JoinSet::new();
     for worker in 0..15 {
         let keeper = keepers[worker % 3].clone();
-        let counters = Arc::clone(&counters);
-        let mut random = fastrand::Rng::with_seed(worker as u64);
-        workers.spawn(async move {
-            let mut taken = [0; NAMES];
-            for _ in 0..ROUNDS {
-                let mut positions: Vec<usize> = (0..NAMES).collect();
-                random.shuffle(&mut positions);
-                positions.truncate(random.usize(1..=4));
-                let names: Vec<String> = positions.iter().map(|position| format!("overlap:{position}")).collect();
-
-                // Some are taken as a single lock.
-                let (single, several);
-                if let [name] = &*names {
-                    single = Some(keeper.mutex(name).lock().await.unwrap());
-                    several = None;
-                } else {
-                    single = None;
-                    several = Some(keeper.multi_lock(&names).lock().await.unwrap());
-                }
-
-                let seen: Vec<u64> = positions
-                    .iter()
-                    .map(|position| counters[*position].load(Ordering::Relaxed))
-                    .collect();
-                tokio::task::yield_now().await;
-                for (position, seen) in positions.iter().zip(seen) {
-                    counters[*position].store(seen + 1, Ordering::Relaxed);
-                    taken[*position] += 1;
-                }
-
-                if let Some(guard) = single {
-                    guard.unlock().await.unwrap();
-                }
-                if let Some(guard) = several {
-                    guard.unlock().await.unwrap();
-                }
-            }
-            taken
-        });
+        let random = fastrand::Rng::with_seed(worker as u64);
+        workers.spawn(increment_under_random_sets(keeper, Arc::clone(&counters), random));
     }
     let all = tokio::time::timeout(ALL_ROUNDS, workers.join_all())
         .await
         .expect("everyone finishes");
 
-    for position in 0..NAMES {
-        let expected: u64 = all.iter().map(|taken| taken[position]).sum();
-        assert_eq!(
-            counters[position].load(Ordering::Relaxed),
-            expected,
-            "two holders of name {position}"
-        );
+    for position in 0..OVERLAPPING_NAMES {
+        let expected: u64 = all.iter().map(|increments| increments[position]).sum();
+        let counted = counters[position].load(Ordering::Relaxed);
+        assert_eq!(counted, expected, "two holders of name {position}");
+    }
+}
+
+/// Repeatedly locks up to four random names, and increments their counters. Returns its increments of each counter.
+async fn increment_under_random_sets(
+    keeper: Keeper,
+    counters: Arc<Counters>,
+    mut random: fastrand::Rng,
+) -> [u64; OVERLAPPING_NAMES] {
+    const ROUNDS: u64 = 12;
+
+    let mut increments = [0; OVERLAPPING_NAMES];
+    for _ in 0..ROUNDS {
+        let mut positions: Vec<usize> = (0..OVERLAPPING_NAMES).collect();
+        random.shuffle(&mut positions);
+        positions.truncate(random.usize(1..=4));
+        let names: Vec<String> = positions.iter().map(|position| format!("overlap:{position}")).collect();
+
+        // A set of one name is locked as an ordinary mutex.
+        if let [name] = &*names {
+            let guard = keeper.mutex(name).lock().await.unwrap();
+            increment_slowly(&counters, &positions).await;
+            guard.unlock().await.unwrap();
+        } else {
+            let guard = keeper.multi_lock(&names).lock().await.unwrap();
+            increment_slowly(&counters, &positions).await;
+            guard.unlock().await.unwrap();
+        }
+
+        for position in positions {
+            increments[position] += 1;
+        }
+    }
+    increments
+}
+
+/// Yields between the reads and the writes, so that a second holder would cause a lost update.
+async fn increment_slowly(counters: &Counters, positions: &[usize]) {
+    let seen: Vec<u64> = positions
+        .iter()
+        .map(|position| counters[*position].load(Ordering::Relaxed))
+        .collect();
+    tokio::task::yield_now().await;
+    for (position, seen) in positions.iter().zip(seen) {
+        counters[*position].store(seen + 1, Ordering::Relaxed);
     }
 }
 
@@ -252,8 +267,10 @@ pub(crate) async fn overlap(keepers: [Keeper; 3]) {
 async fn tokens_of_each_name_rise_across_holders(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
+
     let mut last: [Option<Token>; 3] = [None; 3];
     for round in 0..9 {
+        // Every third round locks only the second name, as an ordinary mutex.
         if round % 3 == 0 {
             let guard = first.mutex("b").lock().await.unwrap();
             assert!(last[1] < Some(guard.token()));
@@ -286,6 +303,7 @@ async fn a_zero_wait_is_one_full_attempt(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
     let mutex = first.multi_lock(NAMES).max_wait(Duration::ZERO);
+
     let guard = mutex.lock().await.expect("all are free");
     let busy = second.multi_lock(NAMES).max_wait(Duration::ZERO).lock().await;
     assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
@@ -296,13 +314,15 @@ async fn a_zero_wait_is_one_full_attempt(store: StoreUnderTest) {
 async fn a_dropped_wait_holds_nothing(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
+
     let guard = first.mutex("b").lock().await.unwrap();
-    cancel(waiting(&second, &NAMES).await).await;
+    cancel(start_waiter(&second, &NAMES).await).await;
 
     guard.unlock().await.unwrap();
     for name in NAMES {
-        becomes_free(&first, name).await;
+        wait_until_free(&first, name).await;
     }
+
     let guard = soon("all of them", first.multi_lock(NAMES).lock()).await.unwrap();
     guard.unlock().await.unwrap();
 }
@@ -312,11 +332,13 @@ async fn a_wait_that_ends_holds_nothing(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
     let guard = first.mutex("b").lock().await.unwrap();
-    let reported = times_out(ms(200), second.multi_lock(NAMES).max_wait(ms(200)).lock()).await;
+
+    let reported = assert_times_out(ms(200), second.multi_lock(NAMES).max_wait(ms(200)).lock()).await;
     assert_eq!(reported, "b");
+
     guard.unlock().await.unwrap();
     for name in NAMES {
-        becomes_free(&first, name).await;
+        wait_until_free(&first, name).await;
     }
 }
 
@@ -347,8 +369,8 @@ async fn a_name_of_another_kind_is_reported_by_its_name(store: StoreUnderTest) {
         }
     }
 
-    becomes_free(&second, "a").await;
-    becomes_free(&second, "c").await;
+    wait_until_free(&second, "a").await;
+    wait_until_free(&second, "c").await;
     assert!(second.inspect("b").await.unwrap().is_held());
 }
 
@@ -356,21 +378,25 @@ async fn a_name_of_another_kind_is_reported_by_its_name(store: StoreUnderTest) {
 async fn run_gives_the_tokens_and_frees(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let mutex = keeper.multi_lock(["x", "y"]);
+
     let tokens = mutex.run(async |hold| Ok::<_, Error>(["x", "y", "z"].map(|name| hold.token_of(name))));
     let [x, y, z] = tokens.await.unwrap();
-    assert!(x.is_some() && y.is_some() && z.is_none());
-    assert!(is_free(&keeper, "x").await && is_free(&keeper, "y").await);
+
+    assert!(x.is_some());
+    assert!(y.is_some());
+    assert!(z.is_none());
+    assert!(is_free(&keeper, "x").await);
+    assert!(is_free(&keeper, "y").await);
 }
 
 #[test(on = STORES)]
 async fn names_are_checked_before_anything_is_sent(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let before = keeper.round_trips();
-    let none: [&str; 0] = [];
     let many: Vec<String> = (0..1_001).map(|number| number.to_string()).collect();
 
     for (names, expected) in [
-        (Vec::from(none.map(String::from)), "at least one name"),
+        (Vec::new(), "at least one name"),
         (many.clone(), "at most 1000 names, not 1001"),
         (vec!["a".to_owned(), String::new()], "name: it is empty"),
         (

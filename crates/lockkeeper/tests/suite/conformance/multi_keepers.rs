@@ -11,8 +11,8 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::capability::Capability;
-use super::multi::{NAMES, becomes_free, is_free};
-use super::timing::{let_others_run, times_out};
+use super::multi::{NAMES, is_free, wait_until_free};
+use super::timing::{assert_times_out, let_others_run};
 use super::{GONE, StoreSet, StoreUnderTest};
 use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, succeeding, wait_for};
 
@@ -24,6 +24,7 @@ async fn keepers(store: &StoreUnderTest) -> ([Keeper; 3], Keeper) {
     (own, store.keeper().await)
 }
 
+/// A multi lock of [`NAMES`], each through another keeper.
 fn spread(keepers: &[Keeper]) -> MultiLock {
     let mutexes = keepers.iter().zip(NAMES).map(|(keeper, name)| keeper.mutex(name));
     mutexes.fold(MultiLock::new(), MultiLock::mutex)
@@ -58,6 +59,7 @@ async fn members_of_every_kind_are_held_together(store: StoreUnderTest) {
         assert_eq!(other.inspect(name).await.unwrap().holders[0].owner, owner, "{name}");
         assert_eq!(guard.token_of(name).is_none(), ["read", "permit"].contains(&name));
     }
+
     let found = other.inspect("mutex").await.unwrap();
     assert_eq!(found.token, store.stored_token(guard.token_of("mutex").unwrap()));
 
@@ -75,10 +77,11 @@ async fn members_of_every_kind_are_held_together(store: StoreUnderTest) {
 async fn a_busy_member_leaves_the_others_free(store: StoreUnderTest) {
     let (keepers, other) = keepers(&store).await;
     let all = spread(&keepers);
+
     for (busy, keeper) in NAMES.into_iter().zip(&keepers) {
-        let blocker = other.mutex(busy);
         let others = NAMES.into_iter().filter(|name| *name != busy);
-        let blocker = soon("the blocker", blocker.lock()).await.unwrap();
+        let blocker = soon("the blocker", other.mutex(busy).lock()).await.unwrap();
+
         let failed = all.try_lock().await;
         assert!(
             matches!(&failed, Err(Error::Busy { name, .. }) if name == busy),
@@ -88,6 +91,7 @@ async fn a_busy_member_leaves_the_others_free(store: StoreUnderTest) {
             assert!(is_free(&other, name).await);
         }
 
+        // A waiter does not keep the other names for good either.
         let waiting = all.clone();
         let before = keeper.round_trips();
         let waiting = spawn(async move { waiting.lock().await });
@@ -108,7 +112,7 @@ async fn a_wait_for_any_member_ends_on_time(store: StoreUnderTest) {
     let (keepers, other) = keepers(&store).await;
     for busy in NAMES {
         let _blocker = soon("the blocker", other.mutex(busy).lock()).await.unwrap();
-        times_out(ms(200), spread(&keepers).max_wait(ms(200)).lock()).await;
+        assert_times_out(ms(200), spread(&keepers).max_wait(ms(200)).lock()).await;
     }
 }
 
@@ -132,7 +136,7 @@ async fn the_loss_of_one_member_cancels_carried_work(store: StoreUnderTest) {
     assert_lost!(soon("the loss", work).await.unwrap(), GONE);
     assert!(matches!(hold.state(), HoldState::Lost(_)));
     for name in NAMES {
-        becomes_free(&other, name).await;
+        wait_until_free(&other, name).await;
     }
 }
 
@@ -144,6 +148,7 @@ async fn the_earliest_deadline_counts_and_all_are_extended(store: StoreUnderTest
     let both = MultiLock::new()
         .mutex(first.mutex("a").lease(fixed(12)))
         .mutex(second.mutex("b").lease(fixed(8)));
+
     let guard = both.lock().await.unwrap();
     assert!(guard.remaining().max(guard.view().remaining()) < Duration::from_secs(8));
 
@@ -170,8 +175,8 @@ async fn a_call_that_is_dropped_at_any_point_leaves_nothing(store: StoreUnderTes
         }
 
         drop(call);
-        becomes_free(&other, "a").await;
-        becomes_free(&other, "b").await;
+        wait_until_free(&other, "a").await;
+        wait_until_free(&other, "b").await;
         wait_for("the waiter to leave", async || !is_awaited(&other, "c").await).await;
     }
 
@@ -181,24 +186,24 @@ async fn a_call_that_is_dropped_at_any_point_leaves_nothing(store: StoreUnderTes
 
 #[test(on = STORES.load())]
 async fn crowds_in_opposite_orders_all_finish(store: StoreUnderTest) {
-    let inside = Arc::new(tokio::sync::Mutex::new(()));
+    // Six pairs of keepers, with two callers each. Every second pair has the names in reverse order.
     let mut callers = Vec::new();
     for caller in 0..6 {
         let mut names = ["a", "b"];
         names.rotate_left(caller % 2);
-        let [first, second] = [
-            store.keeper().await.mutex(names[0]),
-            store.keeper().await.mutex(names[1]),
-        ];
+        let first = store.keeper().await.mutex(names[0]);
+        let second = store.keeper().await.mutex(names[1]);
         let both = MultiLock::new().mutex(first).mutex(second);
-        let inside = Arc::clone(&inside);
-        callers.extend([(both.clone(), Arc::clone(&inside)), (both, inside)]);
+        callers.extend([both.clone(), both]);
     }
 
     let other = store.keeper().await;
-    let rounds = callers.into_iter().map(|(both, inside)| {
+    let inside = Arc::new(tokio::sync::Mutex::new(()));
+    let mut rounds = Vec::new();
+    for both in callers {
         let other = other.clone();
-        spawn(async move {
+        let inside = Arc::clone(&inside);
+        rounds.push(spawn(async move {
             for _ in 0..5 {
                 let work = async |_| {
                     let _alone = inside.try_lock().expect("never two holders");
@@ -206,8 +211,9 @@ async fn crowds_in_opposite_orders_all_finish(store: StoreUnderTest) {
                 };
                 both.run(|hold| succeeding(work(hold))).await.unwrap();
             }
-        })
-    });
+        }));
+    }
+
     for finished in timeout(ALL_ROUNDS, join_all(rounds)).await.unwrap() {
         finished.unwrap();
     }
@@ -218,6 +224,7 @@ async fn crowds_in_opposite_orders_all_finish(store: StoreUnderTest) {
 async fn a_set_gets_members_that_are_never_free(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let other = store.keeper().await;
+
     let load = ["a", "a", "a", "b", "b", "b"].map(|name| {
         let mutex = other.fair_mutex(name);
         spawn(async move { while mutex.run(|_| succeeding(sleep(ms(40)))).await.is_ok() {} })
@@ -260,9 +267,10 @@ async fn one_lock_through_two_keepers_is_an_error(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
     let twice = first.multi_lock(["a", "b"]).mutex(second.mutex("b"));
+
     assert_invalid(soon("an error", twice.lock()).await, "the same lock \"b\"");
     assert_invalid(twice.try_lock().await, "the same lock \"b\"");
-    becomes_free(&first, "b").await;
+    wait_until_free(&first, "b").await;
 }
 
 #[test(on = STORES.shared_layer())]

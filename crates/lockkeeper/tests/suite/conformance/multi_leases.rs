@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Lease, LossReason, Unlocked};
 
-use super::multi::{NAMES, becomes_free, is_free, waiting};
+use super::multi::{NAMES, is_free, start_waiter, wait_until_free};
 use super::{GONE, StoreSet, StoreUnderTest};
 use crate::fixture::{ms, soon};
 
@@ -26,6 +26,7 @@ async fn a_renewed_lease_keeps_all_and_a_fixed_one_ends_for_all(store: StoreUnde
     let first = store.keeper().await;
     let second = store.keeper().await;
     let lease = ms(1_000);
+
     let renewed = first
         .multi_lock(["a", "b"])
         .lease(Lease::renewed(lease))
@@ -44,12 +45,14 @@ async fn a_renewed_lease_keeps_all_and_a_fixed_one_ends_for_all(store: StoreUnde
         LossReason::DeadlinePassed
     );
     for name in ["c", "d"] {
-        becomes_free(&second, name).await;
+        wait_until_free(&second, name).await;
     }
 
     tokio::time::sleep(lease * 2).await;
     assert_eq!(renewed.state(), HoldState::Held);
-    assert!(!is_free(&second, "a").await && !is_free(&second, "b").await);
+    assert!(!is_free(&second, "a").await);
+    assert!(!is_free(&second, "b").await);
+
     assert_eq!(renewed.unlock().await.unwrap(), Unlocked::Freed);
     assert_lost!(fixed.unlock().await, LossReason::DeadlinePassed);
 }
@@ -80,7 +83,7 @@ async fn one_name_lost_is_the_loss_of_all(store: StoreUnderTest) {
     assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
     assert_lost!(guard.unlock().await, LossReason::GoneOnServer);
     for name in NAMES {
-        becomes_free(&second, name).await;
+        wait_until_free(&second, name).await;
     }
 }
 
@@ -88,10 +91,11 @@ async fn one_name_lost_is_the_loss_of_all(store: StoreUnderTest) {
 async fn a_release_reports_missing_names_and_frees_the_others(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
+
     for missing in NAMES {
         let guard = first.multi_lock(NAMES).lock().await.unwrap();
         assert!(second.force_unlock(missing).await.unwrap());
-        let others = second.mutex(missing).lock().await.unwrap();
+        let successor = second.mutex(missing).lock().await.unwrap();
 
         assert_lost!(guard.unlock().await, GONE);
         for name in NAMES {
@@ -101,7 +105,7 @@ async fn a_release_reports_missing_names_and_frees_the_others(store: StoreUnderT
                 "{name} without {missing}"
             );
         }
-        assert_eq!(others.unlock().await.unwrap(), Unlocked::Freed);
+        assert_eq!(successor.unlock().await.unwrap(), Unlocked::Freed);
     }
 }
 
@@ -110,7 +114,7 @@ async fn closing_frees_all(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
     let guard = first.multi_lock(NAMES).lock().await.unwrap();
-    let waiter = waiting(&first, &["c", "d"]).await;
+    let waiter = start_waiter(&first, &["c", "d"]).await;
 
     let mut report = first.close().await;
     // The waiter may have the other name just then.

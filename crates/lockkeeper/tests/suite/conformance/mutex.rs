@@ -1,13 +1,16 @@
+//! The mutex: exclusion, tokens, leases, forced unlocks and closing. `waiting` and `ownership` have the rest.
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::future::poll_immediate;
 use lockkeeper::{Error, HoldState, InvalidInput, Lease, LossReason, ObjectKind, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 use tokio::time::Instant;
 
-use super::timing::{assert_just_expired, times_out};
-use super::{GONE, StoreSet, StoreUnderTest};
+use super::timing::{assert_just_expired, assert_times_out};
+use super::{GONE, StoreSet, StoreUnderTest, assert_invalid_input};
 use crate::fixture::{SOON, ms, soon, succeeding};
 
 const STORES: StoreSet = StoreSet::BOTH_LAYOUTS;
@@ -19,6 +22,7 @@ async fn locks_excludes_and_frees(store: StoreUnderTest) {
     assert_eq!(guard.name(), "order:1001");
     assert_eq!(guard.state(), HoldState::Held);
     assert!(guard.remaining() > SOON && guard.remaining() < Duration::from_secs(30));
+
     for other in [&first, &second] {
         assert!(matches!(other.try_lock().await, Err(Error::Busy { .. })));
     }
@@ -33,6 +37,7 @@ async fn a_new_hold_has_its_whole_lease(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let lease = Duration::from_secs(30);
     let guard = store.mutex(&keeper, "new").lock().await.unwrap();
+
     // Less the drift allowance and the margin.
     assert_eq!(guard.remaining(), lease - ms(302 + 1_000));
     let found = keeper.inspect("new").await.unwrap();
@@ -42,6 +47,7 @@ async fn a_new_hold_has_its_whole_lease(store: StoreUnderTest) {
 #[test(on = STORES.core())]
 async fn tokens_rise_across_processes(store: StoreUnderTest) {
     let (first, second) = store.two("{orders}:tokens").await;
+
     let mut last = None;
     for round in 0..20 {
         let mutex = if round % 3 == 0 { &second } else { &first };
@@ -89,12 +95,12 @@ async fn a_counter_under_the_lock_loses_no_update(store: StoreUnderTest) {
         });
     }
 
+    // The whole run may be slow, but it must make progress.
     let mut seen = 0;
     loop {
         match tokio::time::timeout(SOON, tasks.join_next()).await {
             Ok(Some(task)) => task.unwrap(),
             Ok(None) => break,
-            // The whole run may be slow, but it must make progress.
             Err(_) => {
                 let now = counter.load(Ordering::Relaxed);
                 assert!(now > seen, "no round since {now} of them");
@@ -134,7 +140,8 @@ async fn a_renewed_lease_outlives_its_length(store: StoreUnderTest) {
     let (first, second) = store.two("renewed").await;
     let lease = Lease::renewed(ms(900));
     let guard = first.lease(lease).lock().await.unwrap();
-    times_out(ms(2_000), second.max_wait(ms(2_000)).lock()).await;
+
+    assert_times_out(ms(2_000), second.max_wait(ms(2_000)).lock()).await;
     assert_eq!(guard.state(), HoldState::Held);
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
@@ -152,6 +159,8 @@ async fn extending_keeps_a_fixed_lease(store: StoreUnderTest) {
     }
 
     assert_invalid(guard.extend(Duration::ZERO).await, "lease: 0ns is too short");
+
+    // The holder trusts the new lease less the drift allowance and the margin.
     guard.extend(Duration::from_secs(60)).await.unwrap();
     let trusted = Duration::from_secs(60) - ms(602 + 1_000);
     assert_eq!(guard.remaining(), trusted);
@@ -181,12 +190,8 @@ async fn a_forced_unlock_frees_and_is_reported(store: StoreUnderTest) {
 
     let guard = soon("the lock", first.lock()).await.unwrap();
     assert!(other.force_unlock_holder("forced", guard.owner()).await.unwrap());
-    soon("the freed lock", second.lock())
-        .await
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
+    let next = soon("the freed lock", second.lock()).await.unwrap();
+    next.unlock().await.unwrap();
 }
 
 #[test(on = STORES.in_virtual_time())]
@@ -195,13 +200,15 @@ async fn max_hold_ends_a_renewed_lease(store: StoreUnderTest) {
     let hung = first.lease(Lease::renewed(ms(300))).max_hold(ms(700));
     let started = Instant::now();
     let guard = hung.lock().await.unwrap();
+
     let reason = soon("the end of the hold", guard.lost()).await;
     assert_eq!(reason, LossReason::MaxHoldReached);
     assert_eq!(started.elapsed(), ms(700));
+
     drop(soon("the lock after the hung work", second.lock()).await.unwrap());
 }
 
-/// Each grant would be over when it arrives, so the call would acquire again without end.
+/// Each grant would have expired when it arrives, so the call would acquire again without end.
 #[test(on = STORES.in_virtual_time())]
 async fn a_max_hold_that_leaves_no_time_is_invalid(store: StoreUnderTest) {
     let keeper = store.keeper().await;
@@ -217,13 +224,15 @@ async fn inspection_reports_the_holder(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let other = store.keeper().await;
     let free = other.inspect("seen").await.unwrap();
-    assert!(!free.is_held() && free.kind.is_none());
+    assert!(!free.is_held());
+    assert_eq!(free.kind, None);
 
     let guard = store.mutex(&keeper, "seen").lock().await.unwrap();
     let held = other.inspect("seen").await.unwrap();
     assert_eq!(held.kind, Some(ObjectKind::Mutex));
     assert_eq!(held.layout, store.stored_layout());
     assert_eq!(held.token, store.stored_token(guard.token()));
+
     let [holder] = held.holders.as_slice() else {
         panic!("{held:?}")
     };
@@ -241,9 +250,10 @@ async fn closing_frees_what_is_held(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let other = store.keeper().await;
     let guard = store.mutex(&keeper, "closed").lock().await.unwrap();
+
     let waiting = store.mutex(&keeper, "closed");
     let mut waiting = Box::pin(waiting.lock());
-    assert!(std::future::poll_fn(|cx| std::task::Poll::Ready(waiting.as_mut().poll(cx).is_pending())).await);
+    assert!(poll_immediate(&mut waiting).await.is_none());
 
     let report = soon("closing", keeper.close()).await;
     assert_eq!(report.freed, ["closed"]);
@@ -251,15 +261,10 @@ async fn closing_frees_what_is_held(store: StoreUnderTest) {
     assert_eq!(guard.state(), HoldState::Lost(LossReason::KeeperClosed));
     assert!(matches!(soon("the wait to end", waiting).await, Err(Error::Closed)));
 
-    drop(
-        soon("the lock of a closed keeper", store.mutex(&other, "closed").try_lock())
-            .await
-            .unwrap(),
-    );
-    assert!(matches!(
-        store.mutex(&keeper, "closed").lock().await,
-        Err(Error::Closed)
-    ));
+    let freed = soon("the lock of a closed keeper", store.mutex(&other, "closed").try_lock()).await;
+    drop(freed.unwrap());
+    let rejected = store.mutex(&keeper, "closed").lock().await;
+    assert!(matches!(rejected, Err(Error::Closed)));
 }
 
 #[test(on = STORES.shared_layer())]
@@ -293,30 +298,12 @@ async fn bad_arguments_are_rejected_before_anything_is_sent(store: StoreUnderTes
     ] {
         // untimed: the lease is rejected.
         let rejected = mutex.clone().lease(Lease::renewed(lease)).lock().await;
-        assert!(
-            matches!(
-                rejected,
-                Err(Error::Invalid {
-                    what: InvalidInput::Lease,
-                    ..
-                })
-            ),
-            "{lease:?}: {rejected:?}"
-        );
+        assert_invalid_input(rejected, InvalidInput::Lease);
     }
 
     for name in ["", "a{b", "}x", &"n".repeat(513)] {
         let rejected = store.mutex(&keeper, name).try_lock().await;
-        assert!(
-            matches!(
-                rejected,
-                Err(Error::Invalid {
-                    what: InvalidInput::Name,
-                    ..
-                })
-            ),
-            "{name}: {rejected:?}"
-        );
+        assert_invalid_input(rejected, InvalidInput::Name);
     }
     assert_invalid(store.mutex(&keeper, "").lock().await, "name: it is empty");
 

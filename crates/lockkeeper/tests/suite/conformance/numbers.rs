@@ -22,6 +22,7 @@ const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects
 
 const ALL: [Number; 3] = [Semaphore, Counting, Latch];
 
+/// Those of `kinds` that the store supports.
 fn offered<const N: usize>(store: &StoreUnderTest, kinds: [Number; N]) -> impl Iterator<Item = Number> {
     kinds
         .into_iter()
@@ -112,13 +113,14 @@ impl Number {
         }
     }
 
-    async fn is_rejected(self, keeper: &Keeper, name: &str, there: Self) {
-        for (call, said) in self.calls(keeper, name).await.into_iter().enumerate() {
-            let Err(Error::WrongKind { wanted, found, .. }) = &said else {
-                panic!("call {call} of a {self:?} where a {there:?} is: {said:?}");
+    /// Asserts that every call of this kind is rejected, because `name` is a number of the kind `stored`.
+    async fn assert_calls_rejected(self, keeper: &Keeper, name: &str, stored: Self) {
+        for (call, result) in self.calls(keeper, name).await.into_iter().enumerate() {
+            let Err(Error::WrongKind { wanted, found, .. }) = &result else {
+                panic!("call {call} of a {self:?} where a {stored:?} is: {result:?}");
             };
             assert_eq!(*wanted, self.kind());
-            assert_eq!(*found, there.kind());
+            assert_eq!(*found, stored.kind());
         }
     }
 }
@@ -126,15 +128,17 @@ impl Number {
 #[test(on = STORES)]
 async fn calls_of_another_kind_are_rejected_and_change_nothing(store: StoreUnderTest) {
     let keeper = store.keeper().await;
-    for there in offered(&store, ALL) {
-        let name = &there.kind().to_string();
-        assert!(there.make(&keeper, name).await);
-        for other in offered(&store, ALL).filter(|other| *other != there) {
-            other.is_rejected(&keeper, name, there).await;
+    for stored in offered(&store, ALL) {
+        let name = &stored.kind().to_string();
+        assert!(stored.make(&keeper, name).await);
+
+        for other in offered(&store, ALL).filter(|other| *other != stored) {
+            other.assert_calls_rejected(&keeper, name, stored).await;
         }
-        assert_eq!(there.count(&keeper, name).await.unwrap(), 3, "{there:?}");
+
+        assert_eq!(stored.count(&keeper, name).await.unwrap(), 3, "{stored:?}");
         let seen = keeper.inspect(name).await.unwrap();
-        assert_eq!(seen.kind, Some(there.kind()));
+        assert_eq!(seen.kind, Some(stored.kind()));
     }
 }
 
@@ -146,8 +150,9 @@ async fn held_permits_are_no_other_number(store: StoreUnderTest) {
     let permit = semaphore.acquire_many(2).await.unwrap();
 
     for other in offered(&store, [Counting, Latch]) {
-        other.is_rejected(&keeper, "held", Semaphore).await;
+        other.assert_calls_rejected(&keeper, "held", Semaphore).await;
     }
+
     assert_eq!(semaphore.total_permits().await.unwrap(), 2);
     assert_eq!(semaphore.acquired_permits().await.unwrap(), 2);
     assert_eq!(permit.unlock().await.unwrap(), Unlocked::Freed);
@@ -162,6 +167,7 @@ async fn a_name_is_free_for_another_kind_once_it_is_given_up(store: StoreUnderTe
             assert!(before.make(&keeper, name).await, "{before:?}");
             assert!(before.remove(&keeper, name).await, "{before:?}");
             assert!(after.make(&keeper, name).await, "{before:?} {after:?}");
+
             assert_eq!(after.count(&keeper, name).await.unwrap(), 3);
             assert!(after.remove(&keeper, name).await);
         }
@@ -181,25 +187,25 @@ async fn a_name_is_free_for_another_kind_once_it_is_given_up(store: StoreUnderTe
 #[test(on = STORES.needing(&[Capability::PlainLayout]))]
 async fn a_plain_mutex_is_no_number(store: StoreUnderTest) {
     let keeper = store.keeper().await;
-    for there in ALL {
-        let name = &there.kind().to_string();
-        assert!(there.make(&keeper, name).await);
+    for stored in ALL {
+        let name = &stored.kind().to_string();
+        assert!(stored.make(&keeper, name).await);
 
         let mutex = keeper.mutex(name).layout(Layout::Plain).max_wait(SOON);
         for rejected in [mutex.try_lock().await.map(drop), mutex.lock().await.map(drop)] {
             let Err(Error::WrongKind { found, .. }) = &rejected else {
-                panic!("{there:?}: {rejected:?}");
+                panic!("{stored:?}: {rejected:?}");
             };
-            assert_eq!(*found, there.kind());
+            assert_eq!(*found, stored.kind());
         }
 
         match keeper.force_unlock(name).await {
-            Ok(was_held) => assert!(there.kind().has_holders() && !was_held, "{there:?}"),
+            Ok(was_held) => assert!(stored.kind().has_holders() && !was_held, "{stored:?}"),
             Err(error) => assert!(
-                matches!(error, Error::WrongKind { found, .. } if found == there.kind()),
+                matches!(error, Error::WrongKind { found, .. } if found == stored.kind()),
                 "{error}"
             ),
         }
-        assert_eq!(there.count(&keeper, name).await.unwrap(), 3, "{there:?}");
+        assert_eq!(stored.count(&keeper, name).await.unwrap(), 3, "{stored:?}");
     }
 }

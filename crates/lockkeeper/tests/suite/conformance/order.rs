@@ -26,19 +26,20 @@ macro_rules! ways {
     };
 }
 
-/// Repeatedly acquires and drops the name in each pair of ways.
-async fn take_turns(keeper: &Keeper, ways: &[Way]) {
+/// Acquires and drops the name in each way, directly after each way. No attempt may find the name busy.
+async fn assert_free_after_each_drop(keeper: &Keeper, ways: &[Way]) {
     for round in 0..4 {
         for former in ways {
             for next in ways {
-                let held = (former.take)(keeper).await;
-                drop(held.unwrap_or_else(|error| panic!("{} in round {round}: {error}", former.name)));
-                let held = (next.take)(keeper).await;
-                drop(
-                    held.unwrap_or_else(|error| {
-                        panic!("{} after {} in round {round}: {error}", next.name, former.name)
-                    }),
-                );
+                match (former.take)(keeper).await {
+                    Ok(guard) => drop(guard),
+                    Err(error) => panic!("{} in round {round}: {error}", former.name),
+                }
+
+                match (next.take)(keeper).await {
+                    Ok(guard) => drop(guard),
+                    Err(error) => panic!("{} after {} in round {round}: {error}", next.name, former.name),
+                }
             }
         }
     }
@@ -53,7 +54,8 @@ async fn an_attempt_after_a_drop_succeeds_across_kinds(store: StoreUnderTest) {
         "several names": |keeper| keeper.multi_lock(["a", "b"]).try_lock().await?;
     });
     ways.retain(|way| way.name != "fenced mutex" || !store.has_sessions());
-    take_turns(&store.keeper().await, &ways).await;
+
+    assert_free_after_each_drop(&store.keeper().await, &ways).await;
 }
 
 #[test(on = STORES)]
@@ -63,18 +65,12 @@ async fn readers_writers_permits_and_leaders_are_ordered_behind_a_drop(store: St
         "reader": |keeper| keeper.rwlock("table").try_read().await?;
         "writer": |keeper| keeper.rwlock("table").try_write().await?;
     };
-    take_turns(&keeper, &sides).await;
+    assert_free_after_each_drop(&keeper, &sides).await;
 
     keeper.semaphore("slots").try_set_permits(1).await.unwrap();
-    take_turns(
-        &keeper,
-        &ways! { "permit": |keeper| keeper.semaphore("slots").try_acquire().await?; },
-    )
-    .await;
+    let permit = ways! { "permit": |keeper| keeper.semaphore("slots").try_acquire().await?; };
+    assert_free_after_each_drop(&keeper, &permit).await;
 
-    take_turns(
-        &keeper,
-        &ways! { "leader": |keeper| keeper.election("shard").try_campaign().await?; },
-    )
-    .await;
+    let leader = ways! { "leader": |keeper| keeper.election("shard").try_campaign().await?; };
+    assert_free_after_each_drop(&keeper, &leader).await;
 }

@@ -1,9 +1,11 @@
+//! A hold belongs to its guard, not to a task or a thread. Only a `Scope` lets async code re-enter it.
+
 use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Lease, LossReason, Scope, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 
-use super::timing::blocked;
+use super::timing::spawn_waiter;
 use super::{StoreSet, StoreUnderTest};
 use crate::fixture::{ms, soon, spawn};
 
@@ -13,9 +15,11 @@ const STORES: StoreSet = StoreSet::BOTH_LAYOUTS;
 async fn is_locked_sees_the_holder_of_any_process(store: StoreUnderTest) {
     let (own, other) = store.two("seen").await;
     assert!(!other.is_locked().await.unwrap());
+
     let guard = own.lock().await.unwrap();
     assert!(own.is_locked().await.unwrap());
     assert!(other.is_locked().await.unwrap());
+
     drop(guard);
     assert!(!own.is_locked().await.unwrap());
 }
@@ -27,10 +31,12 @@ async fn ownership_belongs_to_the_guard(store: StoreUnderTest) {
     let other = store.keeper().await;
     let first = store.mutex(&keeper, "owned");
     let second = store.mutex(&other, "owned");
+
     let guard = first.lock().await.unwrap();
-    let waiting = blocked(&keeper, async move { first.lock().await }).await;
+    let waiting = spawn_waiter(&keeper, async move { first.lock().await }).await;
     spawn(guard.unlock()).await.unwrap().unwrap();
     let guard = soon("the task that waited", waiting).await.unwrap().unwrap();
+
     std::thread::spawn(move || drop(guard)).join().unwrap();
     drop(soon("the lock dropped by a plain thread", second.lock()).await.unwrap());
 }
@@ -67,8 +73,10 @@ async fn a_guard_outlives_its_scope(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let mutex = store.mutex(&keeper, "moved");
     let guard = Scope::new().lock(&mutex).await.unwrap();
+
     assert!(matches!(Scope::new().try_lock(&mutex).await, Err(Error::Busy { .. })));
     assert_eq!(guard.state(), HoldState::Held);
+
     spawn(async move { guard.unlock().await.unwrap() }).await.unwrap();
     drop(soon("the lock given up elsewhere", mutex.try_lock()).await.unwrap());
 }
@@ -81,6 +89,7 @@ async fn an_inner_lease_beyond_the_outer_is_rejected(store: StoreUnderTest) {
         .lease(Lease::fixed(Duration::from_secs(50)));
     let long = short.clone().lease(Lease::fixed(Duration::from_secs(60)));
     let endless = short.clone().lease(Lease::default());
+
     let scope = Scope::new();
     let _outer = scope.lock(&short).await.unwrap();
 
@@ -96,6 +105,7 @@ async fn a_lost_hold_is_never_entered_again(store: StoreUnderTest) {
     let mutex = store.mutex(&keeper, "gone").lease(Lease::fixed(ms(200)));
     let scope = Scope::new();
     let outer = scope.lock(&mutex).await.unwrap();
+
     soon("the end of the lease", outer.lost()).await;
     let failed = scope.lock(&mutex).await.map(|_| ());
     assert_lost!(failed, LossReason::DeadlinePassed);

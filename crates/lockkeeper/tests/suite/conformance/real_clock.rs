@@ -5,10 +5,10 @@ use std::time::Duration;
 use lockkeeper::{Error, Lease, LossReason, MultiLock, Unlocked};
 use tokio::time::{Instant, sleep};
 
-use super::barrier::{becomes, coming};
+use super::barrier::{spawn_participant, wait_for_participants};
 use super::capability::Capability;
 use super::multi_keepers::every_kind;
-use super::semaphore::{counts, counts_become};
+use super::semaphore::{available_held_total, wait_for_counts};
 use super::{StoreSet, StoreUnderTest};
 use crate::fixture::{SOON, ms, soon};
 
@@ -32,6 +32,7 @@ async fn a_fixed_lease_expires(store: StoreUnderTest) {
     let next = soon("the lock after its lease", second.lock()).await.unwrap();
     assert!(began.elapsed() >= SHORT, "two holders");
     assert!(next.token() > guard.token());
+
     assert_lost!(guard.unlock().await, LossReason::DeadlinePassed);
     assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
 }
@@ -66,21 +67,24 @@ async fn the_other_kinds_expire(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
     let began = Instant::now();
+
     let brief = second.semaphore("brief");
     assert!(brief.try_set_permits_for(2, SHORT).await.unwrap());
-    assert_eq!(counts(&brief).await, (2, 0, 2));
+    assert_eq!(available_held_total(&brief).await, (2, 0, 2));
+
     let _dead = every_kind(&first).lease(Lease::fixed(SHORT)).lock().await.unwrap();
 
-    let takes = async |next: MultiLock| {
+    // Each of these callers is excluded by one member of the dead holder's lock.
+    let assert_acquires_after_expiry = async |next: MultiLock| {
         let guard = next.max_wait(SOON).lock().await.unwrap();
         assert!(began.elapsed() >= SHORT, "{guard:?}");
     };
     tokio::join!(
-        takes(MultiLock::new().read(second.rwlock("write"))),
-        takes(MultiLock::new().write(second.rwlock("read"))),
-        takes(MultiLock::new().permit(second.semaphore("permit"))),
-        takes(MultiLock::new().mutex(second.fair_mutex("fair"))),
-        counts_become(&brief, (0, 0, 0)),
+        assert_acquires_after_expiry(MultiLock::new().read(second.rwlock("write"))),
+        assert_acquires_after_expiry(MultiLock::new().write(second.rwlock("read"))),
+        assert_acquires_after_expiry(MultiLock::new().permit(second.semaphore("permit"))),
+        assert_acquires_after_expiry(MultiLock::new().mutex(second.fair_mutex("fair"))),
+        wait_for_counts(&brief, (0, 0, 0)),
     );
 }
 
@@ -90,14 +94,16 @@ async fn the_other_kinds_are_renewed_until_they_are_removed(store: StoreUnderTes
     let second = store.keeper().await;
     let all = every_kind(&first).lease(Lease::renewed(RENEWED));
     let guard = all.lock().await.unwrap();
+
     let barrier = first.barrier("barrier", 2).lease(Lease::renewed(RENEWED));
     let other = second.barrier("barrier", 2);
-    let participant = coming(&barrier);
-    becomes(&other, 1).await;
+    let participant = spawn_participant(&barrier);
+    wait_for_participants(&other, 1).await;
 
     sleep(BEYOND).await;
     soon("the last arrival", other.wait()).await.unwrap();
     soon("the first arrival", participant).await.unwrap().unwrap();
+
     for name in guard.names() {
         assert!(second.inspect(name).await.unwrap().is_held(), "{name}");
     }

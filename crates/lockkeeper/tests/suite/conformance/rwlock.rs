@@ -1,10 +1,13 @@
+//! The read-write lock: exclusion, leases, tokens and inspection. The other `rwlock_` modules have the rest.
+
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Keeper, Lease, ObjectKind, RwLock, Unlocked};
 use tokio::time::Instant;
 
 use super::capability::Capability;
-use super::timing::{assert_just_expired, times_out};
+use super::timing::{assert_just_expired, assert_times_out};
 use super::{GONE, StoreSet, StoreUnderTest};
 use crate::fixture::{ALL_ROUNDS, SOON, ms, soon, spawn, wait_for};
 
@@ -27,7 +30,8 @@ async fn readers_are_together_and_writers_alone(store: StoreUnderTest) {
         first.read().await.unwrap(),
         second.try_read().await.unwrap(),
     ];
-    assert!(is_busy(&first.try_write().await) && is_busy(&second.try_write().await));
+    assert!(is_busy(&first.try_write().await));
+    assert!(is_busy(&second.try_write().await));
 
     for reader in readers {
         assert!(is_busy(&second.try_write().await));
@@ -36,7 +40,8 @@ async fn readers_are_together_and_writers_alone(store: StoreUnderTest) {
 
     let writer = second.try_write().await.unwrap();
     for lock in [&first, &second] {
-        assert!(is_busy(&lock.try_write().await) && is_busy(&lock.try_read().await));
+        assert!(is_busy(&lock.try_write().await));
+        assert!(is_busy(&lock.try_read().await));
     }
     assert!(first.try_read().await.is_err());
 
@@ -49,7 +54,7 @@ async fn a_reader_behind_a_writer_gives_up_on_time(store: StoreUnderTest) {
     let (first, second) = two(&store, "prices").await;
     let _writer = second.write().await.unwrap();
     for lock in [first, second] {
-        times_out(ms(100), lock.max_wait(ms(100)).read()).await;
+        assert_times_out(ms(100), lock.max_wait(ms(100)).read()).await;
     }
 }
 
@@ -58,19 +63,18 @@ async fn all_waiting_readers_enter_together(store: StoreUnderTest) {
     let (first, second) = two(&store, "gate").await;
     let writer = first.write().await.unwrap();
 
-    let everybody = std::sync::Arc::new(tokio::sync::Barrier::new(20));
-    let readers: Vec<_> = (0..20)
-        .map(|number| {
-            let lock = if number % 2 == 0 { first.clone() } else { second.clone() };
-            let everybody = std::sync::Arc::clone(&everybody);
-            spawn(async move {
-                let guard = lock.read().await.unwrap();
-                // No reader continues until all hold the lock.
-                everybody.wait().await;
-                guard.unlock().await.unwrap();
-            })
-        })
-        .collect();
+    let everybody = Arc::new(tokio::sync::Barrier::new(20));
+    let mut readers = Vec::new();
+    for number in 0..20 {
+        let lock = if number % 2 == 0 { first.clone() } else { second.clone() };
+        let everybody = Arc::clone(&everybody);
+        readers.push(spawn(async move {
+            let guard = lock.read().await.unwrap();
+            // No reader continues until all hold the lock.
+            everybody.wait().await;
+            guard.unlock().await.unwrap();
+        }));
+    }
     assert!(is_busy(&second.try_read().await));
 
     writer.unlock().await.unwrap();
@@ -136,6 +140,7 @@ async fn a_dead_writer_costs_its_lease(store: StoreUnderTest) {
     let (first, second) = two(&store, "dead").await;
     let started = Instant::now();
     let _dead = first.clone().lease(Lease::fixed(ms(500))).write().await.unwrap();
+
     let readers = [spawn(read(first)), spawn(read(second))];
     for reader in readers {
         let reader = soon("the end of the writer's lease", reader).await.unwrap();
@@ -152,6 +157,7 @@ pub(super) async fn read(lock: RwLock) -> lockkeeper::RwLockReadGuard {
 async fn every_hold_is_renewed(store: StoreUnderTest) {
     let (first, second) = two(&store, "renewed").await;
     let lease = Lease::renewed(ms(900));
+
     let mut readers = Vec::new();
     for _ in 0..5 {
         let keeper = store.keeper().await;
@@ -176,7 +182,7 @@ async fn every_hold_is_renewed(store: StoreUnderTest) {
 }
 
 /// Waits until `writers` writers are registered as waiting.
-pub(super) async fn waits(keeper: &Keeper, name: &str, writers: usize) {
+pub(super) async fn wait_for_writers(keeper: &Keeper, name: &str, writers: usize) {
     wait_for("writers that wait", async || {
         let waiting = keeper.inspect(name).await.unwrap().waiting.len();
         if waiting == writers { Ok(()) } else { Err(waiting) }
@@ -187,6 +193,7 @@ pub(super) async fn waits(keeper: &Keeper, name: &str, writers: usize) {
 #[test(on = STORES.core())]
 async fn tokens_rise_from_writer_to_writer(store: StoreUnderTest) {
     let (first, second) = two(&store, "tokens").await;
+
     let mut last = None;
     for round in 0..9 {
         let lock = if round % 2 == 0 { &first } else { &second };
@@ -227,15 +234,18 @@ async fn other_kinds_are_rejected_and_kept(store: StoreUnderTest) {
             "{rejected:?}"
         );
     }
+
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 
     let reader = lock.read().await.unwrap();
     let twin = keeper.mutex("one");
     let writer = other.rwlock("two").write().await.unwrap();
+
     let fenced = store.only_redis([keeper.redisson_fenced_mutex("one")]);
     for mutex in fenced.chain([twin, keeper.mutex("two"), keeper.fair_mutex("two")]) {
         assert!(matches!(mutex.try_lock().await, Err(Error::WrongKind { .. })));
     }
+
     assert_eq!(reader.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!(writer.unlock().await.unwrap(), Unlocked::Freed);
 }
@@ -249,6 +259,7 @@ async fn readers_and_writers_are_freed_by_force(store: StoreUnderTest) {
     let first = first.lease(Lease::fixed(Duration::from_secs(60)));
     let one = first.read().await.unwrap();
     let other = first.read().await.unwrap();
+
     assert!(operator.force_unlock_holder("force", one.owner()).await.unwrap());
     assert!(!operator.force_unlock_holder("force", one.owner()).await.unwrap());
     assert_eq!(operator.inspect("force").await.unwrap().holders[0].owner, other.owner());
@@ -285,7 +296,8 @@ async fn an_extended_read_hold_keeps_writers_out_for_longer(store: StoreUnderTes
     one.extend(Duration::from_secs(20)).await.unwrap();
     assert!(one.remaining() > Duration::from_secs(15));
     assert!(another.remaining() < ms(300), "each by itself");
-    times_out(ms(700), second.clone().max_wait(ms(700)).write()).await;
+
+    assert_times_out(ms(700), second.clone().max_wait(ms(700)).write()).await;
     assert_eq!(one.unlock().await.unwrap(), Unlocked::Freed);
     second.try_write().await.unwrap().unlock().await.unwrap();
 }
@@ -303,24 +315,26 @@ async fn inspection_reports_readers_writers_and_waiters(store: StoreUnderTest) {
     for (reader, seconds) in readers.iter().zip([100, 50]) {
         let holder = found.holders.iter().find(|holder| holder.owner == reader.owner());
         let holder = holder.expect("each reader");
-        assert!(!holder.writes && holder.holds == 1);
-        store.check_ttl(
-            holder.time_left,
-            Duration::from_secs(seconds - 20)..=Duration::from_secs(seconds),
-        );
+        assert!(!holder.writes);
+        assert_eq!(holder.holds, 1);
+
+        let lease = Duration::from_secs(seconds);
+        store.check_ttl(holder.time_left, Duration::from_secs(seconds - 20)..=lease);
     }
 
     let writing = spawn(async move { second.write().await.unwrap() });
-    waits(&keeper, "shown", 1).await;
+    wait_for_writers(&keeper, "shown", 1).await;
 
     for reader in readers {
         reader.unlock().await.unwrap();
     }
+
     let writer = soon("the writer", writing).await.unwrap();
     let found = keeper.inspect("shown").await.unwrap();
     assert!(found.waiting.is_empty());
     assert_eq!(found.holders.len(), 1);
-    assert!(found.holders[0].writes && found.holders[0].owner == writer.owner());
+    assert!(found.holders[0].writes);
+    assert_eq!(found.holders[0].owner, writer.owner());
     assert_eq!(found.token, (!store.has_sessions()).then(|| writer.token()));
 
     writer.unlock().await.unwrap();
@@ -339,33 +353,36 @@ async fn dropping_guards_frees(store: StoreUnderTest) {
         drop(writer.downgrade());
     }
 
-    soon("the last one", second.write())
-        .await
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
+    let writer = soon("the last one", second.write()).await.unwrap();
+    writer.unlock().await.unwrap();
 }
 
 #[test(on = STORES.load())]
 async fn many_processes_read_and_write_at_random(store: StoreUnderTest) {
+    #[derive(Clone, Copy, Default)]
+    struct Writes {
+        begun: u32,
+        finished: u32,
+    }
+
+    let writes = Arc::new(Mutex::new(Writes::default()));
     let mut tasks = Vec::new();
-    let written = std::sync::Arc::new(std::sync::Mutex::new((0_u32, 0_u32)));
     for _ in 0..16 {
         let lock = store.keeper().await.rwlock("random");
-        let written = std::sync::Arc::clone(&written);
+        let writes = Arc::clone(&writes);
+
         tasks.push(spawn(async move {
             for _ in 0..12 {
                 if fastrand::u32(0..3) == 0 {
                     let guard = lock.write().await.unwrap();
-                    written.lock().unwrap().0 += 1;
+                    writes.lock().unwrap().begun += 1;
                     tokio::task::yield_now().await;
-                    written.lock().unwrap().1 += 1;
+                    writes.lock().unwrap().finished += 1;
                     guard.unlock().await.unwrap();
                 } else {
                     let guard = lock.read().await.unwrap();
-                    let (one, other) = *written.lock().unwrap();
-                    assert_eq!(one, other, "a writer overlaps a reader");
+                    let seen = *writes.lock().unwrap();
+                    assert_eq!(seen.begun, seen.finished, "a writer overlaps a reader");
                     guard.unlock().await.unwrap();
                 }
             }
@@ -378,5 +395,6 @@ async fn many_processes_read_and_write_at_random(store: StoreUnderTest) {
             .expect("everybody gets in")
             .unwrap();
     }
+
     drop(store.keeper().await.rwlock("random").try_write().await.unwrap());
 }

@@ -6,7 +6,7 @@ use lockkeeper::{Error, HoldState, Lease, LossReason, Unlocked};
 use tokio::time::Instant;
 
 use super::capability::Capability;
-use super::rwlock::{is_busy, read, two, waits};
+use super::rwlock::{is_busy, read, two, wait_for_writers};
 use super::{GONE, StoreSet, StoreUnderTest};
 use crate::fixture::{ms, soon, spawn};
 
@@ -20,7 +20,7 @@ async fn a_writer_becomes_a_reader_and_nobody_writes_in_between(store: StoreUnde
         let second = second.clone();
         async move { second.write().await }
     });
-    waits(&store.keeper().await, "down", 1).await;
+    wait_for_writers(&store.keeper().await, "down", 1).await;
 
     let reader = writer.downgrade().await.unwrap();
     assert_eq!(reader.state(), HoldState::Held);
@@ -36,6 +36,7 @@ async fn a_writer_becomes_a_reader_and_nobody_writes_in_between(store: StoreUnde
     for other in readers {
         soon("a reader beside it", other).await.unwrap().unlock().await.unwrap();
     }
+
     assert_eq!(reader.unlock().await.unwrap(), Unlocked::Freed);
     second.try_write().await.unwrap().unlock().await.unwrap();
 }
@@ -91,10 +92,8 @@ async fn two_readers_cannot_both_become_writers(store: StoreUnderTest) {
 
     let one = first.read().await.unwrap();
     let another = second.read().await.unwrap();
-    let (one, another) = soon("both to fail", async {
-        tokio::join!(one.try_upgrade(), another.try_upgrade())
-    })
-    .await;
+    let upgrades = async { tokio::join!(one.try_upgrade(), another.try_upgrade()) };
+    let (one, another) = soon("both to fail", upgrades).await;
 
     let (Err(one), Err(another)) = (one, another) else {
         panic!("a writer overlaps a reader");
@@ -123,6 +122,7 @@ async fn a_reader_is_still_renewed_after_a_failed_upgrade(store: StoreUnderTest)
 
     tokio::time::sleep(ms(700)).await;
     assert!(is_busy(&second.try_write().await));
+
     let writer = reader.try_upgrade().await.unwrap();
     assert_eq!(writer.unlock().await.unwrap(), Unlocked::Freed);
 }
@@ -132,6 +132,7 @@ async fn a_lost_hold_is_not_converted(store: StoreUnderTest) {
     let (first, second) = two(&store, "lost").await;
     let operator = store.keeper().await;
     let lease = Lease::fixed(Duration::from_secs(60));
+
     let reader = first.clone().lease(lease).read().await.unwrap();
     assert!(operator.force_unlock("lost").await.unwrap());
     let writer = second.write().await.unwrap();
@@ -152,9 +153,11 @@ async fn a_converted_hold_keeps_its_max_hold(store: StoreUnderTest) {
     let (first, _) = two(&store, "longest").await;
     let longest = ms(700);
     let started = Instant::now();
+
     let reader = first.max_hold(longest).read().await.unwrap();
     let writer = reader.try_upgrade().await.unwrap();
     let reader = writer.downgrade().await.unwrap();
+
     assert_eq!(reader.remaining(), longest);
     let reason = soon("its longest time", reader.lost()).await;
     assert_eq!(reason, LossReason::MaxHoldReached);

@@ -4,41 +4,50 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use lockkeeper::{Polling, RwLock};
+use lockkeeper::{Keeper, Polling, RwLock};
 use tokio::task::JoinHandle;
 
 use super::capability::Capability;
-use super::rwlock::{is_busy, waits};
-use super::timing::times_out;
+use super::rwlock::{is_busy, wait_for_writers};
+use super::timing::assert_times_out;
 use super::{StoreSet, StoreUnderTest};
 use crate::fixture::{ms, soon, spawn, wait_for};
 
 const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
+
+/// Starts a reader that locks back to back until `stop` is set, and counts its holds in `entered`.
+fn spawn_reader(lock: RwLock, stop: Arc<AtomicBool>, entered: Arc<AtomicUsize>) -> JoinHandle<()> {
+    spawn(async move {
+        while !stop.load(Ordering::SeqCst) {
+            let guard = lock.read().await.unwrap();
+            entered.fetch_add(1, Ordering::SeqCst);
+            tokio::time::sleep(ms(30)).await;
+            guard.unlock().await.unwrap();
+        }
+    })
+}
+
+async fn has_waiting_writer(keeper: &Keeper, name: &str) -> bool {
+    let found = keeper.inspect(name).await.unwrap();
+    found.waiting.iter().any(|waiter| waiter.writes)
+}
 
 /// Only the readers that were already waiting, or had a request in flight, may enter before a waiting writer.
 #[test(on = STORES.in_virtual_time())]
 async fn fifty_readers_do_not_keep_a_writer_out(store: StoreUnderTest) {
     const READERS: usize = 50;
     const WRITES: usize = 5;
+
     let keepers = [store.keeper().await, store.keeper().await];
     let entered = Arc::new(AtomicUsize::new(0));
-    let over = Arc::new(AtomicBool::new(false));
-    let readers: Vec<_> = (0..READERS)
-        .map(|number| {
-            let lock = keepers[number % 2].rwlock("crowd");
-            let entered = Arc::clone(&entered);
-            let over = Arc::clone(&over);
-            spawn(async move {
-                // These readers overlap, so the lock is never free by chance.
-                while !over.load(Ordering::SeqCst) {
-                    let guard = lock.read().await.unwrap();
-                    entered.fetch_add(1, Ordering::SeqCst);
-                    tokio::time::sleep(ms(30)).await;
-                    guard.unlock().await.unwrap();
-                }
-            })
-        })
-        .collect();
+    let stop = Arc::new(AtomicBool::new(false));
+
+    // These readers overlap, so the lock is never free by chance.
+    let mut readers = Vec::new();
+    for number in 0..READERS {
+        let lock = keepers[number % 2].rwlock("crowd");
+        readers.push(spawn_reader(lock, Arc::clone(&stop), Arc::clone(&entered)));
+    }
 
     let watcher = store.keeper().await;
     wait_for("the crowd", async || entered.load(Ordering::SeqCst) > READERS).await;
@@ -54,14 +63,7 @@ async fn fifty_readers_do_not_keep_a_writer_out(store: StoreUnderTest) {
             }
         });
         wait_for("a notice, or the writer itself", async || {
-            writing.is_finished()
-                || watcher
-                    .inspect("crowd")
-                    .await
-                    .unwrap()
-                    .waiting
-                    .iter()
-                    .any(|waiter| waiter.writes)
+            writing.is_finished() || has_waiting_writer(&watcher, "crowd").await
         })
         .await;
 
@@ -76,23 +78,16 @@ async fn fifty_readers_do_not_keep_a_writer_out(store: StoreUnderTest) {
         wait_for("readers again", async || entered.load(Ordering::SeqCst) > seen).await;
     }
 
-    over.store(true, Ordering::SeqCst);
+    stop.store(true, Ordering::SeqCst);
     for reader in readers {
         soon("the end of a reader", reader).await.unwrap();
     }
 }
 
-/// Starts writers in several keepers that lock back to back.
-fn writers(locks: &[RwLock], over: &Arc<AtomicBool>, writes: &Arc<AtomicUsize>) -> Vec<JoinHandle<()>> {
-    locks
-        .iter()
-        .map(|lock| spawn_writer(lock.clone(), Arc::clone(over), Arc::clone(writes)))
-        .collect()
-}
-
-fn spawn_writer(lock: RwLock, over: Arc<AtomicBool>, writes: Arc<AtomicUsize>) -> JoinHandle<()> {
+/// Starts a writer that locks back to back until `stop` is set, and counts its holds in `writes`.
+fn spawn_writer(lock: RwLock, stop: Arc<AtomicBool>, writes: Arc<AtomicUsize>) -> JoinHandle<()> {
     spawn(async move {
-        while !over.load(Ordering::SeqCst) {
+        while !stop.load(Ordering::SeqCst) {
             let guard = lock.write().await.unwrap();
             writes.fetch_add(1, Ordering::SeqCst);
             tokio::time::sleep(ms(20)).await;
@@ -110,9 +105,13 @@ async fn writers_do_not_keep_a_reader_out(store: StoreUnderTest) {
         locks.extend([lock.clone(), lock]);
     }
 
-    let over = Arc::new(AtomicBool::new(false));
+    let stop = Arc::new(AtomicBool::new(false));
     let writes = Arc::new(AtomicUsize::new(0));
-    let writing = writers(&locks, &over, &writes);
+    let mut writing = Vec::new();
+    for lock in &locks {
+        writing.push(spawn_writer(lock.clone(), Arc::clone(&stop), Arc::clone(&writes)));
+    }
+
     let keeper = store.keeper().await;
     let waiting = async || keeper.inspect("stream").await.unwrap().waiting.len();
     wait_for("three writers that wait", async || waiting().await >= 3).await;
@@ -135,7 +134,7 @@ async fn writers_do_not_keep_a_reader_out(store: StoreUnderTest) {
         guard.unlock().await.unwrap();
     }
 
-    over.store(true, Ordering::SeqCst);
+    stop.store(true, Ordering::SeqCst);
     for writer in writing {
         soon("the end of a writer", writer).await.unwrap();
     }
@@ -147,13 +146,15 @@ async fn nobody_tries_past_a_writer_that_waits(store: StoreUnderTest) {
     let second = store.keeper().await;
     let lock = first.rwlock("past");
     let reader = lock.read().await.unwrap();
+
     let writing = spawn({
         let lock = second.rwlock("past");
         async move { lock.write().await }
     });
-    waits(&first, "past", 1).await;
+    wait_for_writers(&first, "past", 1).await;
 
-    assert!(is_busy(&lock.try_read().await) && is_busy(&second.rwlock("past").try_read().await));
+    assert!(is_busy(&lock.try_read().await));
+    assert!(is_busy(&second.rwlock("past").try_read().await));
     assert!(is_busy(&lock.clone().max_wait(Duration::ZERO).read().await));
 
     reader.unlock().await.unwrap();
@@ -168,17 +169,19 @@ async fn a_writer_that_gives_up_lets_readers_in(store: StoreUnderTest) {
     let second = store.keeper().await;
     let lock = first.rwlock("given up");
     let _reader = lock.read().await.unwrap();
+
     let writing = spawn({
         let lock = second.rwlock("given up").max_wait(ms(600));
-        async move { times_out(ms(600), lock.write()).await }
+        async move { assert_times_out(ms(600), lock.write()).await }
     });
-    waits(&first, "given up", 1).await;
+    wait_for_writers(&first, "given up", 1).await;
 
-    times_out(ms(200), lock.clone().max_wait(ms(200)).read()).await;
+    assert_times_out(ms(200), lock.clone().max_wait(ms(200)).read()).await;
+
     let waiting = spawn(async move { lock.read().await });
     writing.await.unwrap();
     drop(soon("the reader behind", waiting).await.unwrap().unwrap());
-    waits(&first, "given up", 0).await;
+    wait_for_writers(&first, "given up", 0).await;
 }
 
 #[test(on = STORES)]
@@ -187,15 +190,16 @@ async fn a_dropped_wait_of_a_writer_lets_readers_in(store: StoreUnderTest) {
     let second = store.keeper().await;
     let lock = first.rwlock("dropped");
     let _reader = lock.read().await.unwrap();
+
     let writing = spawn({
         let lock = second.rwlock("dropped");
         async move { lock.write().await }
     });
-    waits(&first, "dropped", 1).await;
+    wait_for_writers(&first, "dropped", 1).await;
 
     writing.abort();
     drop(soon("the reader behind", lock.read()).await.unwrap());
-    waits(&first, "dropped", 0).await;
+    wait_for_writers(&first, "dropped", 0).await;
     assert!(is_busy(&second.rwlock("dropped").try_write().await));
 }
 
@@ -217,7 +221,7 @@ async fn a_waiting_reader_enters_after_the_writer(store: StoreUnderTest) {
             guard.unlock().await.unwrap();
         }
     });
-    waits(&first, "between", 1).await;
+    wait_for_writers(&first, "between", 1).await;
 
     let reader = spawn({
         let lock = third.rwlock("between").polling(Polling::every(ms(5)));

@@ -65,6 +65,7 @@ async fn a_scope_that_reads_is_not_stopped_by_a_writer_that_waits(store: StoreUn
     let lock = keeper.rwlock("deep");
     let scope = Scope::new();
     let outer = scope.read(&lock).await.unwrap();
+
     let writing = spawn(async move { other.rwlock("deep").write().await });
     wait_for("the writer", async || {
         !keeper.inspect("deep").await.unwrap().waiting.is_empty()
@@ -73,6 +74,7 @@ async fn a_scope_that_reads_is_not_stopped_by_a_writer_that_waits(store: StoreUn
 
     assert!(is_busy(&lock.try_read().await), "a stranger is kept out");
     let inner = soon("the inner guard", scope.read(&lock)).await.unwrap();
+
     assert_eq!(outer.unlock().await.unwrap(), Unlocked::StillHeld);
     assert_eq!(inner.unlock().await.unwrap(), Unlocked::Freed);
     drop(soon("the writer", writing).await.unwrap().unwrap());
@@ -85,6 +87,7 @@ async fn shared_holds_are_not_converted(store: StoreUnderTest) {
     let scope = Scope::new();
     let outer = scope.read(&lock).await.unwrap();
     let inner = scope.read(&lock).await.unwrap();
+
     let (inner, error) = inner.try_upgrade().await.unwrap_err().into_parts();
     assert_invalid(Err::<(), _>(&error), "other guards share the hold");
     assert_eq!(inner.state(), HoldState::Held);
@@ -127,6 +130,7 @@ async fn another_scope_is_a_stranger(store: StoreUnderTest) {
 fn threads_read_together_and_write_alone(pair: &Pair) {
     let first = pair.first.rwlock("threads");
     let second = pair.second.rwlock("threads");
+
     let reader = first.blocking_read().unwrap();
     assert!(second.blocking_try_read().is_ok());
     assert!(is_busy(&second.blocking_try_write()));
@@ -134,8 +138,8 @@ fn threads_read_together_and_write_alone(pair: &Pair) {
     assert_eq!(reader.unlock().unwrap(), Unlocked::Freed);
 
     let writer = second.blocking_write().unwrap();
-    assert!(is_busy(&first.blocking_try_read()) && is_busy(&first.blocking_try_write()));
-
+    assert!(is_busy(&first.blocking_try_read()));
+    assert!(is_busy(&first.blocking_try_write()));
     assert!(writer.remaining() > Duration::from_secs(1));
     assert_eq!(writer.unlock().unwrap(), Unlocked::Freed);
 }
@@ -149,6 +153,7 @@ fn a_thread_reenters(pair: &Pair) {
     let writing = lock.blocking_try_write().unwrap();
     assert_eq!(reading.owner(), writer.owner());
     assert_eq!(writing.token(), writer.token());
+
     thread::scope(|scope| {
         scope.spawn(|| assert!(is_busy(&lock.blocking_try_read()), "another thread is a stranger"));
     });
@@ -163,6 +168,7 @@ fn a_thread_reenters(pair: &Pair) {
     for rejected in [lock.blocking_write(), lock.blocking_try_write()] {
         assert_invalid(rejected, "would deadlock");
     }
+
     assert_eq!(reader.unlock().unwrap(), Unlocked::StillHeld);
     assert!(is_busy(&other.blocking_try_write()));
 
@@ -177,6 +183,7 @@ fn a_thread_reenters(pair: &Pair) {
 fn a_thread_converts(pair: &Pair) {
     let lock = pair.first.rwlock("convert");
     let other = pair.second.rwlock("convert");
+
     let reader = lock.blocking_read().unwrap();
     let stranger = other.blocking_read().unwrap();
     let (reader, error) = reader.try_upgrade().unwrap_err().into_parts();
@@ -188,8 +195,10 @@ fn a_thread_converts(pair: &Pair) {
     assert!(lock.blocking_read().is_ok(), "the thread writes now");
 
     let reader = writer.downgrade().unwrap();
-    assert!(other.blocking_try_read().is_ok() && is_busy(&other.blocking_try_write()));
+    assert!(other.blocking_try_read().is_ok());
+    assert!(is_busy(&other.blocking_try_write()));
     assert!(lock.blocking_read().is_ok());
+
     assert_eq!(reader.unlock().unwrap(), Unlocked::Freed);
     assert!(other.max_wait(SOON).blocking_write().is_ok());
 }

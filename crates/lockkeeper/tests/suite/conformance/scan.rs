@@ -2,20 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use lockkeeper::{Error, Inspection, InvalidInput, Keeper, Layout};
+use lockkeeper::{Inspection, InvalidInput, Keeper, Layout};
 
 use super::capability::Capability;
-use super::{StoreSet, StoreUnderTest};
+use super::{StoreSet, StoreUnderTest, assert_invalid_input};
 use crate::fixture::{soon, spawn, wait_for};
 
 const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
 /// Collects a whole scan by name. Fails on a duplicate.
-async fn listed(keeper: &Keeper, pattern: &str) -> BTreeMap<String, Inspection> {
+async fn scan_all(keeper: &Keeper, pattern: &str) -> BTreeMap<String, Inspection> {
     let mut scan = keeper.scan(pattern).unwrap();
     let mut found = BTreeMap::new();
-    while let Some(one) = soon("the next name", scan.next()).await.unwrap() {
-        let before = found.insert(one.name.clone(), one);
+    while let Some(object) = soon("the next name", scan.next()).await.unwrap() {
+        let before = found.insert(object.name.clone(), object);
         assert_eq!(before, None, "no name comes twice");
     }
     found
@@ -24,7 +24,7 @@ async fn listed(keeper: &Keeper, pattern: &str) -> BTreeMap<String, Inspection> 
 fn kinds(found: &BTreeMap<String, Inspection>) -> Vec<(&str, String)> {
     found
         .iter()
-        .map(|(name, one)| (name.as_str(), one.kind.unwrap().to_string()))
+        .map(|(name, object)| (name.as_str(), object.kind.unwrap().to_string()))
         .collect()
 }
 
@@ -32,15 +32,18 @@ fn kinds(found: &BTreeMap<String, Inspection>) -> Vec<(&str, String)> {
 async fn every_kind_is_found_by_its_layout(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let other = store.keeper().await;
+
     let mutex = keeper.mutex("all:mutex").lock().await.unwrap();
     let tagged = keeper.mutex("all:{tag}:mutex").lock().await.unwrap();
     let fair = keeper.fair_mutex("all:fair").lock().await.unwrap();
     let reader = keeper.rwlock("all:read").read().await.unwrap();
     let writer = keeper.rwlock("all:write").write().await.unwrap();
+
     let semaphore = keeper.semaphore("all:permits");
     assert!(semaphore.try_set_permits(2).await.unwrap());
     let permit = semaphore.acquire().await.unwrap();
     assert!(keeper.latch("all:latch").try_set_count(2).await.unwrap());
+
     let leader = keeper
         .election("all:election")
         .candidate("node-7")
@@ -48,6 +51,7 @@ async fn every_kind_is_found_by_its_layout(store: StoreUnderTest) {
         .await
         .unwrap();
 
+    // Another process queues for the fair mutex, and waits at a barrier.
     let second = other.fair_mutex("all:fair");
     let waiting = spawn(async move { second.lock().await });
     let barrier = other.barrier("all:barrier", 2);
@@ -59,7 +63,7 @@ async fn every_kind_is_found_by_its_layout(store: StoreUnderTest) {
     })
     .await;
 
-    let found = listed(&keeper, "all:*").await;
+    let found = scan_all(&keeper, "all:*").await;
     assert_eq!(
         kinds(&found),
         [
@@ -74,32 +78,27 @@ async fn every_kind_is_found_by_its_layout(store: StoreUnderTest) {
             ("all:{tag}:mutex", "mutex".to_owned()),
         ]
     );
+
     assert_eq!(found["all:mutex"].holders[0].owner, mutex.owner());
     assert!(found["all:write"].holders[0].writes);
 
+    let everything = scan_all(&keeper, "*").await;
+    assert_eq!(everything.keys().collect::<Vec<_>>(), found.keys().collect::<Vec<_>>());
+
     assert_eq!(
-        listed(&keeper, "*").await.keys().collect::<Vec<_>>(),
-        found.keys().collect::<Vec<_>>()
-    );
-    assert_eq!(
-        kinds(&listed(&keeper, "all:*x").await),
+        kinds(&scan_all(&keeper, "all:*x").await),
         [
             ("all:mutex", "mutex".to_owned()),
             ("all:{tag}:mutex", "mutex".to_owned())
         ]
     );
-    assert!(listed(&keeper, "none:*").await.is_empty());
+    assert!(scan_all(&keeper, "none:*").await.is_empty());
 
     for guard in [mutex, tagged, fair] {
         guard.unlock().await.unwrap();
     }
-    soon("the waiter", waiting)
-        .await
-        .unwrap()
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
+    let next = soon("the waiter", waiting).await.unwrap().unwrap();
+    next.unlock().await.unwrap();
     drop((reader, writer, permit));
     leader.unlock().await.unwrap();
     participant.abort();
@@ -114,7 +113,7 @@ async fn plain_and_fenced_mutexes_and_counting_semaphores_are_found(store: Store
     assert!(counting.try_set_permits(3).await.unwrap());
     counting.acquire().await.unwrap();
 
-    let found = listed(&keeper, "*").await;
+    let found = scan_all(&keeper, "*").await;
     assert_eq!(
         kinds(&found),
         [
@@ -130,6 +129,7 @@ async fn plain_and_fenced_mutexes_and_counting_semaphores_are_found(store: Store
 async fn waiters_are_named_by_their_process(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let other = store.keeper().await;
+
     assert!(keeper.semaphore("permits").try_set_permits(2).await.unwrap());
     assert!(keeper.latch("latch").try_set_count(1).await.unwrap());
     let _guards = (
@@ -144,6 +144,7 @@ async fn waiters_are_named_by_their_process(store: StoreUnderTest) {
     let semaphore = other.semaphore("permits");
     let latch = other.latch("latch");
     let barrier = other.barrier("barrier", 2);
+
     waiting.spawn(async move { drop(fair.lock().await) });
     waiting.spawn(async move { drop(rwlock.write().await) });
     waiting.spawn(async move { drop(semaphore.acquire_many(2).await) });
@@ -168,17 +169,11 @@ async fn waiters_are_named_by_their_process(store: StoreUnderTest) {
 async fn a_pattern_that_is_none_is_rejected(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     for pattern in [String::new(), "x".repeat(1025)] {
-        assert!(matches!(
-            keeper.scan(&pattern),
-            Err(Error::Invalid {
-                what: InvalidInput::Name,
-                ..
-            })
-        ));
+        assert_invalid_input(keeper.scan(&pattern), InvalidInput::Name);
     }
 
     // A pattern need not be a valid name.
-    assert!(listed(&keeper, "a{b*").await.is_empty());
+    assert!(scan_all(&keeper, "a{b*").await.is_empty());
 }
 
 #[test(on = STORES.load())]
@@ -188,6 +183,7 @@ async fn all_of_many_names_are_found(store: StoreUnderTest) {
     for number in 0..350 {
         guards.push(keeper.mutex(format!("many:{number}")).lock().await.unwrap());
     }
-    assert_eq!(listed(&keeper, "many:*").await.len(), 350);
-    assert_eq!(listed(&keeper, "many:1?").await.len(), 10);
+
+    assert_eq!(scan_all(&keeper, "many:*").await.len(), 350);
+    assert_eq!(scan_all(&keeper, "many:1?").await.len(), 10);
 }

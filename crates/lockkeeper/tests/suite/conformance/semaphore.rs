@@ -9,14 +9,14 @@ use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, Semaphore, Unlocke
 use tokio::time::Instant;
 
 use super::capability::Capability;
-use super::timing::{assert_just_expired, blocked};
+use super::timing::{assert_just_expired, spawn_waiter};
 use super::{StoreSet, StoreUnderTest};
 use crate::fixture::{ALL_ROUNDS, SOON, ms, soon, spawn, wait_for};
 
 const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
 /// Returns the available, held and total permits.
-pub(super) async fn counts(semaphore: &Semaphore) -> (i64, u32, i64) {
+pub(super) async fn available_held_total(semaphore: &Semaphore) -> (i64, u32, i64) {
     (
         semaphore.available_permits().await.unwrap(),
         semaphore.acquired_permits().await.unwrap(),
@@ -30,9 +30,10 @@ pub(super) async fn with_permits(keeper: &Keeper, name: &str, permits: u32) -> S
     semaphore
 }
 
-pub(super) async fn counts_become(semaphore: &Semaphore, wanted: (i64, u32, i64)) {
+/// Waits until the available, held and total permits are as `wanted`.
+pub(super) async fn wait_for_counts(semaphore: &Semaphore, wanted: (i64, u32, i64)) {
     wait_for("the counts", async || {
-        let found = counts(semaphore).await;
+        let found = available_held_total(semaphore).await;
         if found == wanted { Ok(()) } else { Err(found) }
     })
     .await;
@@ -44,17 +45,17 @@ async fn several_are_taken_together_or_not_at_all(store: StoreUnderTest) {
     let semaphore = with_permits(&keeper, "several", 10).await;
     let four = semaphore.try_acquire_many(4).await.unwrap();
     let five = semaphore.try_acquire_many(5).await.unwrap();
-    assert_eq!(counts(&semaphore).await, (1, 9, 10));
+    assert_eq!(available_held_total(&semaphore).await, (1, 9, 10));
 
     assert!(matches!(semaphore.try_acquire_many(2).await, Err(Error::Busy { .. })));
     assert_eq!(
-        counts(&semaphore).await,
+        available_held_total(&semaphore).await,
         (1, 9, 10),
         "nothing is taken by a failed call"
     );
 
     drop((four, five));
-    counts_become(&semaphore, (10, 0, 10)).await;
+    wait_for_counts(&semaphore, (10, 0, 10)).await;
 }
 
 #[test(on = STORES)]
@@ -62,6 +63,7 @@ async fn the_error_says_if_the_permits_were_never_set(store: StoreUnderTest) {
     let semaphore = store.keeper().await.semaphore("unset");
     let error = semaphore.try_acquire().await.unwrap_err();
     assert!(error.to_string().contains("has no permits"), "{error}");
+
     semaphore.set_permits(1).await.unwrap();
     let _permit = semaphore.try_acquire().await.unwrap();
     let error = semaphore.try_acquire().await.unwrap_err();
@@ -73,23 +75,19 @@ async fn a_release_wakes_a_waiter(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
     let here = with_permits(&first, "woken", 1).await;
+
     for keeper in [&first, &second] {
         let other = keeper.semaphore("woken");
         let permit = here.acquire().await.unwrap();
-        assert!(matches!(
-            other.try_acquire().await,
-            Err(Error::Busy { time_left, .. }) if time_left.is_some() != store.has_sessions()
-        ));
 
-        let waiting = blocked(keeper, async move { other.acquire().await }).await;
+        // A store with sessions does not report when the permit expires.
+        let error = other.try_acquire().await.unwrap_err();
+        assert!(matches!(error, Error::Busy { time_left, .. } if time_left.is_some() != store.has_sessions()));
+
+        let waiting = spawn_waiter(keeper, async move { other.acquire().await }).await;
         assert_eq!(permit.unlock().await.unwrap(), Unlocked::Freed);
-        soon("the released permit", waiting)
-            .await
-            .unwrap()
-            .unwrap()
-            .unlock()
-            .await
-            .unwrap();
+        let permit = soon("the released permit", waiting).await.unwrap().unwrap();
+        permit.unlock().await.unwrap();
     }
 }
 
@@ -102,22 +100,27 @@ async fn one_release_wakes_every_waiter_that_can_go(store: StoreUnderTest) {
 
     let before = [&first, &second].map(Keeper::round_trips);
     let begun = Arc::new(AtomicI64::new(0));
-    let waits: Vec<_> = (0..6)
-        .map(|number| {
-            let semaphore = if number % 2 == 0 { &first } else { &second }.semaphore("herd");
-            let begun = Arc::clone(&begun);
-            spawn(async move {
-                begun.fetch_add(1, Ordering::SeqCst);
-                semaphore.acquire().await
-            })
-        })
-        .collect();
+    let mut waits = Vec::new();
+    for number in 0..6 {
+        let keeper = if number % 2 == 0 { &first } else { &second };
+        let semaphore = keeper.semaphore("herd");
+        let begun = Arc::clone(&begun);
+        waits.push(spawn(async move {
+            begun.fetch_add(1, Ordering::SeqCst);
+            semaphore.acquire().await
+        }));
+    }
 
     // Each keeper got a busy reply, and retried after subscribing.
     wait_for("all to wait", async || {
-        let asked = [&first, &second].map(Keeper::round_trips);
-        let sleeps = begun.load(Ordering::SeqCst) == 6 && (0..2).all(|keeper| asked[keeper] >= before[keeper] + 2);
-        if sleeps { Ok(()) } else { Err(asked) }
+        let requests = [&first, &second].map(Keeper::round_trips);
+        let all_have_begun = begun.load(Ordering::SeqCst) == 6;
+        let both_have_retried = (0..2).all(|keeper| requests[keeper] >= before[keeper] + 2);
+        if all_have_begun && both_have_retried {
+            Ok(())
+        } else {
+            Err(requests)
+        }
     })
     .await;
 
@@ -126,7 +129,7 @@ async fn one_release_wakes_every_waiter_that_can_go(store: StoreUnderTest) {
     for wait in waits {
         permits.push(soon("a waiter", wait).await.unwrap().unwrap());
     }
-    assert_eq!(counts(&here).await, (0, 6, 6));
+    assert_eq!(available_held_total(&here).await, (0, 6, 6));
 }
 
 /// Two permits are rarely free at once, unless callers for one permit queue behind the caller for two.
@@ -134,20 +137,20 @@ async fn one_release_wakes_every_waiter_that_can_go(store: StoreUnderTest) {
 async fn a_waiter_for_many_permits_is_not_overtaken(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let semaphore = with_permits(&keeper, "many", 2).await;
+
     let enough = Arc::new(AtomicBool::new(false));
-    let greedy: Vec<_> = (0..6)
-        .map(|_| {
-            let semaphore = semaphore.clone();
-            let enough = Arc::clone(&enough);
-            spawn(async move {
-                while !enough.load(Ordering::SeqCst) {
-                    let permit = semaphore.acquire().await.unwrap();
-                    tokio::task::yield_now().await;
-                    permit.unlock().await.unwrap();
-                }
-            })
-        })
-        .collect();
+    let mut greedy = Vec::new();
+    for _ in 0..6 {
+        let semaphore = semaphore.clone();
+        let enough = Arc::clone(&enough);
+        greedy.push(spawn(async move {
+            while !enough.load(Ordering::SeqCst) {
+                let permit = semaphore.acquire().await.unwrap();
+                tokio::task::yield_now().await;
+                permit.unlock().await.unwrap();
+            }
+        }));
+    }
 
     for _ in 0..5 {
         let both = soon("both permits", semaphore.acquire_many(2)).await.unwrap();
@@ -167,45 +170,44 @@ async fn concurrent_requests_for_several_permits_are_all_granted(store: StoreUnd
     let second = store.keeper().await;
     drop(with_permits(&first, "wants", 2).await);
 
-    let wants = [(&first, 2), (&second, 2), (&first, 1), (&second, 2), (&first, 1)];
-    let tasks: Vec<_> = wants
-        .map(|(keeper, permits)| {
-            let semaphore = keeper.semaphore("wants").max_wait(SOON);
-            spawn(async move {
-                let permit = semaphore.acquire_many(permits).await?;
-                tokio::task::yield_now().await;
-                permit.unlock().await
-            })
-        })
-        .into_iter()
-        .collect();
+    let mut tasks = Vec::new();
+    for (keeper, permits) in [(&first, 2), (&second, 2), (&first, 1), (&second, 2), (&first, 1)] {
+        let semaphore = keeper.semaphore("wants").max_wait(SOON);
+        tasks.push(spawn(async move {
+            let permit = semaphore.acquire_many(permits).await?;
+            tokio::task::yield_now().await;
+            permit.unlock().await
+        }));
+    }
 
     for task in tasks {
         assert_eq!(soon("a want", task).await.unwrap().unwrap(), Unlocked::Freed);
     }
-    assert_eq!(counts(&first.semaphore("wants")).await, (2, 0, 2));
+    assert_eq!(available_held_total(&first.semaphore("wants")).await, (2, 0, 2));
 }
 
 #[test(on = STORES.in_virtual_time())]
 async fn permits_that_end_are_available_again(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let semaphore = with_permits(&keeper, "ending", 8).await;
+
     let short = semaphore.clone().lease(Lease::fixed(ms(500)));
     let kept = semaphore.acquire_many(3).await.unwrap();
     let ending = [short.acquire().await.unwrap(), short.acquire_many(2).await.unwrap()];
-    assert_eq!(counts(&semaphore).await, (2, 6, 8));
+    assert_eq!(available_held_total(&semaphore).await, (2, 6, 8));
 
-    counts_become(&semaphore, (5, 3, 8)).await;
+    wait_for_counts(&semaphore, (5, 3, 8)).await;
     for permit in &ending {
         assert!(matches!(permit.state(), HoldState::Lost(LossReason::DeadlinePassed)));
     }
+
     let more = semaphore.try_acquire_many(5).await.expect("what ended is available");
-    assert_eq!(counts(&semaphore).await, (0, 8, 8));
+    assert_eq!(available_held_total(&semaphore).await, (0, 8, 8));
 
     drop(ending);
     assert_eq!(more.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!(kept.unlock().await.unwrap(), Unlocked::Freed);
-    counts_become(&semaphore, (8, 0, 8)).await;
+    wait_for_counts(&semaphore, (8, 0, 8)).await;
 }
 
 #[test(on = STORES.in_virtual_time())]
@@ -223,7 +225,7 @@ async fn a_waiter_needs_no_message_when_a_permit_ends(store: StoreUnderTest) {
 
     assert_lost!(ending.unlock().await, LossReason::DeadlinePassed);
     assert_eq!(
-        counts(&semaphore).await,
+        available_held_total(&semaphore).await,
         (0, 1, 1),
         "the permit of another is left alone"
     );
@@ -241,15 +243,15 @@ async fn an_expired_permit_is_reported_and_released_once(store: StoreUnderTest) 
         .await
         .unwrap();
 
-    counts_become(&semaphore, (3, 0, 3)).await;
+    wait_for_counts(&semaphore, (3, 0, 3)).await;
     let reported = ending.unlock().await;
     assert!(matches!(reported, Err(Error::Lost { .. })), "{reported:?}");
 
     // The clean-up must not raise the number of permits above the total.
     let kept = semaphore.acquire_many(3).await.unwrap();
-    assert_eq!(counts(&semaphore).await, (0, 3, 3));
+    assert_eq!(available_held_total(&semaphore).await, (0, 3, 3));
     assert_eq!(kept.unlock().await.unwrap(), Unlocked::Freed);
-    assert_eq!(counts(&semaphore).await, (3, 0, 3));
+    assert_eq!(available_held_total(&semaphore).await, (3, 0, 3));
 }
 
 #[test(on = STORES.in_virtual_time())]
@@ -257,6 +259,7 @@ async fn renewed_permits_outlive_their_lease_and_extended_ones_too(store: StoreU
     let keeper = store.keeper().await;
     let semaphore = with_permits(&keeper, "renewed", 3).await;
     let lease = ms(300);
+
     let renewed = semaphore.clone().lease(Lease::renewed(lease));
     let renewed = renewed.acquire_many(2).await.unwrap();
     let extended = semaphore.clone().lease(Lease::fixed(lease)).acquire().await.unwrap();
@@ -266,7 +269,8 @@ async fn renewed_permits_outlive_their_lease_and_extended_ones_too(store: StoreU
     tokio::time::sleep(lease * 3).await;
     assert_eq!(renewed.state(), HoldState::Held);
     assert_eq!(extended.state(), HoldState::Held);
-    assert_eq!(counts(&semaphore).await, (0, 3, 3));
+    assert_eq!(available_held_total(&semaphore).await, (0, 3, 3));
+
     assert_eq!(renewed.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!(extended.unlock().await.unwrap(), Unlocked::Freed);
 }
@@ -278,23 +282,25 @@ async fn no_more_are_held_than_there_are(store: StoreUnderTest) {
     let semaphore = with_permits(&keepers[0], "limit", PERMITS).await;
 
     let inside = Arc::new(AtomicI64::new(0));
-    let tasks: Vec<_> = (0..16_u32)
-        .map(|number| {
-            let semaphore = keepers[number as usize % 2].semaphore("limit");
-            let inside = Arc::clone(&inside);
-            spawn(async move {
-                for round in 0..10 {
-                    let wanted = 1 + (number + round) % 3;
-                    let permit = semaphore.acquire_many(wanted).await.unwrap();
-                    let now = inside.fetch_add(wanted.into(), Ordering::SeqCst) + i64::from(wanted);
-                    assert!(now <= i64::from(PERMITS), "{now} permits overlap");
-                    tokio::task::yield_now().await;
-                    inside.fetch_sub(wanted.into(), Ordering::SeqCst);
-                    permit.unlock().await.unwrap();
-                }
-            })
-        })
-        .collect();
+    let mut tasks = Vec::new();
+    for number in 0..16_u32 {
+        let semaphore = keepers[number as usize % 2].semaphore("limit");
+        let inside = Arc::clone(&inside);
+        tasks.push(spawn(async move {
+            for round in 0..10 {
+                let wanted = 1 + (number + round) % 3;
+                let permit = semaphore.acquire_many(wanted).await.unwrap();
+
+                let now = inside.fetch_add(wanted.into(), Ordering::SeqCst) + i64::from(wanted);
+                assert!(now <= i64::from(PERMITS), "{now} permits overlap");
+                tokio::task::yield_now().await;
+                inside.fetch_sub(wanted.into(), Ordering::SeqCst);
+
+                permit.unlock().await.unwrap();
+            }
+        }));
+    }
+
     for task in tasks {
         tokio::time::timeout(ALL_ROUNDS, task)
             .await
@@ -302,7 +308,7 @@ async fn no_more_are_held_than_there_are(store: StoreUnderTest) {
             .unwrap();
     }
 
-    assert_eq!(counts(&semaphore).await, (4, 0, 4));
+    assert_eq!(available_held_total(&semaphore).await, (4, 0, 4));
 }
 
 #[test(on = STORES)]
@@ -311,22 +317,22 @@ async fn one_permit_loses_no_update(store: StoreUnderTest) {
     drop(with_permits(&keepers[0], "counter", 1).await);
 
     let counter = Arc::new(AtomicI64::new(0));
-    let tasks: Vec<_> = (0..20)
-        .map(|number| {
-            let semaphore = keepers[number % 2].semaphore("counter");
-            let counter = Arc::clone(&counter);
-            spawn(async move {
-                for _ in 0..10 {
-                    let permit = semaphore.acquire().await.unwrap();
-                    // Yield between the read and the write to provoke a lost update.
-                    let read = counter.load(Ordering::SeqCst);
-                    tokio::task::yield_now().await;
-                    counter.store(read + 1, Ordering::SeqCst);
-                    permit.unlock().await.unwrap();
-                }
-            })
-        })
-        .collect();
+    let mut tasks = Vec::new();
+    for number in 0..20 {
+        let semaphore = keepers[number % 2].semaphore("counter");
+        let counter = Arc::clone(&counter);
+        tasks.push(spawn(async move {
+            for _ in 0..10 {
+                let permit = semaphore.acquire().await.unwrap();
+                // Yield between the read and the write to provoke a lost update.
+                let read = counter.load(Ordering::SeqCst);
+                tokio::task::yield_now().await;
+                counter.store(read + 1, Ordering::SeqCst);
+                permit.unlock().await.unwrap();
+            }
+        }));
+    }
+
     for task in tasks {
         tokio::time::timeout(ALL_ROUNDS, task)
             .await
@@ -356,7 +362,7 @@ async fn a_dropped_wait_leaves_nothing(store: StoreUnderTest) {
         // The grant may be in flight when the wait is dropped.
         permit.unlock().await.unwrap();
         drop(wait);
-        counts_become(&semaphore, (1, 0, 1)).await;
+        wait_for_counts(&semaphore, (1, 0, 1)).await;
     }
 }
 
@@ -365,10 +371,12 @@ async fn closing_releases_permits(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
     let semaphore = with_permits(&second, "closing", 3).await;
+
     let permit = first.semaphore("closing").acquire_many(2).await.unwrap();
     let report = first.close().await;
+
     assert_eq!(report.freed.len(), 1);
     assert_eq!(report.unconfirmed.len(), 0);
     assert!(matches!(permit.state(), HoldState::Lost(LossReason::KeeperClosed)));
-    assert_eq!(counts(&semaphore).await, (3, 0, 3));
+    assert_eq!(available_held_total(&semaphore).await, (3, 0, 3));
 }

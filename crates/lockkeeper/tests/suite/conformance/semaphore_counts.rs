@@ -7,9 +7,9 @@ use lockkeeper::{Error, InvalidInput, Lease, LossReason, ObjectKind, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 
 use super::capability::Capability;
-use super::semaphore::{counts, with_permits};
-use super::timing::{blocked, times_out};
-use super::{GONE, StoreSet, StoreUnderTest};
+use super::semaphore::{available_held_total, with_permits};
+use super::timing::{assert_times_out, spawn_waiter};
+use super::{GONE, StoreSet, StoreUnderTest, assert_invalid_input};
 use crate::fixture::{HOUR, ms, soon};
 
 const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
@@ -19,14 +19,14 @@ async fn without_permits_there_are_none(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let other = store.keeper().await;
     let semaphore = keeper.semaphore("unset");
-    assert_eq!(counts(&semaphore).await, (0, 0, 0));
+    assert_eq!(available_held_total(&semaphore).await, (0, 0, 0));
     assert!(matches!(
         semaphore.try_acquire().await,
         Err(Error::Busy { time_left: None, .. })
     ));
 
     // A waiter continues once permits are set.
-    let waiting = blocked(&keeper, async move { semaphore.acquire().await }).await;
+    let waiting = spawn_waiter(&keeper, async move { semaphore.acquire().await }).await;
     other.semaphore("unset").try_set_permits(1).await.unwrap();
     drop(soon("the first permit", waiting).await.unwrap().unwrap());
 }
@@ -34,7 +34,7 @@ async fn without_permits_there_are_none(store: StoreUnderTest) {
 #[test(on = STORES.in_virtual_time())]
 async fn a_wait_without_permits_ends_on_time(store: StoreUnderTest) {
     let semaphore = store.keeper().await.semaphore("unset");
-    times_out(ms(100), semaphore.max_wait(ms(100)).acquire()).await;
+    assert_times_out(ms(100), semaphore.max_wait(ms(100)).acquire()).await;
 }
 
 #[test(on = STORES.core())]
@@ -45,26 +45,29 @@ async fn permits_are_set_once_and_changed_any_time(store: StoreUnderTest) {
 
     for (more, wanted) in [(5, 15), (-10, 5), (-10, -5), (15, 10)] {
         semaphore.add_permits(more).await.unwrap();
-        assert_eq!(counts(&semaphore).await, (wanted, 0, wanted));
+        assert_eq!(available_held_total(&semaphore).await, (wanted, 0, wanted));
     }
 
     for wanted in [20, 20, 3] {
         semaphore.set_permits(wanted).await.unwrap();
-        assert_eq!(counts(&semaphore).await, (wanted.into(), 0, wanted.into()));
+        assert_eq!(
+            available_held_total(&semaphore).await,
+            (wanted.into(), 0, wanted.into())
+        );
     }
 
     let other = keeper.semaphore("set by set");
     other.set_permits(2).await.unwrap();
-    assert_eq!(counts(&other).await, (2, 0, 2));
+    assert_eq!(available_held_total(&other).await, (2, 0, 2));
 
     let third = keeper.semaphore("set by add");
     third.add_permits(2).await.unwrap();
-    assert_eq!(counts(&third).await, (2, 0, 2));
+    assert_eq!(available_held_total(&third).await, (2, 0, 2));
 
     let fourth = keeper.semaphore("set for a time");
     assert!(fourth.try_set_permits_for(2, HOUR).await.unwrap());
     assert!(!fourth.try_set_permits_for(3, HOUR).await.unwrap());
-    assert_eq!(counts(&fourth).await, (2, 0, 2));
+    assert_eq!(available_held_total(&fourth).await, (2, 0, 2));
 }
 
 #[test(on = STORES)]
@@ -72,16 +75,16 @@ async fn lowering_below_the_held_count_makes_availability_negative(store: StoreU
     let keeper = store.keeper().await;
     let semaphore = with_permits(&keeper, "lowered", 5).await;
     let permit = semaphore.acquire_many(3).await.unwrap();
-    assert_eq!(counts(&semaphore).await, (2, 3, 5));
+    assert_eq!(available_held_total(&semaphore).await, (2, 3, 5));
 
     semaphore.set_permits(1).await.unwrap();
-    assert_eq!(counts(&semaphore).await, (-2, 3, 1));
+    assert_eq!(available_held_total(&semaphore).await, (-2, 3, 1));
     assert!(matches!(semaphore.try_acquire().await, Err(Error::Busy { .. })));
 
     semaphore.set_permits(4).await.unwrap();
-    assert_eq!(counts(&semaphore).await, (1, 3, 4));
+    assert_eq!(available_held_total(&semaphore).await, (1, 3, 4));
     assert_eq!(permit.unlock().await.unwrap(), Unlocked::Freed);
-    assert_eq!(counts(&semaphore).await, (4, 0, 4));
+    assert_eq!(available_held_total(&semaphore).await, (4, 0, 4));
 }
 
 #[test(on = STORES)]
@@ -97,17 +100,16 @@ async fn ids_are_redissons_and_counts_agree(store: StoreUnderTest) {
     assert_eq!(six.num_permits(), 6);
     let ids: BTreeSet<_> = one.ids().chain(six.ids()).collect();
     assert_eq!(ids.len(), 7, "every permit has an id of its own");
+
     for id in ids {
-        assert!(
-            id.len() == 32 && id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')),
-            "{id}"
-        );
+        assert_eq!(id.len(), 32, "{id}");
+        assert!(id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')), "{id}");
     }
-    assert_eq!(counts(&here).await, (3, 7, 10));
+    assert_eq!(available_held_total(&here).await, (3, 7, 10));
 
     assert_eq!(six.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!(one.unlock().await.unwrap(), Unlocked::Freed);
-    assert_eq!(counts(&there).await, (10, 0, 10));
+    assert_eq!(available_held_total(&there).await, (10, 0, 10));
 }
 
 #[test(on = STORES.load())]
@@ -125,21 +127,11 @@ async fn invalid_numbers_are_rejected_before_anything_is_sent(store: StoreUnderT
     for ttl in [Duration::ZERO, Duration::from_micros(900), Duration::MAX] {
         assert_invalid(semaphore.try_set_permits_for(1, ttl).await, "the time to live");
     }
-    assert!(matches!(
-        // untimed: the lease is rejected.
-        semaphore.clone().lease(Lease::fixed(Duration::ZERO)).acquire().await,
-        Err(Error::Invalid {
-            what: InvalidInput::Lease,
-            ..
-        })
-    ));
-    assert!(matches!(
-        keeper.semaphore("a}b").acquire().await,
-        Err(Error::Invalid {
-            what: InvalidInput::Name,
-            ..
-        })
-    ));
+
+    // untimed: the lease is rejected.
+    let without_lease = semaphore.clone().lease(Lease::fixed(Duration::ZERO)).acquire().await;
+    assert_invalid_input(without_lease, InvalidInput::Lease);
+    assert_invalid_input(keeper.semaphore("a}b").acquire().await, InvalidInput::Name);
     assert_eq!(keeper.round_trips(), before);
 
     assert!(semaphore.try_set_permits(i32::MAX.cast_unsigned()).await.unwrap());
@@ -158,10 +150,10 @@ async fn draining_takes_what_is_available(store: StoreUnderTest) {
     let permit = semaphore.acquire_many(3).await.unwrap();
     assert_eq!(semaphore.drain_permits().await.unwrap(), 7);
     assert_eq!(semaphore.drain_permits().await.unwrap(), 0);
-    assert_eq!(counts(&semaphore).await, (0, 3, 3));
+    assert_eq!(available_held_total(&semaphore).await, (0, 3, 3));
 
     assert_eq!(permit.unlock().await.unwrap(), Unlocked::Freed);
-    assert_eq!(counts(&semaphore).await, (3, 0, 3));
+    assert_eq!(available_held_total(&semaphore).await, (3, 0, 3));
 
     semaphore.add_permits(-5).await.unwrap();
     assert_eq!(
@@ -169,7 +161,7 @@ async fn draining_takes_what_is_available(store: StoreUnderTest) {
         0,
         "less than none is left as it is"
     );
-    assert_eq!(counts(&semaphore).await, (-2, 0, -2));
+    assert_eq!(available_held_total(&semaphore).await, (-2, 0, -2));
 }
 
 #[test(on = STORES)]
@@ -178,6 +170,7 @@ async fn a_removed_semaphore_costs_its_holders_their_permits(store: StoreUnderTe
     let semaphore = with_permits(&keeper, "removed", 3).await;
     let dropped = semaphore.acquire().await.unwrap();
     let held = semaphore.acquire().await.unwrap();
+
     assert!(semaphore.remove().await.unwrap());
     assert!(!semaphore.remove().await.unwrap());
 
@@ -185,9 +178,9 @@ async fn a_removed_semaphore_costs_its_holders_their_permits(store: StoreUnderTe
     drop(dropped);
 
     // Releasing permits does not recreate a removed semaphore.
-    assert_eq!(counts(&semaphore).await, (0, 0, 0));
+    assert_eq!(available_held_total(&semaphore).await, (0, 0, 0));
     assert!(semaphore.try_set_permits(2).await.unwrap());
-    assert_eq!(counts(&semaphore).await, (2, 0, 2));
+    assert_eq!(available_held_total(&semaphore).await, (2, 0, 2));
 }
 
 #[test(on = STORES.in_virtual_time())]
@@ -203,7 +196,7 @@ async fn a_holder_learns_that_its_semaphore_was_removed(store: StoreUnderTest) {
     assert!(semaphore.remove().await.unwrap());
     assert_eq!(soon("the loss", permit.lost()).await, LossReason::GoneOnServer);
     drop(permit);
-    assert_eq!(counts(&semaphore).await, (0, 0, 0));
+    assert_eq!(available_held_total(&semaphore).await, (0, 0, 0));
 }
 
 #[test(on = STORES.in_virtual_time())]
@@ -216,10 +209,10 @@ async fn a_semaphore_with_a_ttl_leaves_nothing(store: StoreUnderTest) {
     let permit = semaphore.acquire().await.unwrap();
 
     tokio::time::sleep(ttl - ms(1)).await;
-    assert_eq!(counts(&semaphore).await, (1, 1, 2));
+    assert_eq!(available_held_total(&semaphore).await, (1, 1, 2));
 
     tokio::time::sleep(ms(2)).await;
-    assert_eq!(counts(&semaphore).await, (0, 0, 0));
+    assert_eq!(available_held_total(&semaphore).await, (0, 0, 0));
     assert_lost!(permit.unlock().await, GONE);
     assert_eq!(keeper.inspect("brief").await.unwrap().kind, None);
 }
@@ -241,11 +234,13 @@ async fn a_name_of_another_kind_is_rejected(store: StoreUnderTest) {
         semaphore.total_permits().await.map(drop),
         semaphore.remove().await.map(drop),
     ] {
-        assert!(
-            matches!(&rejected, Err(Error::WrongKind { wanted: ObjectKind::Semaphore, found, .. }) if *found == store.kind_of_mutex()),
-            "{rejected:?}"
-        );
+        let Err(Error::WrongKind { wanted, found, .. }) = rejected else {
+            panic!("{rejected:?}")
+        };
+        assert_eq!(wanted, ObjectKind::Semaphore);
+        assert_eq!(found, store.kind_of_mutex());
     }
+
     guard.unlock().await.expect("the lock is as it was");
 
     let semaphore = with_permits(&keeper, "other", 2).await;
@@ -262,7 +257,7 @@ async fn a_name_of_another_kind_is_rejected(store: StoreUnderTest) {
         );
     }
 
-    assert_eq!(counts(&semaphore).await, (1, 1, 2));
+    assert_eq!(available_held_total(&semaphore).await, (1, 1, 2));
     assert_eq!(permit.unlock().await.unwrap(), Unlocked::Freed);
 }
 

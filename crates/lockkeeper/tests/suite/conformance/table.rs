@@ -8,7 +8,8 @@ use super::capability::Capability;
 use super::case::{self, Body};
 use crate::fixture::deployment::Topology;
 
-/// How widely a case runs on real servers. Every case also runs on the models.
+/// How widely a case runs on real servers. Every case also runs on the models. The methods of [`StoreSet`] that choose
+/// a variant explain it.
 #[derive(Clone, Copy)]
 enum Reach {
     Core,
@@ -19,7 +20,8 @@ enum Reach {
     Load,
 }
 
-/// The argument of `#[test(on = ..)]`. A case takes a [`StoreUnderTest`](super::StoreUnderTest), or a pair of threads if it is not async.
+/// The argument of `#[test(on = ..)]`. A case takes a [`StoreUnderTest`](super::StoreUnderTest), or a
+/// [`Pair`](super::blocking::Pair) of keepers if it is not async.
 #[derive(Clone, Copy)]
 pub(crate) struct StoreSet {
     /// The needs of all cases in a file, and those of one case.
@@ -123,15 +125,26 @@ impl StoreSet {
         self.rows_of(std::sync::Arc::new(move |setting| case.run(setting)))
     }
 
+    /// Each topology on which the case runs in this layout, with its lane. `None` stands for the embedded engine.
+    fn places(self, layout: Layout) -> Vec<(Option<Topology>, Lane)> {
+        let models = Flavour::ALL
+            .map(Topology::Model)
+            .into_iter()
+            .chain([Topology::KubernetesModel]);
+
+        let mut places = vec![(None, Lane::Model)];
+        for topology in models.chain(Topology::ALL) {
+            if let Some(lane) = self.lane(topology, layout) {
+                places.push((Some(topology), lane));
+            }
+        }
+        places
+    }
+
     fn rows_of(self, body: case::SharedBody) -> Vec<Row> {
         let mut rows = Vec::new();
         for &layout in self.layouts {
-            let others = Flavour::ALL.map(Topology::Model).into_iter();
-            let others = others.chain([Topology::KubernetesModel]).chain(Topology::ALL);
-            let others = others.map(|topology| (Some(topology), self.lane(topology, layout)));
-
-            for (topology, lane) in [(None, Some(Lane::Model))].into_iter().chain(others) {
-                let Some(lane) = lane else { continue };
+            for (topology, lane) in self.places(layout) {
                 let mut name = topology.map_or_else(|| "embedded".to_owned(), Topology::name);
                 if layout != Layout::Redisson {
                     name = format!("{name}_{}", label(&layout));

@@ -21,7 +21,7 @@ async fn hold(keeper: &Keeper, count: usize) -> Vec<MutexGuard> {
 }
 
 /// Takes `count` holds, and closes while `relay` is silent. The releases must go on afterwards.
-async fn closes_within_its_timeout(keeper: Keeper, other: Keeper, count: usize, relay: &Relay) {
+async fn assert_closes_in_time(keeper: Keeper, other: Keeper, count: usize, relay: &Relay) {
     let timeout = Duration::from_secs(1);
     let began = Instant::now();
     let guards = hold(&keeper, count).await;
@@ -67,7 +67,8 @@ async fn closing_keeps_its_timeout_on_redis() {
     let relay = Relay::start(server.address());
     let keeper = Keeper::connect(&format!("redis://{}", relay.address())).await.unwrap();
     let other = Keeper::connect(&server.url()).await.unwrap();
-    closes_within_its_timeout(keeper, other, 10_000, &relay).await;
+
+    assert_closes_in_time(keeper, other, 10_000, &relay).await;
 }
 
 #[test(multi_thread, long = [Store::Etcd.into(), Store::ZooKeeper.into(), SessionStore::Postgres])]
@@ -75,5 +76,6 @@ async fn closing_keeps_its_timeout_on(store: SessionStore) {
     let namespace = RelayedNamespace::on(store).await;
     let keeper = namespace.relayed(crate::fixture::LASTING).await;
     let other = namespace.keeper().await;
-    closes_within_its_timeout(keeper, other, 600, &namespace.relay).await;
+
+    assert_closes_in_time(keeper, other, 600, &namespace.relay).await;
 }

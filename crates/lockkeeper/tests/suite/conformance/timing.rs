@@ -22,8 +22,11 @@ pub(super) fn assert_just_expired(began: Instant, length: Duration) {
     );
 }
 
-/// Asserts that `call` times out after exactly `timeout`, and says so. Returns the name that the error reports.
-pub(super) async fn times_out<T: Debug>(timeout: Duration, call: impl Future<Output = Result<T, Error>>) -> String {
+/// Asserts that `call` times out after exactly `timeout`, and reports that time. Returns the name in the error.
+pub(super) async fn assert_times_out<T: Debug>(
+    timeout: Duration,
+    call: impl Future<Output = Result<T, Error>>,
+) -> String {
     let began = Instant::now();
     match soon("a timeout", call).await {
         Err(Error::TimedOut { name, waited, .. }) => {
@@ -36,12 +39,13 @@ pub(super) async fn times_out<T: Debug>(timeout: Duration, call: impl Future<Out
 }
 
 /// Spawns a call for a guard of `keeper`, and returns once that call waits.
-pub(super) async fn blocked<T: Send + 'static>(
+pub(super) async fn spawn_waiter<T: Send + 'static>(
     keeper: &Keeper,
     call: impl Future<Output = T> + Send + 'static,
 ) -> JoinHandle<T> {
     let before = keeper.stats().waiting;
     let task = spawn(call);
+
     wait_for("a caller that waits", async || {
         task.is_finished() || keeper.stats().waiting > before
     })

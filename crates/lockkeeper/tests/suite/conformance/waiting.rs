@@ -1,9 +1,13 @@
+//! How callers wait for a mutex: wake-ups, timeouts, order, cancellation and polling.
+
+use std::sync::Arc;
 use std::time::Duration;
 
-use lockkeeper::{Error, Layout, Lease, Polling};
+use futures_util::future::poll_immediate;
+use lockkeeper::{Error, Keeper, Layout, Lease, Mutex, Polling};
 use tokio::time::Instant;
 
-use super::timing::{assert_just_expired, blocked, cancel, let_others_run, times_out};
+use super::timing::{assert_just_expired, assert_times_out, cancel, let_others_run, spawn_waiter};
 use super::{StoreSet, StoreUnderTest};
 use crate::fixture::{ms, soon, spawn};
 
@@ -13,11 +17,13 @@ const STORES: StoreSet = StoreSet::BOTH_LAYOUTS;
 async fn a_waiter_is_woken_by_the_release(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let other = store.keeper().await;
+
     for _ in 0..5 {
         let guard = store.mutex(&keeper, "woken").lock().await.unwrap();
         let second = store.mutex(&other, "woken");
-        let waiting = blocked(&other, async move { second.lock().await }).await;
+        let waiting = spawn_waiter(&other, async move { second.lock().await }).await;
         let_others_run(&other).await;
+
         guard.unlock().await.unwrap();
         let guard = soon("the woken waiter", waiting).await.unwrap().unwrap();
         guard.unlock().await.unwrap();
@@ -50,7 +56,7 @@ async fn a_wait_ends_on_time(store: StoreUnderTest) {
     let _guard = first.lock().await.unwrap();
     let (_, third) = store.two("on-time").await;
     for other in [first.clone(), second, third] {
-        times_out(ms(300), other.max_wait(ms(300)).lock()).await;
+        assert_times_out(ms(300), other.max_wait(ms(300)).lock()).await;
     }
 }
 
@@ -58,10 +64,8 @@ async fn a_wait_ends_on_time(store: StoreUnderTest) {
 async fn a_zero_wait_is_one_full_attempt(store: StoreUnderTest) {
     let (first, second) = store.two("zero").await;
     let guard = first.max_wait(Duration::ZERO).lock().await.expect("free");
-    assert!(matches!(
-        second.max_wait(Duration::ZERO).lock().await,
-        Err(Error::Busy { .. })
-    ));
+    let tried = second.max_wait(Duration::ZERO).lock().await;
+    assert!(matches!(tried, Err(Error::Busy { .. })));
     drop(guard);
 }
 
@@ -70,8 +74,10 @@ async fn wait_and_lease_do_not_limit_each_other(store: StoreUnderTest) {
     let (first, second) = store.two("separate").await;
     let started = Instant::now();
     let _guard = first.lease(Lease::fixed(ms(700))).lock().await.unwrap();
+
     let long_waiter = second.lease(Lease::fixed(ms(200))).max_wait(Duration::from_secs(5));
     let got = long_waiter.lock().await.expect("the wait is not capped by the lease");
+
     assert_just_expired(started, ms(700));
     // The whole lease, less the drift allowance and the margin.
     assert_eq!(got.remaining(), ms(200 - 4 - 20));
@@ -82,22 +88,22 @@ async fn local_waiters_are_served_in_order(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let mutex = store.mutex(&keeper, "line");
     let guard = mutex.lock().await.unwrap();
-    let order = std::sync::Arc::new(std::sync::Mutex::new(Vec::new()));
+    let order = Arc::new(std::sync::Mutex::new(Vec::new()));
 
     // One task that polls all waits once, one after the other, fixes the order of arrival.
-    let mut waits: Vec<_> = (0..20)
-        .map(|number| {
-            let mutex = mutex.clone();
-            let order = std::sync::Arc::clone(&order);
-            Box::pin(async move {
-                let guard = mutex.lock().await.unwrap();
-                order.lock().unwrap().push(number);
-                guard.unlock().await.unwrap();
-            })
-        })
-        .collect();
+    let mut waits = Vec::new();
+    for number in 0..20 {
+        let mutex = mutex.clone();
+        let order = Arc::clone(&order);
+        waits.push(Box::pin(async move {
+            let guard = mutex.lock().await.unwrap();
+            order.lock().unwrap().push(number);
+            guard.unlock().await.unwrap();
+        }));
+    }
+
     for wait in &mut waits {
-        assert!(std::future::poll_fn(|cx| std::task::Poll::Ready(wait.as_mut().poll(cx).is_pending())).await);
+        assert!(poll_immediate(wait).await.is_none());
     }
 
     drop(guard);
@@ -107,6 +113,7 @@ async fn local_waiters_are_served_in_order(store: StoreUnderTest) {
             task.await.unwrap();
         }
     };
+
     soon("all queued", all).await;
     assert_eq!(*order.lock().unwrap(), (0..20).collect::<Vec<_>>());
 }
@@ -119,19 +126,26 @@ async fn a_dropped_wait_leaves_the_queue(store: StoreUnderTest) {
 
     for keeper in &keepers {
         let mutex = store.mutex(keeper, "left");
-        let waiting = blocked(keeper, async move { mutex.lock().await }).await;
+        let waiting = spawn_waiter(keeper, async move { mutex.lock().await }).await;
         let_others_run(keeper).await;
         cancel(waiting).await;
     }
 
     guard.unlock().await.unwrap();
-    soon("the lock after others left", second.lock())
-        .await
-        .unwrap()
-        .unlock()
-        .await
-        .unwrap();
+    let guard = soon("the lock after others left", second.lock()).await.unwrap();
+    guard.unlock().await.unwrap();
     drop(soon("the lock after others left", first.try_lock()).await.unwrap());
+}
+
+/// Polls a new call of `lock` at most `polls` times, and drops it. Between two polls, `other` sends one request.
+async fn poll_lock_and_drop(mutex: &Mutex, polls: usize, other: &Keeper) {
+    let mut wait = Box::pin(mutex.lock());
+    for _ in 0..polls {
+        if poll_immediate(&mut wait).await.is_some() {
+            break;
+        }
+        let_others_run(other).await;
+    }
 }
 
 /// Each future is polled a number of times and dropped; whatever it had begun must be undone.
@@ -139,36 +153,19 @@ async fn a_dropped_wait_leaves_the_queue(store: StoreUnderTest) {
 async fn dropping_futures_at_any_point_leaves_nothing(store: StoreUnderTest) {
     let (first, second) = store.two("cancelled").await;
     let other = store.keeper().await;
+
     for polls in 0..6 {
         for held in [false, true] {
             let guard = if held { Some(second.lock().await.unwrap()) } else { None };
             for mutex in [&first, &second] {
-                let mut wait = Box::pin(mutex.lock());
-                for _ in 0..polls {
-                    let done =
-                        std::future::poll_fn(|cx| std::task::Poll::Ready(wait.as_mut().poll(cx).is_ready())).await;
-                    if done {
-                        break;
-                    }
-                    let_others_run(&other).await;
-                }
+                poll_lock_and_drop(mutex, polls, &other).await;
             }
             drop(guard);
 
-            let third = first.clone();
-            let fourth = second.clone();
-            soon("the lock after cancelled calls", third.lock())
-                .await
-                .unwrap()
-                .unlock()
-                .await
-                .unwrap();
-            soon("the lock after cancelled calls", fourth.lock())
-                .await
-                .unwrap()
-                .unlock()
-                .await
-                .unwrap();
+            for mutex in [first.clone(), second.clone()] {
+                let guard = soon("the lock after cancelled calls", mutex.lock()).await.unwrap();
+                guard.unlock().await.unwrap();
+            }
         }
     }
 }
@@ -192,8 +189,10 @@ async fn polling_gives_up_after_its_attempts(store: StoreUnderTest) {
 async fn polling_waits_no_longer_than_asked(store: StoreUnderTest) {
     let (first, second) = store.two("polled-budget").await;
     let guard = first.lock().await.unwrap();
+
     let polling = Polling::every(ms(10)).growing(3.0, Duration::from_secs(1));
-    times_out(ms(500), second.clone().polling(polling).max_wait(ms(500)).lock()).await;
+    assert_times_out(ms(500), second.clone().polling(polling).max_wait(ms(500)).lock()).await;
+
     guard.unlock().await.unwrap();
     drop(soon("the polled lock", second.polling(polling).lock()).await.unwrap());
 }
@@ -202,8 +201,9 @@ async fn polling_waits_no_longer_than_asked(store: StoreUnderTest) {
 async fn an_unpolled_grant_goes_to_the_next_waiter(store: StoreUnderTest) {
     let (first, second) = store.two("unpolled").await;
     let guard = first.lock().await.unwrap();
+
     let mut sleeper = Box::pin(first.lock());
-    assert!(std::future::poll_fn(|cx| std::task::Poll::Ready(sleeper.as_mut().poll(cx).is_pending())).await);
+    assert!(poll_immediate(&mut sleeper).await.is_none());
     let behind = spawn({
         let first = first.clone();
         async move { first.lock().await }

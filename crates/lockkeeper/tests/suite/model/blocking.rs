@@ -11,14 +11,16 @@ use crate::fixture::{LAYOUTS, ms};
 const SPAN: Duration = ms(300);
 
 /// Runs a call of `keeper` on another thread, and asserts that it waits for exactly [`SPAN`].
-fn ends_after_span<T: Send>(clock: &ManualClock, keeper: &Keeper, call: impl FnOnce() -> T + Send) -> T {
+fn assert_ends_after_span<T: Send>(clock: &ManualClock, keeper: &Keeper, call: impl FnOnce() -> T + Send) -> T {
     thread::scope(|scope| {
         let caller = scope.spawn(call);
         while keeper.stats().waiting == 0 && !caller.is_finished() {
             thread::yield_now();
         }
+
         clock.blocking_advance(SPAN.saturating_sub(ms(1))).unwrap();
         assert!(!caller.is_finished());
+
         clock.blocking_advance(ms(1)).unwrap();
         caller.join().unwrap()
     })
@@ -36,7 +38,9 @@ fn a_wait_ends_on_time(layout: Layout) {
     let (clock, first, second) = two_processes();
     let _guard = first.mutex("a").layout(layout).blocking_lock().unwrap();
     let mutex = second.mutex("a").layout(layout).max_wait(SPAN);
-    assert_timed_out(&ends_after_span(&clock, &second, || mutex.blocking_lock().map(drop)));
+
+    let waited = assert_ends_after_span(&clock, &second, || mutex.blocking_lock().map(drop));
+    assert_timed_out(&waited);
 }
 
 #[test]
@@ -44,7 +48,9 @@ fn the_wait_of_a_reader_ends_on_time() {
     let (clock, first, second) = two_processes();
     let _writer = first.rwlock("a").blocking_write().unwrap();
     let lock = second.rwlock("a").max_wait(SPAN);
-    assert_timed_out(&ends_after_span(&clock, &second, || lock.blocking_read().map(drop)));
+
+    let waited = assert_ends_after_span(&clock, &second, || lock.blocking_read().map(drop));
+    assert_timed_out(&waited);
 }
 
 #[test(model = LAYOUTS)]
@@ -52,9 +58,11 @@ fn a_fixed_lease_ends(layout: Layout) {
     let (clock, first, second) = two_processes();
     let fixed = first.mutex("a").layout(layout).lease(Lease::fixed(SPAN));
     let guard = fixed.blocking_lock().unwrap();
+
     let mutex = second.mutex("a").layout(layout);
-    let next = ends_after_span(&clock, &second, || mutex.blocking_lock().unwrap().into_async());
+    let next = assert_ends_after_span(&clock, &second, || mutex.blocking_lock().unwrap().into_async());
     assert!(next.token() > guard.token());
+
     assert_lost!(guard.extend(Duration::from_secs(1)), LossReason::DeadlinePassed);
     assert_lost!(guard.unlock(), LossReason::DeadlinePassed);
     assert_eq!(second.block_on(next.unlock()).unwrap(), Unlocked::Freed);

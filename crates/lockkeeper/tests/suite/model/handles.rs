@@ -19,17 +19,20 @@ async fn a_scope_knows_two_servers_apart() {
     let here = Keeper::embedded();
     let there = Keeper::embedded();
     let scope = Scope::new();
-    let one = scope.lock(&here.mutex("same")).await.unwrap();
-    let two = scope.lock(&there.mutex("same")).await.unwrap();
-    assert_ne!(one.owner(), two.owner());
+
+    let held_here = scope.lock(&here.mutex("same")).await.unwrap();
+    let held_there = scope.lock(&there.mutex("same")).await.unwrap();
+    assert_ne!(held_here.owner(), held_there.owner());
+
     let other = there.embedded_peer().unwrap();
     let tried = other.mutex("same").try_lock().await;
     assert!(matches!(tried, Err(Error::Busy { .. })), "{tried:?}");
+
     // The scope can re-enter both locks.
     let again = scope.lock(&here.mutex("same")).await.unwrap();
-    assert_eq!(again.owner(), one.owner());
+    assert_eq!(again.owner(), held_here.owner());
     let again = scope.lock(&there.mutex("same")).await.unwrap();
-    assert_eq!(again.owner(), two.owner());
+    assert_eq!(again.owner(), held_there.owner());
 }
 
 /// A local hand-off must behave as if each caller had acquired from the server.
@@ -38,18 +41,23 @@ async fn a_view_of_a_handed_off_guard_is_not_held() {
     let keeper = Keeper::embedded();
     let mutex = keeper.mutex("passed");
     let other = keeper.embedded_peer().unwrap();
+
+    // Two callers of one process queue up behind another process.
     let blocker = other.mutex("passed").lock().await.unwrap();
     let first = spawn(lock(&mutex));
     let second = spawn(lock(&mutex));
     tokio::time::sleep(Duration::from_millis(1)).await;
+
     blocker.unlock().await.unwrap();
     let first = first.await.unwrap().unwrap();
     let view = first.view();
     assert_eq!(view.state(), HoldState::Held);
+
     assert_eq!(first.unlock().await.unwrap(), Unlocked::HandedOff);
     let second = second.await.unwrap().unwrap();
     assert_ne!(view.token(), second.token());
     assert_eq!(second.state(), HoldState::Held);
+
     assert!(matches!(view.state(), HoldState::Lost(_)), "{:?}", view.state());
     assert_eq!(view.remaining(), Duration::ZERO);
 }
@@ -60,15 +68,19 @@ async fn an_unpolled_caller_gets_no_expired_hold() {
     let keeper = Keeper::embedded();
     let mutex = keeper.mutex("late").lease(Lease::fixed(Duration::from_millis(300)));
     let guard = mutex.lock().await.unwrap();
+
     let mut waiting = Box::pin(lock(&mutex));
     assert!(poll_immediate(&mut waiting).await.is_none());
     drop(guard);
+
     // The dispatcher acquires the lock for the queued caller, whose future is not polled.
     let watcher = keeper.embedded_peer().unwrap();
     for _ in 0..100 {
         tokio::task::yield_now().await;
     }
     assert!(watcher.inspect("late").await.unwrap().is_held());
+
+    // That grant expires before the caller is polled again.
     advance(Duration::from_millis(400)).await;
     let guard = soon("a lock", waiting).await.unwrap();
     assert_eq!(guard.state(), HoldState::Held);

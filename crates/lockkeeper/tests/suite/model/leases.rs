@@ -14,19 +14,22 @@ async fn a_long_waiter_gets_its_whole_lease() {
     let other = keeper.embedded_peer().unwrap();
     let second = Duration::from_secs(1);
     let guard = keeper.mutex("l").lock().await.unwrap();
+
     let started = tokio::time::Instant::now();
     let waiting = spawn(async move {
         let guard = other.mutex("l").lease(Lease::fixed(12 * second)).lock().await.unwrap();
         (started.elapsed(), guard.remaining())
     });
+
     tokio::time::sleep(20 * second).await;
     guard.unlock().await.unwrap();
+
     let (waited, remaining) = waiting.await.unwrap();
     assert!(waited >= 20 * second && waited < 21 * second, "{waited:?}");
     assert!(remaining > 10 * second && remaining < 12 * second, "{remaining:?}");
 }
 
-/// Two extensions let nine seconds of work finish under a five-second lease. From mike-marcacci/node-redlock#103.
+/// Extensions let a minute of work finish under a five-second lease. From mike-marcacci/node-redlock#103.
 #[test(paused)]
 async fn work_and_extend_in_turn_outlast_the_lease() {
     let keeper = Keeper::embedded();
@@ -34,11 +37,13 @@ async fn work_and_extend_in_turn_outlast_the_lease() {
     let second = Duration::from_secs(1);
     let lease = Lease::fixed(5 * second);
     let guard = keeper.mutex("steps").lease(lease).lock().await.unwrap();
+
     for _ in 0..20 {
         tokio::time::advance(3 * second).await;
         assert!(matches!(other.mutex("steps").try_lock().await, Err(Error::Busy { .. })));
         guard.extend(5 * second).await.unwrap();
     }
+
     tokio::time::advance(3 * second).await;
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
@@ -50,8 +55,11 @@ async fn a_timeout_names_the_holder_on_time_and_at_a_limited_rate() {
     let names: Vec<_> = (0..30).map(|number| format!("order:{number}")).collect();
     let _guard = peer.multi_lock(&names).lock().await.unwrap();
     tokio::time::sleep(Duration::from_secs(30)).await;
+
     let timeout = Duration::from_secs(2);
     let wait = async |name: &str| keeper.mutex(name).max_wait(timeout).lock().await.unwrap_err();
+
+    // Thirty callers of one name all learn who holds it.
     for error in join_all((0..30).map(|_| wait("order:1"))).await {
         let text = error.to_string();
         assert!(
@@ -63,9 +71,12 @@ async fn a_timeout_names_the_holder_on_time_and_at_a_limited_rate() {
             "{text}"
         );
     }
+
+    // Of thirty callers of different names, only ten do.
     let is_named = |error: &Error| matches!(error, Error::TimedOut { held_by: Some(_), .. });
     let errors = join_all(names.iter().map(|name| wait(name))).await;
     assert_eq!(errors.into_iter().filter(is_named).count(), 10);
+
     let several = keeper.multi_lock(["free", "order:2"]).max_wait(timeout);
     assert!(is_named(&several.lock().await.unwrap_err()));
 }

@@ -13,6 +13,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 #[derive(Clone)]
 struct App {
     keeper: Keeper,
+    /// The names whose work has run.
     done: Arc<Mutex<BTreeSet<String>>>,
 }
 
@@ -57,6 +58,7 @@ async fn work_may_borrow_or_own_what_it_uses() {
         keeper: Keeper::embedded(),
         done: Arc::default(),
     };
+
     let [borrowed, leader, reporter] = [(); 3].map(|()| app.clone());
     let election = app.keeper.election("j");
     let loops = [
@@ -64,11 +66,15 @@ async fn work_may_borrow_or_own_what_it_uses() {
         tokio::spawn(election.lead(async move |hold| leader.work(hold.name()).await)),
         tokio::spawn(app.job("k").repeat(|run| async move { reporter.report(run).await })),
     ];
+
     app.job("l").run(|run| app.report(run)).await.unwrap();
     sleep(2 * MINUTE).await;
     app.keeper.close().await;
+
     for task in loops {
         task.await.unwrap().unwrap();
     }
-    assert_eq!(String::from_iter(app.done.lock().unwrap().clone()), "abcdefghijkl");
+
+    let done: String = app.done.lock().unwrap().iter().map(String::as_str).collect();
+    assert_eq!(done, "abcdefghijkl");
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Clock, Error, HoldState, Keeper, Layout, Lease, LossReason, ManualClock};
+use lockkeeper::{Clock, Error, HoldState, Keeper, Layout, Lease, LossReason, ManualClock, MutexGuard};
 use lockkeeper_testkit::assert_invalid;
 use lockkeeper_testkit::lanes::{Lane, Row, Runtime, label};
 use lockkeeper_testkit::wait_until;
@@ -33,9 +33,10 @@ pub(super) fn two_processes() -> (ManualClock, Keeper, Keeper) {
 }
 
 /// Asserts that the task ends after exactly `span`.
-async fn ends_after<T>(clock: &ManualClock, span: Duration, task: JoinHandle<T>) -> T {
+async fn assert_ends_after<T>(clock: &ManualClock, span: Duration, task: JoinHandle<T>) -> T {
     clock.advance(span.saturating_sub(MS)).await;
     assert!(!task.is_finished());
+
     clock.advance(MS).await;
     assert!(task.is_finished());
     task.await.unwrap()
@@ -48,6 +49,7 @@ fn acquire(keeper: &Keeper, kind: &'static str, lease: Lease) -> JoinHandle<Box<
     fn boxed(guard: Result<impl Send + 'static, Error>) -> Box<dyn Send> {
         Box::new(guard.unwrap())
     }
+
     let keeper = keeper.clone();
     spawn(async move {
         match kind {
@@ -67,7 +69,8 @@ async fn a_waiter_acquires_when_the_lease_expires() {
     for kind in KINDS {
         let (clock, keeper, peer) = two_processes();
         let _crashed = acquire(&peer, kind, Lease::fixed(MINUTE / 10)).await.unwrap();
-        ends_after(&clock, MINUTE / 10, acquire(&keeper, kind, Lease::default())).await;
+
+        assert_ends_after(&clock, MINUTE / 10, acquire(&keeper, kind, Lease::default())).await;
     }
 }
 
@@ -75,9 +78,11 @@ async fn a_waiter_acquires_when_the_lease_expires() {
 async fn a_wait_timeout_ignores_real_time() {
     let (clock, keeper, peer) = two_processes();
     let _held = peer.mutex("seat").lock().await.unwrap();
+
     let waiter = spawn(async move { keeper.mutex("seat").max_wait(5 * MS).lock().await });
     tokio::time::sleep(20 * MS).await;
-    let result = ends_after(&clock, 5 * MS, waiter).await;
+
+    let result = assert_ends_after(&clock, 5 * MS, waiter).await;
     assert!(matches!(result, Err(Error::TimedOut { waited, .. }) if waited == 5 * MS));
 }
 
@@ -87,15 +92,22 @@ async fn a_long_advance_reports_each_loss_at_its_time() {
     let kept = keeper.mutex("kept").lock().await.unwrap();
     let forced = keeper.mutex("forced").lock().await.unwrap();
     let hung = keeper.mutex("hung").max_hold(MINUTE).lock().await.unwrap();
-    let [forced, hung] = [forced, hung].map(|guard| {
+
+    let watch_for_loss = |guard: MutexGuard| {
         let clock = clock.clone();
         spawn(async move { (guard.lost().await, clock.now()) })
-    });
+    };
+    let forced = watch_for_loss(forced);
+    let hung = watch_for_loss(hung);
+
     peer.force_unlock("forced").await.unwrap();
     clock.advance(60 * MINUTE).await;
+
+    // The forced hold is found missing by its first renewal, after a third of the default lease.
     assert_eq!(forced.await.unwrap(), (LossReason::GoneOnServer, MINUTE / 6));
     assert_eq!(hung.await.unwrap(), (LossReason::MaxHoldReached, MINUTE));
     assert_eq!(kept.state(), HoldState::Held);
+
     let (report, ()) = tokio::join!(keeper.close(), clock.advance(kept.view().margin()));
     assert!(!report.timed_out);
 }
@@ -105,6 +117,7 @@ async fn a_period_begins_a_second_early_and_at_most_a_tenth_of_its_length() {
     for (period, early) in [(60 * MINUTE, 1_000 * MS), (2_000 * MS, 200 * MS)] {
         let (clock, keeper, _) = two_processes();
         let job = keeper.job("report").once_per(period);
+
         for (after, is_first) in [
             (Duration::ZERO, true),
             (period - early - MS, false),
@@ -114,6 +127,7 @@ async fn a_period_begins_a_second_early_and_at_most_a_tenth_of_its_length() {
             clock.advance(after).await;
             assert_eq!(runs(&job).await.unwrap(), is_first, "{period:?}, {after:?}");
         }
+
         let mark = keeper.inspect("report").await.unwrap().mark;
         assert_eq!(mark, Some(std::time::UNIX_EPOCH + period));
     }
@@ -123,12 +137,17 @@ async fn a_period_begins_a_second_early_and_at_most_a_tenth_of_its_length() {
 async fn a_call_keeps_the_period_in_which_it_began() {
     let (clock, keeper, peer) = two_processes();
     let job = keeper.job("report").once_per(60 * MINUTE);
+
+    // The call begins in the first hour, and gets the lock in the second.
     clock.advance(50 * MINUTE).await;
     let guard = peer.mutex("report").lock().await.unwrap();
     let waiting = job.clone();
     let waiter = spawn(async move { runs(&waiting).await });
+
     clock.advance(20 * MINUTE).await;
     drop(guard);
+
+    // It runs for the first hour, so the second is still due.
     assert!(waiter.await.unwrap().unwrap());
     assert!(runs(&job).await.unwrap());
 }
@@ -137,18 +156,19 @@ async fn a_call_keeps_the_period_in_which_it_began() {
 async fn a_barrier_survives_a_long_advance_and_times_out() {
     let (clock, keeper, peer) = two_processes();
     let barrier = keeper.barrier("step", 2);
+
     let first = spawn(async move { peer.barrier("step", 2).wait().await });
     clock.advance(10 * MINUTE).await;
     barrier.wait().await.unwrap();
     first.await.unwrap().unwrap();
+
     let alone = spawn(async move { barrier.max_wait(MINUTE).wait().await });
-    assert!(matches!(
-        ends_after(&clock, MINUTE, alone).await,
-        Err(Error::TimedOut { .. })
-    ));
+    let waited = assert_ends_after(&clock, MINUTE, alone).await;
+    assert!(matches!(waited, Err(Error::TimedOut { .. })));
 }
 
-/// Long waits earn other processes and readers a turn of some milliseconds, which would never end.
+/// After a long wait, other processes and readers get a turn of some milliseconds. On a stopped clock, such a turn
+/// would never end.
 #[test(on = BothRuntimes)]
 async fn a_release_needs_no_advance() {
     for kind in KINDS {
@@ -162,9 +182,11 @@ async fn a_release_needs_no_advance() {
                     waiters.push(spawn(async { drop(waiter.await.unwrap()) }));
                 }
             };
+
             start_waiters();
             clock.advance(2_500 * MS).await;
             start_waiters();
+
             drop(held);
             for waiter in waiters {
                 tokio::time::timeout(SOON / 3, waiter).await.expect(kind).unwrap();
@@ -177,9 +199,11 @@ async fn a_release_needs_no_advance() {
 async fn a_task_can_advance_past_a_future_that_is_not_polled() {
     let (clock, keeper, peer) = two_processes();
     let _held = peer.mutex("seat").lock().await.unwrap();
+
     let mutex = keeper.mutex("seat").max_wait(MINUTE);
     let mut waiter = Box::pin(mutex.lock());
     assert!(futures_util::future::poll_immediate(&mut waiter).await.is_none());
+
     spawn(async move { clock.advance(2 * MINUTE).await }).await.unwrap();
     assert!(matches!(waiter.await, Err(Error::TimedOut { .. })));
 }
@@ -189,17 +213,18 @@ async fn a_blocking_caller_acquires_before_its_timeout() {
     // Created outside a runtime, the keepers have threads of their own.
     let (clock, keeper, peer) = std::thread::spawn(two_processes).join().unwrap();
     let _crashed = peer.mutex("seat").lease(Lease::fixed(MINUTE)).lock().await.unwrap();
+
     let mutex = keeper.mutex("seat").max_wait(MINUTE + MS);
     let waiter = std::thread::spawn(move || mutex.blocking_lock().map(drop));
     wait_until("the waiter", SOON, async || {
         peer.inspect("seat").await.unwrap().waiting.len() == 1
     })
     .await;
+
     assert_invalid(clock.blocking_advance(MINUTE), "blocking inside async code");
-    std::thread::spawn(move || clock.blocking_advance(2 * MINUTE))
-        .join()
-        .unwrap()
-        .unwrap();
+    let advancing = std::thread::spawn(move || clock.blocking_advance(2 * MINUTE));
+    advancing.join().unwrap().unwrap();
+
     wait_until("its end", SOON, async || waiter.is_finished()).await;
     waiter.join().unwrap().unwrap();
 }

@@ -3,7 +3,7 @@
 use std::future::pending;
 use std::time::{Duration, UNIX_EPOCH};
 
-use lockkeeper::{Error, Keeper, ManualClock};
+use lockkeeper::{Error, JobRun, Keeper, ManualClock};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 
 use crate::fixture::events::exercise_the_library;
@@ -44,6 +44,7 @@ fn metrics_count_what_happened() {
         assert_exported(&exporter, &["lockkeeper_acquired_total 0"]);
         exercise_the_library(&keeper, &mut Vec::new()).await;
     });
+
     let samples = [
         "lockkeeper_acquired_total 4",
         "lockkeeper_busy_total 1",
@@ -61,9 +62,12 @@ fn an_exporter_that_is_installed_after_the_keeper_gets_the_totals() {
     in_a_runtime(async || {
         let keeper = Keeper::embedded();
         exercise_the_library(&keeper, &mut Vec::new()).await;
+
+        // The exporter is installed only now.
         let _installed = metrics::set_default_local_recorder(&exporter);
         drop(keeper.mutex("later").lock().await.unwrap());
     });
+
     let samples = [
         "lockkeeper_acquired_total 5",
         "lockkeeper_busy_total 1",
@@ -76,21 +80,27 @@ fn an_exporter_that_is_installed_after_the_keeper_gets_the_totals() {
 async fn a_gauge_shows_whether_this_process_leads() {
     let exporter = PrometheusBuilder::new().build_recorder();
     let _installed = metrics::set_default_local_recorder(&exporter);
+
+    // Waits until both loops have noticed a change, and checks their gauges.
     let assert_both = async |value: u8| {
         tokio::time::sleep(Duration::from_secs(40)).await;
         for name in ["lead", "stand"] {
             assert_exported(&exporter, &[&format!("lockkeeper_leader{{name=\"{name}\"}} {value}")]);
         }
     };
+
     let keeper = Keeper::embedded();
     let _single_term = keeper.election("campaign").campaign().await.unwrap();
+
     keeper.set_embedded_reachable(false).unwrap();
     spawn(keeper.election("lead").lead(|_| pending::<Result<(), Error>>()));
     let _candidacy = keeper.election("stand").stand().unwrap();
+
     for is_reachable in [false, true, false, true] {
         keeper.set_embedded_reachable(is_reachable).unwrap();
         assert_both(is_reachable.into()).await;
     }
+
     keeper.close().await;
     assert_both(0).await;
     assert!(!exporter.handle().render().contains("campaign"));
@@ -101,9 +111,12 @@ async fn a_repeated_job_exports_its_mark_and_its_runs() {
     const PERIOD: Duration = Duration::from_secs(100);
     let exporter = PrometheusBuilder::new().build_recorder();
     let _installed = metrics::set_default_local_recorder(&exporter);
+
     let clock = ManualClock::new();
     let keeper = Keeper::builder().clock(clock.clone()).embedded();
     let job = keeper.job("job").once_per(PERIOD);
+
+    // Advances the clock, and checks the exported mark and the number of runs with each result.
     let assert_after = async |seconds, mark: u32, runs: [u32; 4]| {
         clock.advance(Duration::from_secs(seconds)).await;
         let gauge = format!("lockkeeper_job_mark_timestamp_seconds{{name=\"job\"}} {mark}");
@@ -112,30 +125,38 @@ async fn a_repeated_job_exports_its_mark_and_its_runs() {
             assert_exported(&exporter, &[&gauge, &counter]);
         }
     };
+
+    // A single run exports nothing.
     clock.advance(PERIOD).await;
     runs(&job).await.unwrap();
     assert!(!exporter.handle().render().contains("lockkeeper_job"));
 
+    // The work of the loop depends on the time at which it is due.
     let own = keeper.clone();
-    spawn(
-        job.clone()
-            .repeat(async move |run| match run.due().duration_since(UNIX_EPOCH)?.as_secs() {
-                300 => anyhow::bail!("the disk is full"),
-                500 => Ok(own.set_embedded_reachable(false)?),
-                600 => pending().await,
-                _ => Ok(()),
-            }),
-    );
+    let work = async move |run: JobRun| match run.due().duration_since(UNIX_EPOCH)?.as_secs() {
+        300 => anyhow::bail!("the disk is full"),
+        500 => Ok(own.set_embedded_reachable(false)?),
+        600 => pending().await,
+        _ => Ok(()),
+    };
+    spawn(job.clone().repeat(work));
+
+    // The run at 200 s succeeds, and the one at 300 s fails.
     assert_after(1, 100, [0, 0, 0, 0]).await;
     assert_after(100, 200, [1, 0, 0, 0]).await;
     assert_after(100, 200, [1, 1, 0, 0]).await;
+
     // An operator repeats the failed run, and another replica is first at the next time.
     runs(&job).await.unwrap();
     assert_after(60, 300, [1, 1, 0, 0]).await;
     runs(&job.due(UNIX_EPOCH + 4 * PERIOD)).await.unwrap();
     assert_after(40, 400, [1, 1, 0, 0]).await;
+
+    // The run at 500 s cuts its keeper off, so it cannot be recorded.
     assert_after(150, 400, [1, 1, 0, 1]).await;
     keeper.set_embedded_reachable(true).unwrap();
+
+    // The run at 600 s never ends, and is interrupted by the loss of its lock.
     assert_after(50, 400, [1, 1, 0, 1]).await;
     keeper.force_unlock("job").await.unwrap();
     assert_after(20, 400, [1, 1, 1, 1]).await;
@@ -149,9 +170,11 @@ async fn the_gauge_follows_a_first_run_by_hand() {
     let minute = Duration::from_secs(60);
     let keeper = Keeper::builder().clock(clock.clone()).embedded();
     let job = keeper.job("job").once_per(10 * minute);
+
     clock.advance(10 * minute).await;
     spawn(job.clone().repeat(|_| pending::<Result<(), Error>>()));
     clock.advance(minute).await;
+
     assert!(runs(&job).await.unwrap());
     clock.advance(2 * minute).await;
     assert_exported(&exporter, &["lockkeeper_job_mark_timestamp_seconds{name=\"job\"} 600"]);
@@ -163,8 +186,12 @@ fn stats_need_no_recorder() {
         let keeper = Keeper::embedded();
         exercise_the_library(&keeper, &mut Vec::new()).await;
         let stats = keeper.stats();
-        let totals = [stats.acquired, stats.busy, stats.timed_out, stats.failed, stats.lost];
-        assert_eq!(totals, [4, 1, 1, 0, 1]);
+
+        assert_eq!(stats.acquired, 4);
+        assert_eq!(stats.busy, 1);
+        assert_eq!(stats.timed_out, 1);
+        assert_eq!(stats.failed, 0);
+        assert_eq!(stats.lost, 1);
         assert_eq!(stats.held, 0);
         assert_eq!(stats.waiting, 0);
 
@@ -172,6 +199,7 @@ fn stats_need_no_recorder() {
         let _readers = (lock.read().await.unwrap(), lock.read().await.unwrap());
         spawn(async move { lock.write().await });
         tokio::time::sleep(Duration::from_secs(1)).await;
+
         assert_eq!(keeper.stats().held, 2);
         assert_eq!(keeper.stats().waiting, 1);
         assert_eq!(keeper.embedded_peer().unwrap().stats().acquired, 0);
@@ -182,6 +210,7 @@ fn stats_need_no_recorder() {
 fn the_guide_names_the_versions_in_use() {
     let manifest = include_str!("../../../../../Cargo.toml");
     let guide = include_str!("../../../src/guide/observing.md");
+
     for name in ["metrics", "metrics-exporter-prometheus"] {
         let (_, entry) = manifest.split_once(&format!("\n{name} = ")).unwrap();
         let wanted = format!("`{name}` {}", entry.split('"').nth(1).unwrap());

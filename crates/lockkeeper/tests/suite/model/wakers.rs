@@ -22,16 +22,18 @@ impl Wake for Orphan {
     }
 }
 
-fn orphan(work: impl Future<Output = ()> + Send + 'static) {
+/// Polls `work` once, and leaves it to its waker.
+fn start_as_orphan(work: impl Future<Output = ()> + Send + 'static) {
     let task = Arc::new(Orphan(Mutex::new(Some(Box::pin(work)))));
     let waker = Waker::from(Arc::clone(&task));
+
     let mut work = task.0.lock().unwrap();
     let polled = work.as_mut().unwrap().as_mut().poll(&mut Context::from_waker(&waker));
     assert_eq!(polled, Poll::Pending);
 }
 
 /// Runs the case on its own thread, so that a deadlock fails the test.
-fn ends(case: impl Future<Output = ()> + Send + 'static) {
+fn assert_no_deadlock(case: impl Future<Output = ()> + Send + 'static) {
     let (done, finished) = mpsc::channel();
     std::thread::spawn(move || {
         // With one thread, no reply is processed before the orphan is polled.
@@ -43,6 +45,7 @@ fn ends(case: impl Future<Output = ()> + Send + 'static) {
         done.send(()).unwrap();
         runtime.shutdown_background();
     });
+
     finished
         .recv_timeout(Duration::from_secs(10))
         .expect("a deadlock, or a failed case");
@@ -50,25 +53,28 @@ fn ends(case: impl Future<Output = ()> + Send + 'static) {
 
 #[test]
 fn waking_a_caller_on_close_may_drop_its_task() {
-    ends(async {
+    assert_no_deadlock(async {
         let keeper = Keeper::embedded();
         let other = keeper.embedded_peer().unwrap();
         let _held = other.mutex("seat").lock().await.unwrap();
+
         let waiting = keeper.mutex("seat");
-        orphan(async move { drop(waiting.lock().await) });
+        start_as_orphan(async move { drop(waiting.lock().await) });
         keeper.close().await;
     });
 }
 
 #[test]
 fn reporting_a_loss_may_drop_the_holder() {
-    ends(async {
+    assert_no_deadlock(async {
         let clock = SteeredClock::running();
         clock.stop();
         let keeper = Keeper::builder().clock(clock.clone()).embedded();
+
         let mutex = keeper.mutex("seat").lease(Lease::fixed(Duration::from_millis(200)));
         let guard = mutex.lock().await.unwrap();
-        orphan(async move {
+
+        start_as_orphan(async move {
             guard.lost().await;
             drop(guard);
         });

@@ -12,6 +12,7 @@ use super::untimed::PROGRAMS;
 #[test]
 fn no_test_has_the_attribute_of_tokio() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap();
+
     let mut found = Vec::new();
     for file in PROGRAMS.iter().flat_map(|folder| sources(&root.join(folder))) {
         for (number, line) in (1..).zip(fs::read_to_string(&file).unwrap().lines()) {
@@ -20,6 +21,7 @@ fn no_test_has_the_attribute_of_tokio() {
             }
         }
     }
+
     assert!(
         found.is_empty(),
         "these tests never run; use the test kit's #[test], which accepts async functions: {found:#?}"

@@ -11,7 +11,7 @@ pub(super) struct Item {
     pub(super) name: String,
     /// The arguments of its `#[test(..)]`, if it has that attribute.
     pub(super) attribute: String,
-    /// The words of the `use` declarations in its file.
+    /// The words of its file's `use` declarations that name the same crate.
     imports: Rc<[String]>,
     has_glob_import: bool,
     pub(super) first_line: usize,
@@ -29,60 +29,37 @@ pub(super) fn sources(folder: &Path) -> Vec<PathBuf> {
             files.push(path);
         }
     }
+
     files.sort();
     files
 }
 
-pub(super) fn is_word(one: char) -> bool {
-    one.is_alphanumeric() || one == '_'
+pub(super) fn is_word(character: char) -> bool {
+    character.is_alphanumeric() || character == '_'
 }
 
-/// The items of a file. Unless it has only tests, they begin at its `mod tests {`.
+/// The functions and constants in the test code of a file.
 pub(super) fn items(file: &Path, text: &str) -> Vec<Item> {
     let lines: Vec<&str> = text.lines().collect();
-    let inline = lines.iter().position(|line| *line == "mod tests {");
-    let has_only_tests = (file.iter()).any(|part| part == "tests" || part.to_string_lossy().ends_with("tests.rs"));
-    let mut index = if has_only_tests {
-        0
-    } else {
-        inline.unwrap_or(lines.len())
-    };
-    let declarations = text.split("use ").filter_map(|rest| rest.split_once(';'));
-    let own = declarations.filter(|(path, _)| {
-        ["crate::", "self::", "super::"]
-            .iter()
-            .any(|root| path.starts_with(root))
-    });
-    let imports: Rc<[String]> =
-        (own.flat_map(|(path, _)| path.split(|one| !is_word(one)).map(str::to_owned))).collect();
+    let imports = imported_words(text);
     let has_glob_import = text.contains("use super::*;");
+
     let mut found = Vec::new();
     let mut attribute = String::new();
-    while let Some(line) = lines.get(index) {
-        let code = line.trim_start();
-        let indent = &line[..line.len() - code.len()];
-        let until = |is_last: &dyn Fn(&str) -> bool| {
-            let rest = &lines[index..];
-            &rest[..=rest.iter().position(|line| is_last(line)).unwrap_or(rest.len() - 1)]
-        };
-        let is_keyword = |word: &&str| word.starts_with("pub") || ["async", "const", "fn"].contains(word);
-        let keywords: Vec<_> = code.split(' ').take_while(is_keyword).collect();
-        let closing = format!("{indent}}}");
-        let body = match keywords.last() {
-            Some(&"fn") => until(&|last| last == closing || last == *line && last.ends_with(['}', ';'])),
-            Some(&"const") => until(&|last| last.ends_with(';')),
-            _ => {
-                if code.starts_with("#[test(") {
-                    attribute = until(&|last| last.ends_with(")]")).concat();
-                }
-                index += 1;
-                continue;
+    let mut index = start_of_tests(file, &lines);
+    while index < lines.len() {
+        let rest = &lines[index..];
+        let Some((name, body)) = item_at_start(rest) else {
+            if rest[0].trim_start().starts_with("#[test(") {
+                attribute = lines_until(rest, |line| line.ends_with(")]")).concat();
             }
+            index += 1;
+            continue;
         };
-        let name = code.split(' ').nth(keywords.len()).unwrap_or_default();
+
         found.push(Item {
             file: file.to_owned(),
-            name: name.chars().take_while(|one| is_word(*one)).collect(),
+            name,
             attribute: std::mem::take(&mut attribute),
             imports: Rc::clone(&imports),
             has_glob_import,
@@ -94,34 +71,105 @@ pub(super) fn items(file: &Path, text: &str) -> Vec<Item> {
     found
 }
 
+/// The index of the first line of test code. Unless the file has only tests, that is its `mod tests {`.
+fn start_of_tests(file: &Path, lines: &[&str]) -> usize {
+    let has_only_tests = file
+        .iter()
+        .any(|part| part == "tests" || part.to_string_lossy().ends_with("tests.rs"));
+    if has_only_tests {
+        return 0;
+    }
+
+    let inline_module = lines.iter().position(|line| *line == "mod tests {");
+    inline_module.unwrap_or(lines.len())
+}
+
+/// The words of the `use` declarations that name the same crate.
+fn imported_words(text: &str) -> Rc<[String]> {
+    const OWN_ROOTS: [&str; 3] = ["crate::", "self::", "super::"];
+
+    text.split("use ")
+        .filter_map(|rest| rest.split_once(';'))
+        .filter(|(path, _)| OWN_ROOTS.iter().any(|root| path.starts_with(root)))
+        .flat_map(|(path, _)| path.split(|character| !is_word(character)))
+        .map(str::to_owned)
+        .collect()
+}
+
+/// The name and the lines of the function or constant with which `lines` begin, if there is one.
+fn item_at_start<'a>(lines: &'a [&'a str]) -> Option<(String, &'a [&'a str])> {
+    let first = lines[0];
+    let code = first.trim_start();
+    let is_keyword = |word: &&str| word.starts_with("pub") || ["async", "const", "fn"].contains(word);
+    let keywords: Vec<_> = code.split(' ').take_while(is_keyword).collect();
+
+    let body = match *keywords.last()? {
+        "fn" if first.ends_with(['}', ';']) => &lines[..1],
+        "fn" => {
+            let indent = &first[..first.len() - code.len()];
+            let closing_brace = format!("{indent}}}");
+            lines_until(lines, |line| line == closing_brace)
+        }
+        "const" => lines_until(lines, |line| line.ends_with(';')),
+        _ => return None,
+    };
+
+    let after_keywords = code.split(' ').nth(keywords.len()).unwrap_or_default();
+    let name = after_keywords
+        .chars()
+        .take_while(|character| is_word(*character))
+        .collect();
+    Some((name, body))
+}
+
+/// The lines up to and including the first for which `is_last` holds, or else all.
+fn lines_until<'a>(lines: &'a [&'a str], is_last: impl Fn(&str) -> bool) -> &'a [&'a str] {
+    match lines.iter().position(|line| is_last(line)) {
+        Some(last) => &lines[..=last],
+        None => lines,
+    }
+}
+
 /// Parts of the paths of the files that define fixtures.
 const FIXTURES: [&str; 4] = ["fixture", "clocked_engine.rs", "launcher.rs", "tests/mod.rs"];
 
+/// How a name is used.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Usage {
+    /// After a dot.
+    Method,
+    /// As a function or a constant.
+    Plain,
+}
+
 /// The item that `name` most likely stands for in `user`: one of that name in the nearest folder that has any.
-///
+pub(super) fn resolve<'a>(name: &str, usage: Usage, user: &Item, all: &'a [Item]) -> Option<&'a Item> {
+    let candidates: Vec<&Item> = all
+        .iter()
+        .filter(|item| item.name == name && is_visible(item, usage, user))
+        .collect();
+
+    // The first place is the user's own file. Within a folder, an item of a `mod.rs` is preferred.
+    user.file.ancestors().find_map(|place| {
+        let below = candidates.iter().copied().filter(|item| item.file.starts_with(place));
+        below.min_by_key(|item| !item.file.ends_with("mod.rs"))
+    })
+}
+
 /// Beyond the user's own file, a method must be that of a fixture, and anything else must be imported.
-pub(super) fn resolve<'a>(name: &str, is_method: bool, user: &Item, all: &'a [Item]) -> Option<&'a Item> {
-    let is_visible = |item: &&Item| {
-        let path = item.file.to_string_lossy();
-        let is_shared = if is_method {
-            FIXTURES.iter().any(|fixture| path.contains(fixture))
-        } else {
-            (item.lines[0].contains("pub") || path.ends_with("mod.rs"))
-                && (user.imports.iter().any(|word| word == name) || user.has_glob_import && path.ends_with("mod.rs"))
-        };
-        let is_alike = item.lines.iter().any(|line| line.contains("self")) == is_method;
-        item.file == user.file || is_shared && is_alike
-    };
-    let visible: Vec<_> = all.iter().filter(|item| item.name == name).filter(is_visible).collect();
-    let below = |place| {
-        visible
-            .iter()
-            .filter(move |item| item.file.starts_with(place))
-            .collect::<Vec<_>>()
-    };
-    let nearest = user.file.ancestors().map(below).find(|items| !items.is_empty())?;
-    nearest
-        .into_iter()
-        .min_by_key(|item| !item.file.ends_with("mod.rs"))
-        .copied()
+fn is_visible(item: &Item, usage: Usage, user: &Item) -> bool {
+    if item.file == user.file {
+        return true;
+    }
+
+    let path = item.file.to_string_lossy();
+    let uses_self = item.lines.iter().any(|line| line.contains("self"));
+    if usage == Usage::Method {
+        return uses_self && FIXTURES.iter().any(|fixture| path.contains(fixture));
+    }
+
+    let is_in_parent_module = path.ends_with("mod.rs");
+    let is_exported = item.lines[0].contains("pub") || is_in_parent_module;
+    let is_imported = user.imports.contains(&item.name) || (user.has_glob_import && is_in_parent_module);
+    !uses_self && is_exported && is_imported
 }

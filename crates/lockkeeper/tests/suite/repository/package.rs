@@ -16,10 +16,12 @@ fn table<'a>(text: &'a str, header: &str) -> Vec<(&'a str, &'a str)> {
 #[test]
 fn the_readmes_recommend_the_versions_that_are_tested() {
     let locked = include_str!("../../../../../Cargo.lock");
-    for readme in [
+    let readmes = [
         include_str!("../../../README.md"),
         include_str!("../../../../../README.md"),
-    ] {
+    ];
+
+    for readme in readmes {
         for (name, value) in table(readme, "[dependencies]") {
             let version = value.split('"').nth(1).unwrap();
             let entry = format!("name = \"{name}\"\nversion = \"{version}.");
@@ -35,6 +37,7 @@ fn the_crates_readme_lists_every_example_and_feature() {
     let names = examples
         .map(|entry| entry.unwrap().file_name().to_string_lossy().replace(".rs", ""))
         .chain(features.iter().map(|(name, _)| (*name).to_owned()));
+
     for name in names.filter(|name| name != "default" && !name.starts_with("__")) {
         assert!(
             include_str!("../../../README.md").contains(&format!("| `{name}` |")),

@@ -9,6 +9,12 @@ use std::path::{Path, PathBuf};
 /// A module's path below the crate root.
 type Module = Vec<String>;
 
+/// For each module, the paths that its code names.
+type Imports = BTreeMap<Module, Vec<String>>;
+
+/// Each pair of sibling modules of which the first uses the second, with a path that shows it.
+type Edges<'a> = BTreeMap<(String, String), &'a String>;
+
 const LIBRARY: &str = "crates/lockkeeper";
 
 fn repository() -> PathBuf {
@@ -31,6 +37,7 @@ fn files(folder: &Path) -> Vec<PathBuf> {
         if stem.ends_with("tests") || matches!(stem, "simulation" | "samples") {
             continue;
         }
+
         if path.is_dir() {
             found.extend(files(&path));
         } else if path.extension().is_some_and(|extension| extension == "rs") {
@@ -50,21 +57,29 @@ fn read_without_tests(file: &Path) -> String {
 /// Returns the code of each module, without comments and one-line strings.
 fn modules(package: &str) -> BTreeMap<Module, String> {
     let root = source_folder(package);
+
     let mut modules = BTreeMap::<Module, String>::new();
     for file in files(&root) {
         let Some(path) = file.strip_prefix(&root).unwrap().to_str().unwrap().strip_suffix(".rs") else {
             continue;
         };
-        let mut code = String::new();
-        for line in read_without_tests(&file).lines() {
-            let unquoted: String = line.split('"').step_by(2).collect();
-            code.extend([unquoted.split("//").next().unwrap(), "\n"]);
-        }
+
+        let code = without_comments_and_strings(&read_without_tests(&file));
+
         let module = path.split('/').filter(|part| !matches!(*part, "mod" | "lib" | "main"));
         let module: Module = module.map(String::from).collect();
         modules.entry(module).or_default().push_str(&code);
     }
     modules
+}
+
+fn without_comments_and_strings(text: &str) -> String {
+    let mut code = String::new();
+    for line in text.lines() {
+        let unquoted: String = line.split('"').step_by(2).collect();
+        code.extend([unquoted.split("//").next().unwrap(), "\n"]);
+    }
+    code
 }
 
 fn is_name_char(character: char) -> bool {
@@ -74,6 +89,7 @@ fn is_name_char(character: char) -> bool {
 /// Returns every path with `::` in `code`. Groups are expanded: `a::{b, c}` gives `a::b` and `a::c`.
 fn paths(code: &str) -> Vec<String> {
     let is_separator = |character| !is_name_char(character) && character != ':';
+
     let mut prefixes: Vec<String> = Vec::new();
     let mut found = Vec::new();
     for piece in code.split_inclusive(is_separator) {
@@ -83,6 +99,7 @@ fn paths(code: &str) -> Vec<String> {
         } else if path.contains("::") && piece.starts_with(is_name_char) {
             found.push(path);
         }
+
         if piece.ends_with('}') {
             prefixes.pop();
         }
@@ -91,7 +108,7 @@ fn paths(code: &str) -> Vec<String> {
 }
 
 /// Finds the module that defines `path` as seen from `from`, following re-exports. `None` for other crates.
-fn resolve(imports: &BTreeMap<Module, Vec<String>>, from: &Module, path: &str, hops_left: u8) -> Option<Module> {
+fn resolve(imports: &Imports, from: &Module, path: &str, hops_left: u8) -> Option<Module> {
     let mut module = from.clone();
     for (index, segment) in path.split("::").enumerate() {
         let child = [&module[..], &[segment.to_owned()]].concat();
@@ -102,6 +119,7 @@ fn resolve(imports: &BTreeMap<Module, Vec<String>>, from: &Module, path: &str, h
             _ if imports.contains_key(&child) => module = child,
             _ if index == 0 => return None,
             _ => {
+                // The segment names an item, which this module may have imported in turn.
                 let suffix = format!("::{segment}");
                 let reexport = imports[&module].iter().find(|path| path.ends_with(&suffix));
                 let origin = reexport.and_then(|path| resolve(imports, &module, path, hops_left.checked_sub(1)?));
@@ -112,42 +130,47 @@ fn resolve(imports: &BTreeMap<Module, Vec<String>>, from: &Module, path: &str, h
     Some(module)
 }
 
-fn reaches(edges: &BTreeMap<(String, String), &String>, start: &str, goal: &str) -> bool {
+fn reaches(edges: &Edges<'_>, start: &str, goal: &str) -> bool {
     let mut seen = BTreeSet::new();
     let mut pending = vec![start];
     while let Some(module) = pending.pop() {
         if seen.insert(module) {
-            pending.extend(
-                edges
-                    .keys()
-                    .filter(|(from, _)| from == module)
-                    .map(|(_, to)| to.as_str()),
-            );
+            let outgoing = edges.keys().filter(|(from, _)| from == module);
+            pending.extend(outgoing.map(|(_, to)| to.as_str()));
         }
     }
+
     seen.contains(goal)
 }
 
-/// A module and its own children may import each other. So may `base` and `error`, the library's lowest layer.
-fn assert_no_import_cycle(package: &str) {
+fn edges_between_siblings(imports: &Imports) -> Edges<'_> {
     const MAX_REEXPORT_HOPS: u8 = 5;
-    const MIN_EDGES: usize = 10;
-    let imports: BTreeMap<_, _> = modules(package)
-        .into_iter()
-        .map(|(module, code)| (module, paths(&code)))
-        .collect();
-    let mut edges = BTreeMap::new();
-    for (from, paths) in &imports {
+
+    let mut edges = Edges::new();
+    for (from, paths) in imports {
         for path in paths {
             // The siblings are the two modules at which the paths diverge.
-            if let Some(to) = resolve(&imports, from, path, MAX_REEXPORT_HOPS)
+            if let Some(to) = resolve(imports, from, path, MAX_REEXPORT_HOPS)
                 && let Some(depth) = from.iter().zip(&to).position(|(left, right)| left != right)
             {
                 edges.insert((from[..=depth].join("::"), to[..=depth].join("::")), path);
             }
         }
     }
+    edges
+}
+
+/// A module and its own children may import each other. So may `base` and `error`, the library's lowest layer.
+fn assert_no_import_cycle(package: &str) {
+    const MIN_EDGES: usize = 10;
+
+    let imports: Imports = modules(package)
+        .into_iter()
+        .map(|(module, code)| (module, paths(&code)))
+        .collect();
+    let edges = edges_between_siblings(&imports);
     assert!(edges.len() >= MIN_EDGES, "the imports of {package} were not recognised");
+
     let cycles: Vec<_> = edges
         .iter()
         .filter(|((from, to), _)| !matches!((from.as_str(), to.as_str()), ("base", "error") | ("error", "base")))

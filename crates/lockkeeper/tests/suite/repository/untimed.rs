@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use super::items::{Item, is_word, items, resolve, sources};
+use super::items::{Item, Usage, is_word, items, resolve, sources};
 
 /// The folders of the programs that use the test kit's runner.
 pub(super) const PROGRAMS: [&str; 7] = [
@@ -38,33 +38,48 @@ const SHORTEST: [(&str, Duration); 8] = [
     ("wait_until(", WATCHDOG),
 ];
 
+/// Whether the test has a row in the lane `wire` or `stores`, judging by the words of its attribute.
 fn is_untimed(test: &Item) -> bool {
-    let has = |word| test.attribute.split(|one| !is_word(one)).any(|other| other == word);
-    has("wire")
-        || has("stores")
-        || (has("STORES") || has("StoreSet")) && !has("in_virtual_time") && !has("timed") && !has("load")
+    let words: Vec<&str> = test.attribute.split(|character| !is_word(character)).collect();
+    let has = |word| words.contains(&word);
+
+    let is_conformance_case = has("STORES") || has("StoreSet");
+    let is_in_another_lane = has("in_virtual_time") || has("timed") || has("load");
+    has("wire") || has("stores") || (is_conformance_case && !is_in_another_lane)
 }
 
 /// The duration with which `text` starts, as Rust or as in a URL. It may name a constant.
 fn duration(text: &str, user: &Item, all: &[Item]) -> Option<Duration> {
     let text = text.trim_start().trim_start_matches("std::time::");
-    let (word, rest) = text.split_at(text.find(|one| !is_word(one) && one != ':').unwrap_or(text.len()));
-    let number = |digits: &str| digits.replace('_', "").parse::<u64>().ok();
+    let end_of_path = text.find(|character| !is_word(character) && character != ':');
+    let (path, rest) = text.split_at(end_of_path.unwrap_or(text.len()));
     let argument = || number(rest.strip_prefix('(')?.split([')', ' ']).next()?);
-    let with_unit = |unit| number(word.strip_suffix(unit)?);
-    match word {
+
+    match path {
         "ms" | "Duration::from_millis" => argument().map(Duration::from_millis),
         "secs" | "Duration::from_secs" => argument().map(Duration::from_secs),
         "Duration::MAX" => Some(Duration::MAX),
         _ if rest.starts_with(" / ") => None,
-        _ if word.starts_with(char::is_numeric) => [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)]
-            .into_iter()
-            .find_map(|(unit, factor)| Some(Duration::from_millis(with_unit(unit)? * factor))),
+        _ if path.starts_with(char::is_numeric) => duration_with_unit(path),
         _ => {
-            let constant = resolve(word, false, user, all)?;
-            duration(constant.lines[0].split_once(" = ")?.1, constant, all)
+            let constant = resolve(path, Usage::Plain, user, all)?;
+            let (_, value) = constant.lines[0].split_once(" = ")?;
+            duration(value, constant, all)
         }
     }
+}
+
+/// Parses a duration as in a URL, such as `500ms` or `2s`.
+fn duration_with_unit(text: &str) -> Option<Duration> {
+    let units = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)];
+    units.into_iter().find_map(|(unit, unit_ms)| {
+        let count = number(text.strip_suffix(unit)?)?;
+        Some(Duration::from_millis(count * unit_ms))
+    })
+}
+
+fn number(digits: &str) -> Option<u64> {
+    digits.replace('_', "").parse().ok()
 }
 
 /// Why a line depends on time, if it does.
@@ -72,46 +87,79 @@ fn offence(line: &str, item: &Item, all: &[Item]) -> Option<&'static str> {
     if line.contains("sleep(") || line.contains("sleep_until(") {
         return Some("sleeps");
     }
+
     if line.split(".elapsed()").skip(1).any(|rest| !rest.starts_with(" >")) || line.contains("duration_since(") {
         return Some("may bound a time from above");
     }
-    SHORTEST.iter().find_map(|(before, shortest)| {
-        let (start, mut rest) = line.split_once(before)?;
-        if *before == "wait_until(" {
+
+    SHORTEST.iter().find_map(|(marker, shortest)| {
+        let (start, mut rest) = line.split_once(marker)?;
+        if *marker == "wait_until(" {
+            // The timeout follows the description.
             rest = rest.split_once("\", ")?.1;
         }
+
+        let is_end_of_longer_name = start.ends_with(is_word);
         let is_short = duration(rest, item, all).is_none_or(|length| length < *shortest);
-        (is_short && !start.ends_with(is_word)).then_some("has a short or unknown lease or timeout")
+        (is_short && !is_end_of_longer_name).then_some("has a short or unknown lease or timeout")
     })
+}
+
+/// The lines of an item with their numbers, without comments and without the lines that a comment exempts.
+fn checked_lines(item: &Item) -> Vec<(usize, &str)> {
+    let mut checked = Vec::new();
+    for (index, line) in item.lines.iter().enumerate() {
+        let is_exempt = index > 0 && item.lines[index - 1].contains("// untimed:");
+        if !is_exempt && !line.trim_start().starts_with("//") {
+            checked.push((item.first_line + index, line.as_str()));
+        }
+    }
+    checked
+}
+
+/// The items that a line of `caller` calls. A call is a name before an opening parenthesis.
+fn callees<'a>(line: &str, caller: &Item, all: &'a [Item]) -> Vec<&'a Item> {
+    let mut callees = Vec::new();
+    for before_parenthesis in line.split('(').rev().skip(1) {
+        let start = before_parenthesis.trim_end_matches(is_word);
+        let name = &before_parenthesis[start.len()..];
+        let usage = if start.ends_with('.') {
+            Usage::Method
+        } else {
+            Usage::Plain
+        };
+        callees.extend(resolve(name, usage, caller, all));
+    }
+    callees
+}
+
+/// The test itself, and every item that it calls, directly or not.
+fn reached_from<'a>(test: &'a Item, all: &'a [Item]) -> Vec<&'a Item> {
+    let mut reached = vec![test];
+    let mut next = 0;
+    while let Some(item) = reached.get(next).copied() {
+        next += 1;
+
+        for (_, line) in checked_lines(item) {
+            for callee in callees(line, item, all) {
+                if !reached.iter().any(|known| std::ptr::eq(*known, callee)) {
+                    reached.push(callee);
+                }
+            }
+        }
+    }
+    reached
 }
 
 /// The timed lines that an untimed test reaches.
 fn offences(all: &[Item]) -> Vec<String> {
     let mut found = Vec::new();
     for test in all.iter().filter(|item| is_untimed(item)) {
-        let mut reached = vec![test];
-        let mut next = 0;
-        while let Some(item) = reached.get(next).copied() {
-            next += 1;
-            for (index, line) in item.lines.iter().enumerate() {
-                let is_excused = index > 0 && item.lines[index - 1].contains("// untimed:");
-                if is_excused || line.trim_start().starts_with("//") {
-                    continue;
-                }
+        for item in reached_from(test, all) {
+            for (number, line) in checked_lines(item) {
                 if let Some(offence) = offence(line, item, all) {
-                    let file = item.file.display();
-                    let number = item.first_line + index;
-                    found.push(format!(
-                        "{}: {} {offence}: {file}:{number}",
-                        test.file.display(),
-                        test.name
-                    ));
-                }
-                let called = line.split('(').rev().skip(1);
-                for before in called {
-                    let (start, name) = before.split_at(before.trim_end_matches(is_word).len());
-                    let is_new = |callee: &&Item| !reached.iter().any(|known| std::ptr::eq(*known, *callee));
-                    reached.extend(resolve(name, start.ends_with('.'), item, all).filter(is_new));
+                    let place = format!("{}:{number}", item.file.display());
+                    found.push(format!("{}: {} {offence}: {place}", test.file.display(), test.name));
                 }
             }
         }
@@ -122,15 +170,16 @@ fn offences(all: &[Item]) -> Vec<String> {
 fn offences_below(root: &Path) -> Vec<String> {
     let mut found = Vec::new();
     for program in PROGRAMS {
-        let read = |file: &Path| items(file.strip_prefix(root).unwrap(), &fs::read_to_string(file).unwrap());
-        let all: Vec<_> = sources(&root.join(program))
-            .iter()
-            .flat_map(|file| read(file))
-            .collect();
+        let mut all = Vec::new();
+        for file in sources(&root.join(program)) {
+            let text = fs::read_to_string(&file).unwrap();
+            all.extend(items(file.strip_prefix(root).unwrap(), &text));
+        }
         assert!(
             all.iter().any(|item| !item.attribute.is_empty()),
             "no tests in {program}"
         );
+
         found.extend(offences(&all));
     }
     found
@@ -149,11 +198,13 @@ fn no_untimed_test_depends_on_time() {
 
 #[test]
 fn each_kind_of_timed_line_is_found() {
+    // Counts the offences of a test in `lane` that calls a function with this one line.
     let count = |lane: &str, line: &str| {
         let test = format!("#[test({lane})]\nfn case() {{\n    called();\n}}\n");
         let text = format!("const SHORT: Duration = ms(900);\n{test}fn called() {{\n    {line}\n}}\n");
         offences(&items(Path::new("tests/a.rs"), &text)).len()
     };
+
     for line in [
         "sleep(ms(5)).await;",
         "assert!(began.elapsed() < SHORT);",
@@ -165,6 +216,7 @@ fn each_kind_of_timed_line_is_found() {
         assert_eq!(count("wire", line), 1, "{line}");
         assert_eq!(count("timed", line), 0, "{line}");
     }
+
     for line in ["assert!(began.elapsed() >= SHORT);", "Lease::fixed(secs(3_600));"] {
         assert_eq!(count("stores", line), 0, "{line}");
     }

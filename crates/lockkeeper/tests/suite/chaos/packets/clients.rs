@@ -21,7 +21,7 @@ async fn holds_survive_and_never_overlap_under_short_cuts_and_loss(deployment: D
 
     run.repeat(&ClientFault::CUTS_AND_LOSS, Duration::ZERO, async |run, fault| {
         fault.inject(&network, &servers.addresses).await;
-        run.is_served(1).await;
+        run.wait_until_served(1).await;
     })
     .await;
 
@@ -29,12 +29,13 @@ async fn holds_survive_and_never_overlap_under_short_cuts_and_loss(deployment: D
     holders.assert_all_survived().await;
 }
 
-/// PostgreSQL and PgBouncer must hear of the end of each connection. The other stores find dead ones by themselves.
+/// PostgreSQL and PgBouncer must be sent the end of each connection. The other stores find dead ones by themselves.
 #[test(multi_thread, packets = [Redis, Etcd, ZooKeeper, Postgres, PgBouncer])]
 async fn connections_return_to_their_number_after_short_cuts(deployment: Deployment) {
     let network = Network::private();
     let servers = deployment.start().await;
     let holders = QuietHolders::start(&[&servers.url], "quiet").await;
+
     let mut waiters = JoinSet::new();
     for guard in &holders.guards {
         let keeper = Keeper::connect_lazy(&servers.url).unwrap();
@@ -74,6 +75,7 @@ async fn a_waiter_on_postgres_is_served_while_its_listening_connection_is_dead()
         let keeper = Keeper::connect(&server.url()).await.unwrap();
         keeper.mutex("a").lease(Lease::renewed(HOUR)).max_wait(HOUR)
     };
+
     let guard = mutex_of_new_keeper().await.lock().await.unwrap();
     let mutex = mutex_of_new_keeper().await;
     let waiter = spawn(async move { mutex.lock().await });
@@ -82,6 +84,7 @@ async fn a_waiter_on_postgres_is_served_while_its_listening_connection_is_dead()
     let is_listening = async || server.log().matches("statement: LISTEN").count() >= 2;
     wait_until("a listener", LONG_TIMEOUT, is_listening).await;
 
+    // The lock becomes free on the server, and the waiter's open connections drop all packets.
     network.cut_open_connections(&[server.address()]);
     server
         .sql(&format!("DELETE FROM lockkeeper.entry WHERE token = {}", guard.token()))

@@ -86,5 +86,5 @@ async fn add_keepers(run: &mut Run, urls: &[impl AsRef<str>]) {
     for url in urls.iter().cycle().take(3) {
         run.add(&Keeper::connect_lazy(url.as_ref()).unwrap(), 1);
     }
-    run.is_served(1).await;
+    run.wait_until_served(1).await;
 }

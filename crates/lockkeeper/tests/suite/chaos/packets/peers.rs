@@ -21,7 +21,7 @@ use crate::fixture::LONG_TIMEOUT;
 async fn assert_keepers_have_moved(holders: QuietHolders, run: &Run) {
     sleep(DEFAULT_LEASE).await;
     holders.assert_all_survived().await;
-    run.is_served(1).await;
+    run.wait_until_served(1).await;
 }
 
 /// Redis may lose the grants that the old master made between `began` and now.
@@ -53,7 +53,7 @@ async fn keepers_leave_a_deposed_master_of_a_cluster() {
 
     network.heal();
     cluster.takes_over(0).await;
-    run.is_served(1).await;
+    run.wait_until_served(1).await;
     run.check(promise).await;
 }
 
@@ -76,7 +76,7 @@ async fn keepers_leave_a_deposed_master_under_sentinel() {
 
     network.heal();
     group.wait_until_replicating().await;
-    run.is_served(1).await;
+    run.wait_until_served(1).await;
     run.check(promise).await;
 }
 
@@ -97,7 +97,7 @@ async fn keepers_leave_a_deposed_leader(store: Store) {
 
     network.heal();
     assert_ne!(ensemble.leader().await, deposed, "the cut has caused no election");
-    run.is_served(1).await;
+    run.wait_until_served(1).await;
     run.check(Promise::Exclusion).await;
 }
 
