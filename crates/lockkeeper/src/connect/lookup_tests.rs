@@ -83,7 +83,7 @@ async fn locking_resumes_after_a_failover_while_a_name_server_is_dead(failover: 
     let master = match failover {
         Failover::Crash => {
             group.nodes()[0].kill();
-            group.master_other_than(0).await
+            group.wait_for_master_other_than(0).await
         }
         Failover::Planned => group.fail_over().await,
     };
@@ -105,7 +105,7 @@ async fn locking_resumes_if_the_sentinels_announce_a_name_too() {
         delay_lookups(name, DEAD_NAME_SERVER);
     }
     group.nodes()[0].kill();
-    let master = group.master_other_than(0).await;
+    let master = group.wait_for_master_other_than(0).await;
 
     assert_locking_resumes(&keeper, &group, master).await;
 }

@@ -127,11 +127,11 @@ impl RedisCluster {
     pub async fn fail_over(&self, index: usize) {
         let replica = &self.replicas[index];
         let _: String = replica.query(cmd("CLUSTER").arg("FAILOVER")).await;
-        self.takes_over(index).await;
+        self.wait_for_takeover(index).await;
     }
 
     /// Waits until every live node sees the replica of shard `index` as a master.
-    pub async fn takes_over(&self, index: usize) {
+    pub async fn wait_for_takeover(&self, index: usize) {
         let id = id(&self.replicas[index]).await;
         for node in self.nodes().filter(|node| node.is_running()) {
             wait_until("a new master", LONG_TIMEOUT, async || {

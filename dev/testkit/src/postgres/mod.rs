@@ -313,7 +313,7 @@ impl PostgresServer {
     }
 
     /// Waits until this standby shows every commit that `primary` has made so far.
-    pub async fn catch_up_with(&self, primary: &Self) {
+    pub async fn wait_until_caught_up_with(&self, primary: &Self) {
         // Only flushed log is sent, and this commit is flushed.
         let write = "SET synchronous_commit = local; SELECT pg_logical_emit_message(true, '', '')";
         let position = primary.sql(write).await.remove(0);

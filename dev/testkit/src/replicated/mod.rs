@@ -33,7 +33,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// # async fn example() {
 /// let group = lockkeeper_testkit::ReplicatedGroup::start().await;
 /// group.nodes()[0].kill();
-/// let promoted = group.master_other_than(0).await;
+/// let promoted = group.wait_for_master_other_than(0).await;
 /// assert_ne!(promoted, 0);
 /// # }
 /// ```
@@ -111,7 +111,7 @@ impl ReplicatedGroup {
         let link = self.link(replica);
         link.clear();
         link.reset_all();
-        self.replica_is_up(replica).await;
+        self.wait_for_replica(replica).await;
         self.wait_until_all_confirm(0).await;
     }
 
@@ -150,7 +150,7 @@ impl ReplicatedGroup {
     /// # Panics
     ///
     /// If that does not happen.
-    pub async fn replica_is_up(&self, node: usize) {
+    pub async fn wait_for_replica(&self, node: usize) {
         let node = &self.nodes[node];
         wait_until("a replica with its data", LONG_TIMEOUT, async || {
             try_query(node, cmd("INFO").arg("replication"))
@@ -200,7 +200,7 @@ impl ReplicatedGroup {
     /// # Panics
     ///
     /// If that does not happen.
-    pub async fn master_other_than(&self, node: usize) -> usize {
+    pub async fn wait_for_master_other_than(&self, node: usize) -> usize {
         wait_until("another master", LONG_TIMEOUT, async || {
             match self.named_master().await {
                 Some(named) if named != node && role(&self.nodes[named]).await.as_deref() == Some("master") => {
@@ -234,7 +234,7 @@ impl ReplicatedGroup {
         })
         .await;
 
-        self.master_other_than(before).await
+        self.wait_for_master_other_than(before).await
     }
 
     /// Waits until every live node except the master is a synchronised replica that acknowledges writes.
@@ -271,7 +271,7 @@ impl ReplicatedGroup {
 
     async fn wait_until_formed(&self) {
         for replica in 1..self.nodes.len() {
-            self.replica_is_up(replica).await;
+            self.wait_for_replica(replica).await;
         }
         self.wait_until_all_confirm(0).await;
 

@@ -46,7 +46,7 @@ async fn a_standby_that_is_cut_off_blocks_commits_and_is_promoted_without_them()
     let primary = PostgresServer::start().await;
     let standby = primary.start_standby(Replication::Synchronous).await;
     primary.sql("CREATE TABLE t AS SELECT 1 AS n").await;
-    standby.catch_up_with(&primary).await;
+    standby.wait_until_caught_up_with(&primary).await;
 
     standby.upstream().hold();
     let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query LIKE 'INSERT%'";

@@ -27,7 +27,7 @@ async fn a_killed_master_is_replaced_and_comes_back_as_a_replica() {
     }
 
     group.nodes()[0].kill();
-    let promoted = group.master_other_than(0).await;
+    let promoted = group.wait_for_master_other_than(0).await;
     wait_until("the data", SOON, async || has(&group, promoted, "a").await).await;
 
     group.nodes()[0].restart_empty();

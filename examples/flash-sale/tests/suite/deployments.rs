@@ -103,7 +103,7 @@ async fn a_sale_goes_on_after_a_failover() {
     assert_eq!(buy(service.address(), "fenced").await.status, 200);
 
     group.nodes()[0].kill();
-    group.master_other_than(0).await;
+    group.wait_for_master_other_than(0).await;
 
     wait_until("the sale goes on", SOON, async || {
         let answer = buy(service.address(), "fenced").await;

@@ -43,8 +43,10 @@ impl TicketSlot {
         // A dispatcher without a subscription makes one right after its first busy reply.
         let gets_signals = waiter.request.polling.is_none() && releases.is_none_or(Channel::is_live);
 
-        // The head of a queue polls. A fleet whose leader has never changed needs no order, and stays quiet.
-        if target.spec == &ELECTION && releases.is_none_or(|channel| channel.messages() == 0) {
+        // A ticket would make the first candidate poll for the whole term. So a candidate takes none until a signal has
+        // shown that the leadership changes hands. Until then, the fleet needs no order.
+        let has_seen_no_signal = releases.is_none_or(|channel| channel.messages() == 0);
+        if target.spec == &ELECTION && has_seen_no_signal {
             return if gets_signals {
                 Participation::Respects
             } else {

@@ -66,7 +66,7 @@ async fn every_overlap_is_explained_by_a_master_that_was_lost() {
         }
 
         if let Fault::Freeze(shard) | Fault::Kill(shard) = fault {
-            cluster.takes_over(shard).await;
+            cluster.wait_for_takeover(shard).await;
             failovers.push(began..boot_time_ns());
         }
     })

@@ -76,12 +76,12 @@ async fn run(parameters: &str, promise: fn(Vec<Range<u64>>) -> Promise) {
             Fault::Force => _ = group.fail_over().await,
             Fault::Kill => {
                 node.kill();
-                group.master_other_than(master).await;
+                group.wait_for_master_other_than(master).await;
                 node.restart_empty();
             }
             Fault::Freeze => {
                 node.freeze();
-                group.master_other_than(master).await;
+                group.wait_for_master_other_than(master).await;
                 node.thaw();
             }
         }

@@ -154,7 +154,7 @@ async fn inspection_reports_waiters_and_broken_rounds(store: StoreUnderTest) {
     let found = keeper.inspect("looked at").await.unwrap();
     assert_eq!(found.kind, Some(ObjectKind::Barrier));
     assert_eq!(found.waiting.len(), 1);
-    store.check_ttl(found.waiting[0].time_left, lease.duration() / 2..=lease.duration());
+    store.assert_ttl(found.waiting[0].time_left, lease.duration() / 2..=lease.duration());
     assert_eq!(found.parties(), Some(3));
     assert!(!found.is_broken());
 

@@ -119,7 +119,7 @@ async fn any_client_can_read_the_leader(store: StoreUnderTest) {
     let leader = second.election("known").leader().await.unwrap().unwrap();
     assert_eq!(leader.candidate.as_str(), "node-7");
     assert_eq!(leader.term, Some(leadership.token()));
-    store.check_ttl(leader.time_left, lease.duration() / 2..=lease.duration());
+    store.assert_ttl(leader.time_left, lease.duration() / 2..=lease.duration());
 
     let found = second.inspect("known").await.unwrap();
     assert_eq!(found.kind, Some(ObjectKind::Election));

@@ -15,9 +15,9 @@ const LEASE: Duration = Duration::from_secs(30);
 const LONGER: Duration = Duration::from_secs(100);
 
 async fn assert_extended(store: &StoreUnderTest, keeper: &Keeper, name: &str, remaining: Duration) {
-    store.check_extended(remaining, LEASE);
+    store.assert_extended(remaining, LEASE);
     let found = keeper.inspect(name).await.unwrap();
-    store.check_ttl(found.holders[0].time_left, LEASE..=LONGER);
+    store.assert_ttl(found.holders[0].time_left, LEASE..=LONGER);
 }
 
 #[test(on = STORES.core())]

@@ -196,7 +196,7 @@ async fn queue_entries_last_as_long_as_the_wait(store: StoreUnderTest) {
 
     // Sleep past the first expiry of the head's entry.
     let first_end = grace + lease.duration();
-    store.check_ttl(begun.waiting[0].time_left, ..=first_end);
+    store.assert_ttl(begun.waiting[0].time_left, ..=first_end);
     tokio::time::sleep(first_end + Duration::from_millis(300)).await;
     let found = first.inspect("long").await.unwrap();
     assert_eq!(found.waiting.len(), 2, "{found:?}");
@@ -241,7 +241,7 @@ async fn short_waits_do_not_postpone_other_entries(store: StoreUnderTest) {
     let lease = Duration::from_secs(30);
     let grace = Duration::from_secs(5);
     for (position, waiter) in (1..).zip(&found.waiting) {
-        store.check_ttl(waiter.time_left, ..=lease + grace * position);
+        store.assert_ttl(waiter.time_left, ..=lease + grace * position);
     }
     last.abort();
 }

@@ -105,7 +105,7 @@ async fn a_busy_name_keeps_the_others_free_and_is_reported(store: StoreUnderTest
         match second.multi_lock(NAMES).try_lock().await {
             Err(Error::Busy { name, time_left, .. }) => {
                 assert_eq!(name, busy);
-                store.check_ttl(time_left, Duration::from_secs(20)..);
+                store.assert_ttl(time_left, Duration::from_secs(20)..);
             }
             other => panic!("{other:?}"),
         }

@@ -41,7 +41,7 @@ async fn a_new_hold_has_its_whole_lease(store: StoreUnderTest) {
     // Less the drift allowance and the margin.
     assert_eq!(guard.remaining(), lease - ms(302 + 1_000));
     let found = keeper.inspect("new").await.unwrap();
-    store.check_ttl(found.holders[0].time_left, lease..=lease);
+    store.assert_ttl(found.holders[0].time_left, lease..=lease);
 }
 
 #[test(on = STORES.core())]
@@ -239,7 +239,7 @@ async fn inspection_reports_the_holder(store: StoreUnderTest) {
     assert_eq!(holder.owner.as_str(), guard.owner());
     assert_eq!(holder.holds, 1);
     assert!(!format!("{held:?}").contains(guard.owner()), "the owner id is a secret");
-    store.check_ttl(holder.time_left, SOON..=Duration::from_secs(30));
+    store.assert_ttl(holder.time_left, SOON..=Duration::from_secs(30));
 
     guard.unlock().await.unwrap();
     assert!(!other.inspect("seen").await.unwrap().is_held());

@@ -319,7 +319,7 @@ async fn inspection_reports_readers_writers_and_waiters(store: StoreUnderTest) {
         assert_eq!(holder.holds, 1);
 
         let lease = Duration::from_secs(seconds);
-        store.check_ttl(holder.time_left, Duration::from_secs(seconds - 20)..=lease);
+        store.assert_ttl(holder.time_left, Duration::from_secs(seconds - 20)..=lease);
     }
 
     let writing = spawn(async move { second.write().await.unwrap() });

@@ -278,7 +278,7 @@ async fn inspection_reports_permits_and_holders(store: StoreUnderTest) {
     let holders: BTreeSet<_> = found.holders.iter().map(|holder| holder.owner.as_str()).collect();
     assert_eq!(holders, permit.ids().collect());
     for holder in &found.holders {
-        store.check_ttl(holder.time_left, Duration::from_secs(20)..=Duration::from_secs(30));
+        store.assert_ttl(holder.time_left, Duration::from_secs(20)..=Duration::from_secs(30));
     }
     drop(permit);
 }

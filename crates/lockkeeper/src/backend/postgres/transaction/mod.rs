@@ -64,7 +64,8 @@ impl TransactBatch {
         fits && self.commits_like(next) && !self.hides_write_from(next)
     }
 
-    /// Whether `next` agrees with the batch in the values that a request has only once.
+    /// Whether `next` agrees with the batch in the values that a request has only once. `must_flush` may differ,
+    /// because an extra flush harms no call.
     fn commits_like(&self, next: &TransactRequest) -> bool {
         let own = &self.request;
         own.session == next.session
@@ -105,7 +106,7 @@ impl TransactBatch {
             merged.push_addition(MergedAddition { call, turn, row });
         }
 
-        // The call counts as a writer only now, because its own turns count the earlier calls.
+        // This follows the additions, because a `turn` counts only the earlier calls.
         next.locks.sort_unstable();
         next.locks.dedup();
         for name in next.locks {

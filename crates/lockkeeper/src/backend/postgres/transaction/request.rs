@@ -33,9 +33,9 @@ pub(in crate::backend::postgres) struct TransactRequest {
     pub(super) reads: Vec<ReadRow>,
 }
 
-/// What a request needs beyond the usual order, in which the server commits first and then flushes if needed.
+/// When a request needs the server to flush its log.
 ///
-/// The usual order frees the row locks sooner.
+/// Normally the server commits, which frees the row locks, and then flushes if needed. These flags ask for more.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub(super) struct FlushNeeds {
     /// Whether the changes must stay invisible to other clients until they are flushed, so that no client acts on a

@@ -122,8 +122,12 @@ impl RecordCheck {
 
     /// Replaces the check with one at the end of the record's TTL. `time_left` is `None` if nothing expires.
     pub(super) fn schedule_for_expiry(&mut self, time_left: Option<Duration>, now: Moment) {
+        if !self.has_written {
+            self.due = None;
+            return;
+        }
+
         self.due = match time_left {
-            _ if !self.has_written => None,
             None => None,
             // The TTL has run out, but the record stays while any waiter has an entry, because that waiter has yet to
             // read how its wait ended. The last waiter normally deletes it. Check again later, in case that waiter's

@@ -26,13 +26,15 @@ pub(in crate::backend::session) struct QueuedOperation {
 
 impl QueuedOperation {
     /// Whether the operation need not run, because its step has timed out or was cancelled.
+    ///
+    /// Two kinds of operation run even so: an arrival at a barrier, and a query that will be retried.
     fn is_abandoned(&self) -> bool {
         let Self { operation, reply } = self;
 
         // A participant that gives up must break the barrier, which it can do only after it has arrived.
         let is_arrival = matches!(operation.action, Action::Barrier(BarrierAction::Arrive { .. }));
 
-        // The retry of a query then finds the result, and need not wait for a new read. The operation shares the `Arc`
+        // The retry of a query finds the kept result, and need not wait for a new read. The operation shares the `Arc`
         // in `requests` with its caller, so a count above 1 shows that the caller still exists.
         let is_retried_query = operation.action.is_query() && Arc::strong_count(&operation.requests) > 1;
 
@@ -129,6 +131,7 @@ impl OperationQueue {
     }
 
     /// Fails all operations. `maybe_stored` has the idempotency keys of those in a write whose reply was lost.
+    /// The others were certainly not stored.
     pub(super) fn fail(&mut self, error: &StepError, maybe_stored: &HashSet<&Owner>) {
         for QueuedOperation { operation, reply } in take(&mut self.queued) {
             let mut error = StepError::none(error.cause.clone());

@@ -64,7 +64,7 @@ impl RecordWriter {
     ///
     /// An arrival at a barrier gets no such error. The `RecordWriter` remembers the seat that the write would have
     /// given the participant. The retry continues from that seat, and so does not arrive a second time.
-    pub(super) async fn resolve(&mut self) -> Result<(), StepError> {
+    pub(super) async fn resolve_unanswered_write(&mut self) -> Result<(), StepError> {
         let Some(UnansweredWrite { session, receipt, .. }) = &self.unanswered else {
             return Ok(());
         };

@@ -32,13 +32,13 @@ struct StoredBatch {
 impl RecordWriter {
     /// Cleans up, stores the next batch, and replies to its callers. The batch may be empty.
     pub(super) async fn write_batch(&mut self) -> Result<(), BatchError> {
-        self.resolve().await?;
+        self.resolve_unanswered_write().await?;
 
         let session = self.choose_session().await?;
         let snapshot = session.read(&self.name).await?;
         let snapshot = self.clean_up(&*session, snapshot).await?;
 
-        // If `resolve` has found that a lost write took effect, it has kept the results of that write's operations.
+        // If a lost write turns out to have taken effect, the results of its operations are kept by now.
         // Their retries may be in the queue, and must get those results instead of running again.
         self.queue.answer_retries(&self.results);
         let operations = self.queue.next_batch(self.lease);
@@ -145,10 +145,11 @@ impl RecordWriter {
         }
 
         // This process may exit before it has deleted the record. So every keeper that writes records also sweeps now
-        // and then, to delete those that other keepers have left behind (`sweep.rs`).
+        // and then, to delete those that other keepers have left behind (`sweep.rs`). This call makes a sweep due.
         self.engine.note_lasting_write(&self.name);
 
-        // The reply has arrived, so the receipt is unneeded.
+        // There is one snapshot for each change: first the object's, and then that of the receipts. The reply has
+        // arrived, so the receipt is unneeded.
         if let Some(receipt) = receipt {
             let receipts = &committed.snapshots[1];
             if let Some(entry) = receipts.entry_of(receipt) {

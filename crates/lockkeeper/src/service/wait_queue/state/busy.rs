@@ -105,7 +105,7 @@ impl QueueState {
         }
     }
 
-    /// Notes that the attempt for a follower was not granted. It affects no waiter.
+    /// Notes that the attempt for a follower (`followers.rs`) was not granted. It affects no waiter.
     pub(crate) fn follower_not_granted(&mut self) {
         self.mode.found_busy();
     }

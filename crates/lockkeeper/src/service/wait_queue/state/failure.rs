@@ -1,8 +1,9 @@
 //! What the wait queue does after an attempt that got an error or no reply.
 //!
 //! - A lasting error, such as a missing permission, fails the affected waiters at once.
-//! - After a transient error, the dispatcher pauses for a backoff and retries. A waiter with a wait timeout waits on
-//!   until that ends. A waiter without one fails once the outage has lasted for the setting `unreachable_after`.
+//! - After a transient error, the dispatcher pauses for a backoff and retries, unless its mode allows no retry. A
+//!   waiter with a wait timeout waits on until that ends. A waiter without one fails once the outage has lasted for
+//!   the setting `unreachable_after`.
 
 use std::sync::Arc;
 use std::time::Duration;

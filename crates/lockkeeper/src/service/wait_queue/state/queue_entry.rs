@@ -3,6 +3,8 @@
 //! An attempt that was not granted may have left such an entry. The state then keeps the attempt, so that the next
 //! request uses the same owner id, and the waiter keeps its position. A release in another process can grant the lock
 //! to that owner id, and announces this with a notice.
+//!
+//! A dispatcher with an entry may also suspend its polls, while an earlier waiter of its process polls instead.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +18,8 @@ use crate::service::attempt::{Attempt, Grant};
 
 impl QueueState {
     /// Keeps an attempt that was not granted for the next request, or else revokes it. Returns whether it was kept.
+    ///
+    /// An attempt that was kept before is revoked, because this one replaces it.
     pub(crate) fn keep_entry(&mut self, attempt: &Arc<Attempt>) -> bool {
         if self.is_worth_keeping(attempt) {
             let replaced = self.dispatcher.entry.replace(Arc::clone(attempt));
@@ -76,7 +80,7 @@ impl QueueState {
         Some(grant)
     }
 
-    /// Ends the pause, if there is one, when a lock with this `ttl` is free. Zero means that it is free now.
+    /// Makes the pause, if there is one, end no later than a lock with this `ttl` expires. Zero means that it is free.
     fn shorten_pause(&mut self, ttl: Duration, now: Moment) {
         let Some(pause) = &mut self.dispatcher.pause else {
             return;

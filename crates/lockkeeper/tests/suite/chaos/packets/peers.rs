@@ -52,7 +52,7 @@ async fn keepers_leave_a_deposed_master_of_a_cluster() {
     assert_keepers_have_moved(holders, &run).await;
 
     network.heal();
-    cluster.takes_over(0).await;
+    cluster.wait_for_takeover(0).await;
     run.wait_until_served(1).await;
     run.check(promise).await;
 }
@@ -67,7 +67,7 @@ async fn keepers_leave_a_deposed_master_under_sentinel() {
 
     let began = boot_time_ns();
     network.isolate(group.nodes()[0].pid());
-    group.master_other_than(0).await;
+    group.wait_for_master_other_than(0).await;
     // The old master keeps granting until the announcement has reached each keeper.
     sleep(HEALTHY).await;
     let promise = exclusion_but_for_failover_since(began);

@@ -13,7 +13,7 @@ CREATE TYPE lockkeeper.block AS (first bigint, size bigint);
 -- The reply of a step, and what `conclude` must still do after its commit: send messages, read names, and flush.
 CREATE TYPE lockkeeper.outcome AS (reply json, messages lockkeeper.message[], reads jsonb, needs_flush boolean);
 
--- The request of `transact`, which the client's `TransactRequest` describes. `locks` has the names that are written or
+-- The request of `transact`, which the client's `MergedRequest` describes. `locks` has the names that are written or
 -- have a condition.
 CREATE TYPE lockkeeper.batch AS (
     session bigint, generation bigint, is_durable boolean, must_flush boolean, locks text[], turns integer,

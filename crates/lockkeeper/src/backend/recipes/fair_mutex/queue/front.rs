@@ -68,6 +68,9 @@ impl FairQueue<'_, '_> {
     ///
     /// The holder's lease is not added. If it were, and the holder released early, Redisson would wait for a dead
     /// waiter until the end of that lease.
+    ///
+    /// A Lockkeeper waiter that was already the head before this step is skipped, and the next one is extended. The
+    /// Redisson waiters ahead are extended too if [the new head has expired](Self::is_new_head_an_expired_peer).
     pub(crate) fn extend_front(&mut self) {
         self.extend_front_behind(0);
     }
@@ -93,7 +96,9 @@ impl FairQueue<'_, '_> {
         }
     }
 
-    /// Whether the subscribed Redisson waiters at the front need new timeouts too, as in this situation:
+    /// Whether this step has made a Redisson waiter the head whose timeout has already passed.
+    ///
+    /// If so, the subscribed Redisson waiters at the front need new timeouts too, because of this situation:
     ///
     /// 1. Redisson waiter R joins behind a Lockkeeper waiter, and derives its timeout from that waiter's.
     /// 2. That timeout does not allow for the length of the queue, so it passes while R is still waiting.

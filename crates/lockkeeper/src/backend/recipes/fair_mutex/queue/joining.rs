@@ -64,7 +64,7 @@ impl FairQueue<'_, '_> {
                 let gap = match tail.kind {
                     // Redisson computes it this way.
                     WaiterKind::Redisson => grace,
-                    // So these timeouts do not grow with the length of the queue.
+                    // Without a gap, the timeouts do not grow with the length of the queue.
                     WaiterKind::Lockkeeper => 0,
                 };
                 tail.timeout - self.now + gap

@@ -7,7 +7,7 @@
 //! A *poll* is an acquire by a waiter that is already in the queue, and shows that the waiter is alive. In each
 //! Lockkeeper process only the earliest waiter polls, so the timeouts of the others may pass although they are alive.
 //! That is harmless in the middle of the queue, because both libraries remove only a *head* whose timeout has passed.
-//! So no step visits all waiters, and Lockkeeper updates the timeouts only at the two ends.
+//! So no step visits all waiters. Lockkeeper updates only the timeouts at the two ends, and that of the poller.
 //!
 //! This file has the two keys and the plain operations on them. The rules are in these files:
 //!

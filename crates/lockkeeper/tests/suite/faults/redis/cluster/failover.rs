@@ -94,7 +94,7 @@ async fn a_master_that_dies_is_replaced_and_the_others_continue() {
     assert!(!error.is_busy(), "{error:?}");
     assert_in_time!(started.elapsed() < wait + Duration::from_secs(2));
 
-    cluster.takes_over(0).await;
+    cluster.wait_for_takeover(0).await;
     let guard = soon("the lock on the new master", async {
         loop {
             match keeper.mutex(&name).max_wait(SOON).lock().await {

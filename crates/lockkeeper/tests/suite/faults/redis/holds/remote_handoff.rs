@@ -123,7 +123,7 @@ async fn a_subscriber_of_a_former_master_is_skipped_without_a_message() {
     let () = old
         .query(cmd("REPLICAOF").arg(address.ip().to_string()).arg(address.port()))
         .await;
-    group.replica_is_up(0).await;
+    group.wait_for_replica(0).await;
     endpoint.set_upstream(address);
     endpoint.reset_all();
 

@@ -52,7 +52,7 @@ async fn the_master_is_found_and_followed_over_tls() {
     }
 
     group.nodes()[0].kill();
-    let promoted = group.master_other_than(0).await;
+    let promoted = group.wait_for_master_other_than(0).await;
     wait_until("the hold on the new master", LONG_TIMEOUT, async || {
         match guard.state() {
             HoldState::Held if keeper.inspect("name").await.is_ok_and(|seen| seen.is_held()) => Ok(()),

@@ -95,7 +95,7 @@ async fn a_new_master_with_another_clock_is_no_silent_loss() {
         wait_for_traffic_on_new_clock(&group).await;
 
         group.nodes()[0].kill();
-        group.master_other_than(0).await;
+        group.wait_for_master_other_than(0).await;
         let token = guard.token();
 
         if ahead > 0 {

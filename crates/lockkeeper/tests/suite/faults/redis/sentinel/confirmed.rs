@@ -234,7 +234,7 @@ async fn a_grant_that_was_not_copied_is_lost_or_was_never_given() {
 
     group.nodes()[0].kill();
     assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
-    let promoted = group.master_other_than(0).await;
+    let promoted = group.wait_for_master_other_than(0).await;
     assert!(has(&group, promoted, "kept").await);
 
     let taken = soon("the lock", careless.mutex("careless").lock()).await.unwrap();

@@ -64,7 +64,7 @@ async fn after_a_kill_holds_are_confirmed_or_reported_lost() {
         "confirming a fixed lease does not lengthen it"
     );
 
-    let promoted = group.master_other_than(0).await;
+    let promoted = group.wait_for_master_other_than(0).await;
     let other = keeper(&group).await;
     for name in ["renewed", "fixed"] {
         assert!(matches!(other.mutex(name).try_lock().await, Err(Error::Busy { .. })));
@@ -141,7 +141,7 @@ async fn an_old_master_that_comes_back_grants_nothing() {
     // This request stays in the frozen master's buffer until it resumes.
     let free = second.mutex("free");
     let under_way = tokio::spawn(async move { free.lock().await });
-    let promoted = group.master_other_than(0).await;
+    let promoted = group.wait_for_master_other_than(0).await;
     let taken = soon("the lock", under_way).await.unwrap().unwrap();
     assert!(has(&group, promoted, "free").await, "granted by the new master");
 

@@ -198,7 +198,7 @@ async fn an_asynchronous_failover_gives_a_second_holder_whom_fence_orders() {
     let (primary, standby) = pair(Replication::Asynchronous).await;
     let keeper = quiet(&primary.url()).await;
     primary.sql("CREATE TABLE stock AS SELECT 'nobody' AS buyer").await;
-    standby.catch_up_with(&primary).await;
+    standby.wait_until_caught_up_with(&primary).await;
 
     standby.upstream().hold();
     let first = lock(&keeper, "a").await;
