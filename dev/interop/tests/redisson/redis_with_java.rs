@@ -96,7 +96,7 @@ impl RedisWithJava {
         match kind {
             "mutex" | "fenced" => {
                 self.wait_for_subscribers(&key("redisson_lock__channel", name), count)
-                    .await
+                    .await;
             }
             "read" | "write" => self.wait_for_subscribers(&key("redisson_rwlock", name), count).await,
             "permits" | "semaphore" => self.wait_for_subscribers(&key("redisson_sc", name), count).await,

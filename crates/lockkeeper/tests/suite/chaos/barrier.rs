@@ -29,7 +29,7 @@ async fn keep_participating(number: u64, barrier: Barrier, stop: Arc<AtomicBool>
 
         // Every second wait has an action.
         let wait = async {
-            if turn % 2 == 0 {
+            if turn.is_multiple_of(2) {
                 return barrier.wait().await;
             }
             let action = async || {
