@@ -6,8 +6,9 @@ use lockkeeper::{Error, Keeper, Layout, Polling};
 use tokio::time::sleep;
 
 use crate::fixture::fleet::{Fleet, STORES, Store};
-use crate::fixture::{SimulatedRedis, locking, ms, secs, timed, within_an_hour};
+use crate::fixture::{RESPONSE_TIMEOUT, SimulatedRedis, UNREACHABLE_AFTER, locking, ms, secs, timed, within_an_hour};
 
+/// Four attempts, with three pauses of 200 ms between them. Each pause gets up to a tenth of jitter.
 const FOUR: Polling = Polling::every(ms(200)).attempts(4);
 
 /// Asserts that a call gives up after the three pauses of [`FOUR`], their jitter and a few round trips.
@@ -32,7 +33,7 @@ async fn assert_each_object_gives_up(keeper: &Keeper) {
 #[test(paused, model = STORES)]
 async fn all_callers_give_up_together(store: Store) {
     for is_held_locally in [false, true] {
-        let fleet = Fleet::on(store, 1);
+        let fleet = Fleet::on(store);
         let [keeper, other] = [(); 2].map(|()| fleet.keeper());
         let holder = if is_held_locally { &keeper } else { &other };
         let _held = (
@@ -65,6 +66,8 @@ async fn a_caller_gives_up_behind_one_that_keeps_waiting() {
 #[test(paused)]
 async fn the_members_of_a_multi_lock_share_the_attempts() {
     let redis = SimulatedRedis::new(Layout::Redisson);
+
+    // The first member becomes free after two of the attempts, and the second stays busy.
     redis.server().occupy("a", redis.layout, Some(ms(380)));
     redis.server().occupy("b", redis.layout, Some(secs(60)));
     assert_gives_up(redis.client().multi_lock(["a", "b"]).polling(FOUR).lock()).await;
@@ -73,11 +76,13 @@ async fn the_members_of_a_multi_lock_share_the_attempts() {
 #[test(paused, model = STORES)]
 async fn the_last_attempt_acquires_a_lock_that_has_just_become_free(store: Store) {
     for seed in 0..5 {
-        let fleet = Fleet::on(store, seed);
+        let fleet = Fleet::seeded(store, seed);
         let [mutex, other] = [(); 2].map(|()| fleet.keeper().mutex("a").polling(FOUR));
         let held = other.lock().await.unwrap();
 
         let waiter = locking(&mutex);
+
+        // The lock is released between the third attempt and the last, which is due after 600 ms.
         sleep(ms(580)).await;
         held.unlock().await.unwrap();
 
@@ -87,10 +92,11 @@ async fn the_last_attempt_acquires_a_lock_that_has_just_become_free(store: Store
 
 #[test(paused, model = STORES)]
 async fn the_last_attempt_waits_for_a_slow_server(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let (link, keeper) = fleet.process(Keeper::builder());
+    // On a store with sessions, this hold opens the session while the server is still fast.
     let _session = keeper.mutex("other").lock().await.unwrap();
-    let _slow = link.on(Matcher::any()).delay_replies(ms(2_650));
+    let _slow = link.on(Matcher::any()).delay_replies(RESPONSE_TIMEOUT + ms(650));
 
     // The second call is queued, because the release of the first is still in flight.
     for attempts in [1, 1, 4] {
@@ -120,5 +126,5 @@ async fn a_silent_server_is_not_reported_as_busy(attempts: u32) {
 
     let (result, took) = timed(mutex.lock()).await;
     assert!(result.as_ref().is_err_and(Error::is_unreachable), "{result:?}");
-    assert!(took < secs(11), "{took:?}");
+    assert!(took < UNREACHABLE_AFTER + secs(1), "{took:?}");
 }

@@ -1,4 +1,7 @@
-//! Thousands of callers arrive at once at a slow server. They queue in the client, and the server counts as busy.
+//! Thousands of callers arrive at once at a slow server.
+//!
+//! A keeper limits its requests in flight to each server, so the rest of a burst queues in the client. A server that
+//! keeps replying counts as busy, and not as unreachable. Renewals bypass that queue.
 
 use std::time::Duration;
 
@@ -9,18 +12,20 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use crate::fixture::{
-    ROUND_TRIP, SimulatedRedis, acquires, hour, ms, releases, runs, secs, spawn, timed, within_an_hour,
+    RESPONSE_TIMEOUT, ROUND_TRIP, SimulatedRedis, UNREACHABLE_AFTER, acquires, hour, ms, releases, runs, secs, spawn,
+    timed, within_an_hour,
 };
 
-/// It takes the server longer than a response timeout.
+/// The server needs longer for this many requests than a response timeout.
 const BURST: usize = 1_000;
 
-/// It also outlasts the retry deadline of a call without a wait timeout.
+/// The server needs longer for this many requests than [`UNREACHABLE_AFTER`].
 const LARGE_BURST: usize = 5_000;
 
+/// How long the server needs for each request. It runs one at a time.
 const SERVICE_TIME: Duration = ms(3);
 
-/// Enough for the requests that a keeper has in flight.
+/// Long enough for the server to answer the requests that one keeper may have in flight.
 const SHORT_QUEUE: Duration = ms(1_200);
 
 #[derive(Clone, Copy, Debug)]
@@ -162,8 +167,12 @@ async fn queued_callers_report_a_frozen_server_on_time(family: Family) {
     let unbounded = keeper.mutex("unlimited");
     let (bounded, unbounded) = tokio::join!(timed(bounded.lock()), timed(unbounded.lock()));
 
-    let tries = join_all(tries).await.into_iter().map(|tried| (tried.unwrap(), secs(2)));
-    let locks = [(bounded, ms(700)), (unbounded, secs(10))];
+    // Each call ends at its own timeout, however long it has queued in the client.
+    let tries = join_all(tries)
+        .await
+        .into_iter()
+        .map(|tried| (tried.unwrap(), RESPONSE_TIMEOUT));
+    let locks = [(bounded, ms(700)), (unbounded, UNREACHABLE_AFTER)];
     for ((ended, took), expected) in tries.chain(locks) {
         assert!(ended.as_ref().is_err_and(Error::is_unreachable), "{ended:?}");
         assert_eq!(took, expected);
@@ -202,7 +211,7 @@ async fn a_silent_shard_delays_no_other_and_is_not_hidden_by_it() {
 
     let silent = tries(&client, "silent", BURST);
 
-    // The later rounds meet the clean-up of the tries.
+    // The tries fail after two seconds, so the last rounds run while the keeper cleans up after them.
     for _ in 0..10 {
         sleep(ms(300)).await;
         let (guard, took) = timed(client.mutex("healthy").lock()).await;
@@ -214,7 +223,7 @@ async fn a_silent_shard_delays_no_other_and_is_not_hidden_by_it() {
 
     for (ended, took) in join_all(silent).await.into_iter().map(Result::unwrap) {
         assert!(ended.unwrap_err().is_unreachable());
-        assert_eq!(took, secs(2));
+        assert_eq!(took, RESPONSE_TIMEOUT);
     }
 }
 
@@ -234,19 +243,22 @@ async fn callers_that_are_not_polled_block_no_other() {
     assert!(took <= ROUND_TRIP * 10, "{took:?}");
 }
 
-/// The first request is lost, and the renewals of another hold show that the server works.
+/// The renewals of another hold show that the server works, so a try outlasts its response timeout.
 #[test(paused)]
 async fn a_try_is_retried_while_the_server_answers_others() {
     let client = SimulatedRedis::new(Layout::Redisson).client();
     let _chatty = chatty_hold(&client).await;
+
+    // Only the first request is lost, and the retry gets the lock.
     client.link.on(acquires("a")).times(1).black_hole();
     drop(client.mutex("a").try_lock().await.unwrap());
 
+    // All requests are lost. The try gives up when the first renewal of a grant would be due.
     client.link.on(acquires("b")).black_hole();
     let (ended, took) = timed(client.mutex("b").try_lock()).await;
     assert!(ended.unwrap_err().is_unreachable());
-    // A later grant would have lost more than a third of the time until its deadline.
-    assert_eq!(took, ms(9_566));
+    // That is a third of the default lease without its drift allowance and margin.
+    assert_eq!(took, (secs(30) - ms(302) - secs(1)) / 3);
 }
 
 /// A batch job takes the same names in each round, so a caller waits for every one of the releases.
@@ -302,7 +314,8 @@ async fn an_unlock_that_is_not_polled_blocks_no_later_caller(waits: bool) {
         timed(mutex.try_lock()).await
     };
 
-    let limit = if waits { secs(11) } else { secs(3) };
+    // The caller stops waiting for the stalled release in about the time that it would give a silent server.
+    let limit = secs(1) + if waits { UNREACHABLE_AFTER } else { RESPONSE_TIMEOUT };
     assert!(guard.is_ok(), "{guard:?}");
     assert!(took < limit, "{took:?}");
 }
@@ -315,10 +328,13 @@ async fn reading_a_leader_ends_although_the_server_answers_others() {
 
     let (leader, took) = timed(client.election("seat").leader()).await;
     assert!(leader.is_err_and(|error| error.is_unreachable()));
-    assert!((ms(9_500)..=secs(10)).contains(&took), "{took:?}");
+    assert!(
+        (UNREACHABLE_AFTER - ms(500)..=UNREACHABLE_AFTER).contains(&took),
+        "{took:?}"
+    );
 }
 
-/// Another machine has run the job, and its period has ended when this keeper's burst has.
+/// Another keeper has run the job. This keeper's call queues behind a burst for longer than the job's period.
 #[test(paused, model = FAMILIES)]
 async fn a_job_that_queues_beyond_its_period_does_not_run_again(family: Family) {
     let _seeded = seed(1);

@@ -5,7 +5,7 @@ use lockkeeper::{Candidacy, Error, Keeper, Refusal};
 use tokio::time::sleep;
 
 use crate::fixture::fleet::{Fleet, STORES, Store};
-use crate::fixture::{SteeredClock, ms, secs, soon, timed};
+use crate::fixture::{RESPONSE_TIMEOUT, SteeredClock, ms, secs, soon, timed};
 
 fn stand(keeper: &Keeper) -> Candidacy {
     keeper.election("jobs").stand().unwrap()
@@ -21,7 +21,7 @@ async fn has_leader_after(seconds: u32, candidates: &[Candidacy]) -> bool {
     leaders() == 1
 }
 
-/// A single campaign gives up after ten seconds.
+/// A single campaign gives up after ten seconds, and each of these outages lasts longer.
 #[test(paused, model = STORES)]
 async fn each_candidate_outlasts_an_outage(store: Store) {
     for (fault, seconds) in [
@@ -29,12 +29,12 @@ async fn each_candidate_outlasts_an_outage(store: Store) {
         (Fault::RefuseConnection, 120),
         (Fault::Lose, 120),
     ] {
-        let fleet = Fleet::on(store, 1);
+        let fleet = Fleet::on(store);
         let mut candidates: Vec<_> = (0..3).map(|_| stand(&fleet.keeper())).collect();
         assert!(has_leader_after(1, &candidates).await);
 
         let outage = fleet.network.on(Matcher::any()).inject(fault);
-        // The term survives an outage that is shorter than its lease.
+        // The term survives an outage that is shorter than the default lease of 30 seconds.
         assert_eq!(has_leader_after(seconds, &candidates).await, seconds < 30);
 
         outage.remove();
@@ -49,17 +49,19 @@ async fn each_candidate_outlasts_an_outage(store: Store) {
 
 #[test(paused, model = STORES)]
 async fn a_leader_that_is_cut_off_steps_down_first_and_stands_by(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let (link, keeper) = fleet.process(Keeper::builder());
     let mut first = stand(&keeper);
     let term = first.changed().await.unwrap();
     let both = [first, stand(&fleet.keeper())];
 
+    // The first candidate is cut off for two leases, and the second takes over.
     link.partition();
     assert!(has_leader_after(60, &both).await);
     assert!(both[1].term() > term);
     assert!(soon("an error", both[0].next_error()).await.is_unreachable());
 
+    // The first is back, but stands by until the second resigns.
     link.heal();
     assert!(has_leader_after(15, &both).await);
 
@@ -68,10 +70,10 @@ async fn a_leader_that_is_cut_off_steps_down_first_and_stands_by(store: Store) {
     assert!(both[0].is_leader());
 }
 
-/// No task runs between the jump of the clock and the question.
+/// No task runs between a jump of the clock and the call of `is_leader`.
 #[test(paused, model = STORES)]
 async fn the_clock_alone_ends_a_term(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let clock = SteeredClock::running();
     let mut candidacy = stand(&fleet.process(Keeper::builder().clock(clock.clone())).1);
     candidacy.changed().await.unwrap();
@@ -86,13 +88,14 @@ async fn the_clock_alone_ends_a_term(store: Store) {
 
 #[test(paused, model = STORES)]
 async fn a_lasting_error_is_reported_and_retried_slowly(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let refusing = fleet.network.on(Matcher::requests()).refuse(Refusal::Permission);
     let mut candidacy = stand(&fleet.keeper());
 
     let error = soon("an error", candidacy.next_error()).await;
     assert!(matches!(error, Error::Refused { .. }), "{error:?}");
 
+    // A generous bound for a minute of retries: four requests a second.
     sleep(secs(60)).await;
     assert!(refusing.times_fired() <= 4 * 60, "{}", refusing.times_fired());
 
@@ -102,7 +105,7 @@ async fn a_lasting_error_is_reported_and_retried_slowly(store: Store) {
 
 #[test(paused, model = STORES)]
 async fn a_standby_resigns_in_time_without_its_server(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let mut leader = stand(&fleet.keeper());
     leader.changed().await.unwrap();
     let (link, keeper) = fleet.process(Keeper::builder());
@@ -118,5 +121,5 @@ async fn a_standby_resigns_in_time_without_its_server(store: Store) {
         (None, Ok(())) | (Some(_), Err(Error::ReleaseUnconfirmed { .. }))
     );
     assert!(is_expected, "{resigned:?}");
-    assert!(took <= ms(2_010), "{resigned:?}, {took:?}");
+    assert!(took <= RESPONSE_TIMEOUT + ms(10), "{resigned:?}, {took:?}");
 }

@@ -1,4 +1,5 @@
-//! A closing keeper lets running jobs and carried work finish, and starts only the work that they may need.
+//! Tests the *drain*: a closing keeper lets running jobs and the work of `carry` finish, and starts only the work that
+//! they may need.
 
 use std::future::pending;
 use std::panic::{AssertUnwindSafe, resume_unwind};
@@ -37,7 +38,7 @@ struct Pair {
 
 impl Pair {
     fn on(store: Store) -> Self {
-        let fleet = Fleet::on(store, 1);
+        let fleet = Fleet::on(store);
         let clock = WallClock::at("2027-01-10 09:59:59");
         let [(link, closing), (_, other)] = [(); 2].map(|()| fleet.process(Keeper::builder().clock(clock.clone())));
         Self {
@@ -70,6 +71,7 @@ impl Pair {
         self.events.lock().unwrap().join(", ")
     }
 
+    /// Whether the job's run for ten o'clock is recorded as a success.
     async fn is_marked(&self) -> bool {
         self.other.inspect("job").await.unwrap().mark == Some(utc("2027-01-10 10:00:00"))
     }
@@ -94,7 +96,9 @@ async fn carry_nothing(keeper: &Keeper) -> Result<(), Error> {
     keeper.mutex("row").carry(|_| succeeding(async {})).await
 }
 
-/// Drains a job and a payment, and returns the number of requests since `close`. `fault` strikes one of them.
+/// Drains a job and a payment, and returns the number of requests since `close`.
+///
+/// `fault` is the number of one of those requests, and what happens to it.
 async fn assert_drains(store: Store, fault: Option<(u64, Fault)>) -> u64 {
     let pair = Pair::on(store);
     let loops = [lead(&pair.closing), pair.repeat(job(&pair.closing))];
@@ -110,6 +114,8 @@ async fn assert_drains(store: Store, fault: Option<(u64, Fault)>) -> u64 {
 
     let report = within_an_hour(pair.closing.close()).await;
     assert!(report.unconfirmed.is_empty(), "{fault:?}: {report:?}");
+
+    // The process exits as soon as `close` has returned, so nothing can be left to the background.
     pair.link.crash();
     for task in loops {
         soon("the end of a loop", task).await.unwrap().unwrap();
@@ -156,17 +162,20 @@ async fn terms_end_at_once_and_no_job_starts_but_other_calls_are_served(store: S
     let _due_during_the_drain = pair.repeat(keeper.job("job").once_per(secs(7)).at_most_once());
     pair.abandon_payment().await;
 
+    // The other process wins both elections as soon as the drain begins.
     let closed = pair.close();
     for name in ["leader", "standing"] {
         assert_just_after(duration_of(pair.other.election(name).campaign()).await, Duration::ZERO);
     }
 
+    // New terms and jobs are rejected, but new carried work is served.
     assert!(matches!(candidacy.next_error().await, Error::Closed));
     assert!(matches!(keeper.election("new").stand(), Err(Error::Closed)));
     assert!(matches!(keeper.election("new").campaign().await, Err(Error::Closed)));
     carry_nothing(keeper).await.unwrap();
     assert!(matches!(runs(&job(keeper).at_most_once()).await, Err(Error::Closed)));
 
+    // The drain does not wait for the work of `run`, which is cancelled when the payment has ended.
     let (endless, took) = timed(keeper.mutex("row").run(|_| pending::<Result<(), Error>>())).await;
     assert_lost!(endless, LossReason::KeeperClosed);
     assert!(took > WORK - secs(2), "{took:?}");
@@ -197,10 +206,12 @@ async fn the_loops_return_when_a_dropped_close_has_finished(store: Store) {
     sleep(secs(2)).await;
     pair.abandon_payment().await;
 
+    // Each call of `close` is dropped after its first poll.
     for _ in 0..2 {
         assert_eq!(pair.closing.close().now_or_never(), None);
     }
 
+    // The process exits as soon as one of its loops has returned.
     let (first_to_end, ..) = within_an_hour(futures_util::future::select_all(loops)).await;
     pair.link.crash();
     first_to_end.unwrap().unwrap();
@@ -274,12 +285,14 @@ async fn close_within_cancels_hung_work_in_time_for_its_margin_and_release(store
     }));
     sleep(secs(2)).await;
 
+    // Without a timeout, `close` waits for the hung work without end.
     let unlimited = pair.close();
     let standby = locking(&pair.other.mutex("job"));
     sleep(secs(600)).await;
     assert!(!unlimited.is_finished());
     assert!(!standby.is_finished());
 
+    // `close_within` keeps the last second of its timeout for the releases.
     let (report, took) = timed(pair.closing.close_within(secs(20))).await;
     assert_just_after(took, secs(19));
     assert_eq!(report.freed, ["job"]);
@@ -302,6 +315,7 @@ async fn max_hold_bounds_the_drain_of_work_that_never_yields(store: Store) {
     let mut repeating = pin!(job.repeat(|_| pending::<Result<(), Error>>()));
     timeout(secs(2), &mut repeating).await.unwrap_err();
 
+    // The work began a second ago, so 59 seconds of `max_hold` are left. The margin of one second follows.
     assert_just_after(duration_of(pair.closing.close()).await, secs(60));
 }
 
@@ -314,7 +328,8 @@ async fn an_outage_ends_the_drain_with_the_lease(store: Store) {
     pair.link.partition();
     let took = duration_of(pair.closing.close()).await;
 
-    assert!(took < secs(40), "{took:?}");
+    // The work has lost its lock long before it would have finished.
+    assert!(took < WORK, "{took:?}");
     soon("the end of the loop", repeating).await.unwrap().unwrap();
     assert_eq!(pair.events(), "job starts");
 }
@@ -325,6 +340,7 @@ async fn only_a_loop_that_is_called_after_close_fails_and_not_at_once() {
     let log = Warnings::collect();
     let loops = || [lead(&pair.closing), pair.repeat(job(&pair.closing))];
 
+    // Loops that were called before the close end cleanly, even if they are first polled after it.
     let not_yet_polled = loops();
     pair.closing.close().await;
     for task in not_yet_polled {
@@ -369,6 +385,8 @@ async fn the_tasks_of_a_draining_job_may_carry(store: Store) {
 
         charges.join_all().await.into_iter().collect::<Result<(), Error>>()
     }));
+
+    // The job starts one charge each second, so the keeper closes before half of them have started.
     sleep(secs(17)).await;
 
     within_an_hour(pair.closing.close()).await;
@@ -410,6 +428,7 @@ async fn work_that_has_lost_its_lock_lets_no_more_work_start(store: Store) {
     sleep(secs(1)).await;
     pair.abandon_payment().await;
 
+    // By then the job has reached its `max_hold`.
     sleep(secs(25)).await;
     let carried = carry_nothing(&pair.closing).await;
 

@@ -40,7 +40,7 @@ async fn assert_local_waiters_get_one_lease_each(mutex: Mutex) {
 #[test(paused, model = STORES)]
 async fn local_waiters_wait_for_the_expiry_and_nothing_is_logged(store: Store) {
     let warnings = Warnings::collect();
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let keeper = fleet.keeper();
 
     assert_local_waiters_get_one_lease_each(keeper.mutex("a")).await;
@@ -58,20 +58,21 @@ async fn a_quorum_keeps_the_lock_for_its_lease() {
 
 #[test(paused, model = STORES)]
 async fn a_lock_that_was_handed_off_lasts_a_whole_lease(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let builder = || Keeper::builder().handoff_budget(ms(10), 10);
     let [own, other] = [(); 2].map(|()| fleet.process(builder()).1.mutex("a").lease(FIXED));
     let guard = own.lock().await.unwrap();
     let [second, third] = [(); 2].map(|()| locking(&own));
     sleep(secs(1)).await;
 
+    // The third caller gets the lock by a local hand-off, and leaves it to expire.
     guard.unlock().await.unwrap();
     let (guard, _) = second.await.unwrap().unwrap();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::HandedOff);
     third.await.unwrap().unwrap().0.leave_to_expire().unwrap();
     let guard = assert_takes(LEASE, other.lock()).await.unwrap();
 
-    // On Redis, a remote hand-off starts with a third of the lease.
+    // The same after a remote hand-off, which on Redis at first grants only about a third of the lease.
     let remote = locking(&own);
     sleep(secs(1)).await;
     guard.unlock().await.unwrap();
@@ -81,7 +82,7 @@ async fn a_lock_that_was_handed_off_lasts_a_whole_lease(store: Store) {
 
 #[test(paused, model = STORES)]
 async fn an_extended_lock_outlasts_its_dropped_keeper(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let [own, other] = [(); 2].map(|()| fleet.keeper().mutex("a").lease(FIXED));
     let guard = own.lock().await.unwrap();
     guard.extend(3 * LEASE).await.unwrap();
@@ -94,10 +95,11 @@ async fn an_extended_lock_outlasts_its_dropped_keeper(store: Store) {
 
 #[test(paused, model = STORES)]
 async fn expired_locks_leave_no_task(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let keeper = fleet.keeper();
     let mut tasks = Vec::new();
 
+    // As many tasks are alive after twenty expired locks as after one.
     for count in [1, 20] {
         for number in 0..count {
             let mutex = keeper.mutex(format!("form:{number}")).lease(FIXED);

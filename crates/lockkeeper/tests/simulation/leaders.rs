@@ -37,6 +37,7 @@ impl Desk {
         }))
     }
 
+    /// Waits, and returns whether a leader is working. Asserts that there have never been two at once.
     async fn is_taken_after(&self, seconds: u64) -> bool {
         sleep(secs(seconds)).await;
         assert!(!self.was_shared.load(Relaxed), "two holders");
@@ -47,12 +48,14 @@ impl Desk {
 #[test(paused, model = STORES)]
 async fn leaders_outlast_outages_and_log_each_once(store: Store) {
     for fault in [Fault::RefuseConnection, Fault::Lose] {
-        let fleet = Fleet::on(store, 1);
+        let fleet = Fleet::on(store);
         let desk = Desk::default();
         let warnings = Warnings::collect();
         let keepers = [(); 2].map(|()| fleet.keeper());
         let candidates = keepers.each_ref().map(|keeper| desk.candidate(keeper));
 
+        // The first outage begins before either candidate leads, and the second costs the leader its lock.
+        // Each of the two candidates logs each outage once.
         for earlier_outages in 0..2 {
             let outage = fleet.network.on(Matcher::any()).inject(fault);
             assert!(!desk.is_taken_after(28).await);
@@ -74,7 +77,7 @@ async fn leaders_outlast_outages_and_log_each_once(store: Store) {
 
 #[test(paused, model = STORES)]
 async fn a_missing_permission_ends_only_a_candidate_that_was_never_served(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let desk = Desk::default();
     let candidate = || desk.candidate(&fleet.keeper());
     let leader_and_standby = [candidate(), candidate()];
@@ -93,7 +96,7 @@ async fn a_missing_permission_ends_only_a_candidate_that_was_never_served(store:
 #[test(paused, model = STORES)]
 async fn the_standby_leads_only_when_the_old_work_has_stopped(store: Store) {
     for (is_cancelled, is_closed) in [(false, true), (true, false), (true, true)] {
-        let fleet = Fleet::on(store, 1);
+        let fleet = Fleet::on(store);
         let desk = Desk::default();
         let warnings = Warnings::collect();
         let [keeper, standby] = [(); 2].map(|()| fleet.keeper());
@@ -114,7 +117,7 @@ async fn the_standby_leads_only_when_the_old_work_has_stopped(store: Store) {
 
 #[test(paused, model = STORES)]
 async fn work_that_returns_because_its_term_is_lost_gets_another(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let clock = SteeredClock::running();
     let terms = Cell::new(0);
     let keeper = fleet.process(Keeper::builder().clock(clock.clone())).1;
@@ -123,6 +126,7 @@ async fn work_that_returns_because_its_term_is_lost_gets_another(store: Store) {
     let leading = keeper.election("jobs").lead(async |hold| {
         terms.update(|count| count + 1);
         if terms.get() == 1 {
+            // The clock jumps to the deadline, so the first term is lost when its work returns.
             clock.put_forward(hold.remaining());
             return Ok::<_, Error>(());
         }
@@ -136,7 +140,7 @@ async fn work_that_returns_because_its_term_is_lost_gets_another(store: Store) {
 
 #[test(paused, model = STORES)]
 async fn any_end_of_the_work_is_logged_and_followed_by_a_growing_pause(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let warnings = Warnings::collect();
     let starts = RefCell::new(Vec::new());
     let keeper = fleet.keeper();
@@ -156,6 +160,7 @@ async fn any_end_of_the_work_is_logged_and_followed_by_a_growing_pause(store: St
     timeout(secs(60), leading).await.unwrap_err();
 
     let mut pauses: Vec<_> = starts.borrow().windows(2).map(|pair| pair[1] - pair[0]).collect();
+    // The pauses double from one second up to ten, and each is shortened at random by up to half.
     // The seventh term lasted for ten seconds, which resets the pause.
     pauses[6] -= secs(10);
     for (pause, longest) in pauses.iter().zip([1, 2, 4, 8, 10, 10, 1].map(secs)) {
@@ -170,7 +175,7 @@ async fn any_end_of_the_work_is_logged_and_followed_by_a_growing_pause(store: St
 
 #[test(paused, model = STORES)]
 async fn the_standby_takes_over_from_failed_work_when_its_tasks_have_stopped(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let [keeper, standby] = [(); 2].map(|()| fleet.keeper());
     spawn(keeper.election("jobs").lead::<Error, _>(async |hold| {
         stop_slowly(hold, ms(300));
@@ -178,6 +183,7 @@ async fn the_standby_takes_over_from_failed_work_when_its_tasks_have_stopped(sto
         panic!("no rows")
     }));
 
+    // The work panics a second later, and its task needs another 300 ms to stop.
     sleep(secs(1)).await;
     assert_just_after(duration_of(standby.election("jobs").campaign()).await, ms(1_300));
 }
@@ -198,6 +204,7 @@ async fn a_panic_while_the_work_is_cancelled_ends_no_loop() {
         pending::<Result<(), Error>>().await
     }));
 
+    // `max_hold` has cancelled two terms by then.
     sleep(secs(12)).await;
     assert_eq!(warnings.count("not committed"), 2);
 
@@ -213,6 +220,7 @@ async fn work_that_fails_because_the_keeper_is_closing_ends_the_loop_cleanly() {
     let seen = Cell::new(None);
 
     let leading = keeper.election("jobs").lead(async |_hold| {
+        // One poll begins the close, which has no report yet.
         let report = keeper.close().now_or_never();
         let locked = keeper.mutex("row").lock().await.map(drop);
         seen.set(Some((report, locked.clone())));

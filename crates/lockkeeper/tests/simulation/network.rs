@@ -10,7 +10,9 @@ use crate::fixture::{
     ROUND_TRIP, SimulatedRedis, Traffic, acquires, duration_of, locking, ms, releases, secs, soon, timed,
 };
 
-/// The events of one acquire under a fault, each with its time.
+/// What happens to the first request of a `lock` under a fault, as a list such as `Ran 1ms, Arrived 2ms`.
+///
+/// The request is sent at time zero. `Ran` is its run on the server, and `Arrived` the arrival of its reply.
 async fn events_under(fault: Fault) -> String {
     let redis = SimulatedRedis::new(Layout::Redisson);
     let client = redis.client();
@@ -22,7 +24,9 @@ async fn events_under(fault: Fault) -> String {
 
     let events = redis.network.trace().into_iter().filter_map(|line| {
         let (at, event) = line.split_once(" #0 link 0 node 0 Acquire ")?;
-        (!event.starts_with(['[', 's'])).then(|| format!("{event} {at}"))
+        // The trace also has a line for the sending, which lists the names, and one for the fault.
+        let is_effect = !event.starts_with(['[', 's']);
+        is_effect.then(|| format!("{event} {at}"))
     });
     events.collect::<Vec<_>>().join(", ")
 }
@@ -83,18 +87,20 @@ async fn without_latency_a_request_takes_no_time() {
     assert_eq!(duration_of(redis.client().mutex("a").lock()).await, Duration::ZERO);
 }
 
+/// An acquire carries a *use-by* time, which is the end of its timeout. The server does not run it after that.
 #[test(paused)]
 async fn a_request_after_its_use_by_is_refused() {
     let redis = SimulatedRedis::new(Layout::Redisson);
     let client = redis.client_within(ms(100));
     client.link.on(acquires("a")).nth(1).delay_requests(ms(100));
-    // A retry has a later use-by.
+    // Retries would have a later use-by, and a release would hide a grant. So neither may arrive.
     client
         .link
         .on(acquires("a").when(|call| call.at >= ms(100)))
         .black_hole();
     client.link.on(releases("a")).black_hole();
 
+    // The task goes on without its handle.
     drop(locking(&client.mutex("a")));
     sleep(secs(1)).await;
     assert!(!redis.server().exists("a"));
@@ -161,15 +167,17 @@ async fn a_quorum_needs_a_majority_and_waits_out_a_restart() {
 
     redis.network.stop(0);
     let guard = soon("a majority", mutex.lock()).await.unwrap();
-    assert_eq!(redis.count("a"), 2);
+    assert_eq!(redis.nodes_with("a"), 2);
     guard.unlock().await.unwrap();
 
+    // With node 0 down and node 1 in its quarantine, only one node may vote.
     redis.node(1).restart();
     let failed = mutex.try_lock().await;
     assert!(matches!(failed, Err(Error::NoQuorum { .. })), "{failed:?}");
 
     sleep(secs(60)).await;
     drop(mutex.try_lock().await.unwrap());
+    // The client connected to node 1 at the start, and again after its restart.
     assert_eq!(client.link.count(&Matcher::kind(CallKind::Connect).on_node(1)), 2);
 }
 
@@ -179,6 +187,7 @@ async fn a_holder_keeps_its_name_after_a_crash() {
     let holder = redis.connect(Keeper::builder()).await;
     let _guard = holder.mutex("a").lock().await.unwrap();
 
+    // The holder crashes after the first inspection.
     for ending in ["connected", "not connected"] {
         let operator = redis.client();
         let mut found = operator.inspect("a").await.unwrap();

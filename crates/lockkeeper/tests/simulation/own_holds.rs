@@ -18,7 +18,7 @@ async fn blames_own_process<T>(call: impl Future<Output = Result<T, Error>>) -> 
 
 #[test(paused, model = STORES)]
 async fn only_the_holders_own_errors_name_this_process(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let [holder, other] = [(); 2].map(|()| fleet.keeper());
     let _held = (
         holder.mutex("mutex").lock().await.unwrap(),
@@ -60,9 +60,10 @@ async fn an_expired_hold_or_one_of_several_names_is_not_blamed() {
         other.mutex("b").lock().await.unwrap(),
     );
 
+    // This process still has a guard of "fair", but its lease has expired.
     assert!(!blames_own_process(fair.try_lock()).await);
 
-    // Each call waits for a random one of the names.
+    // Each call waits for a random one of the names, of which this process holds only "a".
     for _ in 0..8 {
         assert!(!blames_own_process(client.any_mutex(["a", "b"]).max_wait(ms(50)).lock()).await);
     }
@@ -72,6 +73,8 @@ async fn an_expired_hold_or_one_of_several_names_is_not_blamed() {
 async fn assert_warns_once<T>(call: impl Future<Output = T>) {
     let warnings = Warnings::collect();
     let mut call = Box::pin(call);
+
+    // The waits add up: to just before the lease of 30 seconds, to just over a second after it, and to much later.
     for (wait, expected) in [(ms(29_990), 0), (ms(1_020), 1), (secs(100), 1)] {
         assert!(timeout(wait, &mut call).await.is_err());
         assert_eq!(warnings.count(ADVICE), expected, "after another {wait:?}");
@@ -80,14 +83,17 @@ async fn assert_warns_once<T>(call: impl Future<Output = T>) {
 
 #[test(paused, model = STORES)]
 async fn a_lease_of_waiting_behind_an_own_hold_is_logged_once_for_that_hold(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let [keeper, other] = [(); 2].map(|()| fleet.keeper());
+
+    // Each new hold gets a warning of its own, but only one for its two waiters.
     for mutex in [keeper.mutex("a"), keeper.mutex("a"), keeper.fair_mutex("b")] {
         let _guard = mutex.lock().await.unwrap();
         sleep(secs(20)).await;
         assert_warns_once(async { tokio::join!(mutex.lock(), mutex.lock()) }).await;
     }
 
+    // A reader waits for the process's own writer, and a writer for its own reader.
     let [written, read, reread] = ["written", "read", "reread"].map(|name| keeper.rwlock(name));
     let _writer = written.write().await.unwrap();
     assert_warns_once(written.read()).await;
@@ -104,10 +110,11 @@ async fn a_lease_of_waiting_behind_an_own_hold_is_logged_once_for_that_hold(stor
 #[test(paused, model = STORES)]
 async fn a_long_wait_behind_several_holds_is_not_logged(store: Store) {
     let warnings = Warnings::collect();
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let keeper = fleet.keeper();
 
     for mutex in [keeper.mutex("a"), keeper.fair_mutex("b")] {
+        // Each hold is shorter than the default lease, but the last caller waits for three of them.
         let turn = || mutex.run(|_| succeeding(sleep(secs(28))));
         tokio::try_join!(turn(), turn(), turn(), turn()).unwrap();
     }
@@ -118,7 +125,7 @@ async fn a_long_wait_behind_several_holds_is_not_logged(store: Store) {
 #[test(paused)]
 async fn waits_that_no_scope_would_end_are_not_logged() {
     let warnings = Warnings::collect();
-    let fleet = Fleet::on(Store::Redis, 1);
+    let fleet = Fleet::on(Store::Redis);
     let [keeper, other] = [(); 2].map(|()| fleet.keeper());
     let election = keeper.election("election");
     let semaphore = keeper.semaphore("semaphore").permits(1);
@@ -132,6 +139,7 @@ async fn waits_that_no_scope_would_end_are_not_logged() {
     spawn(async move { running.run(|_| succeeding(sleep(secs(200)))).await });
     sleep(secs(1)).await;
 
+    // These wait for another process, for a job, as a job, for a term and for a permit.
     locking(&keeper.mutex("foreign"));
     locking(&keeper.mutex("running"));
     spawn(async move { runs(&blocked).await });

@@ -1,4 +1,7 @@
 //! Callers and processes that pause during a call, for longer than the server remembers its requests.
+//!
+//! A test pauses a caller by not polling its future: `timeout(time, &mut call)` runs the call only for that time. It
+//! pauses the whole process with `advance`, which moves the clock before any task can run.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -10,6 +13,7 @@ use tokio::time::{advance, sleep, timeout};
 use crate::fixture::{Client, SimulatedRedis, SteeredClock, acquires, ms, secs, soon};
 use crate::slow::{SlowStore, keepers, models};
 
+/// Longer than the minute for which the server remembers the result of a request.
 const PAUSE: Duration = secs(70);
 
 #[test(paused)]
@@ -90,6 +94,7 @@ async fn permits_are_taken_back_from_a_waiter_only_while_the_server_can_undo_the
     let mut acquiring = pin!(semaphore.acquire());
     timeout(secs(1), &mut acquiring).await.unwrap_err();
 
+    // The waiter's keeper takes one of these permits for it, but the caller does not pick that up.
     semaphore.release(3).await.unwrap();
     sleep(ms(10)).await;
     advance(pause).await;
@@ -120,6 +125,7 @@ async fn an_unanswered_request_for_permits_is_undone_or_reported(is_outage: bool
             sleep(length).await;
         }
 
+        // One permit is taken in the end. After the long pause, the caller only learns that it may have been.
         let result = acquiring.await.map_err(|error| error.effect());
         sleep(PAUSE).await;
         assert_eq!(semaphore.available_permits().await.unwrap(), 2, "{length:?}");
@@ -138,7 +144,7 @@ async fn a_pause_between_two_attempts_does_not_take_permits_twice() {
     timeout(secs(1), &mut acquiring).await.unwrap_err();
 
     let _silent = client.link.on(Matcher::any()).black_hole();
-    // The first attempt has just failed.
+    // The first attempt gives up after ten seconds in all, so it has just failed.
     timeout(ms(9_001), &mut acquiring).await.unwrap_err();
 
     redis.network.clear();
@@ -156,6 +162,7 @@ async fn the_unanswered_request_of_one_waiter_does_not_fail_the_next() {
     let short_wait = long_wait.clone().max_wait(secs(15));
     let _lost = client.link.on(acquires("a")).nth(1).lose_replies();
 
+    // The first waiter fails during the outage. The second joins before that, and waits until the outage has ended.
     let second = async {
         sleep(secs(1)).await;
         let refusing = client.link.on(Matcher::any()).refuse_connections();
@@ -181,7 +188,7 @@ async fn the_grant_of_another_caller_after_a_suspend_ends_no_doubt() {
 
     let lost = client.link.on(acquires("a")).lose_replies();
     let mut acquiring = pin!(semaphore.acquire());
-    // The first attempt has just failed.
+    // The first attempt gives up after ten seconds, so it has just failed.
     timeout(ms(10_001), &mut acquiring).await.unwrap_err();
 
     lost.remove();

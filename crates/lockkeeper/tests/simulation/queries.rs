@@ -1,6 +1,7 @@
 //! A query does not overtake the release of a guard that its keeper has just dropped.
 //!
-//! The embedded engine releases before `drop` returns, so only a network can show that.
+//! The query first waits for that release. The embedded engine releases before `drop` returns, so only a network can
+//! show this.
 
 use std::time::Duration;
 
@@ -11,7 +12,8 @@ use tokio::time::{sleep, timeout};
 use crate::fixture::fleet::{Fleet, STORES, Store};
 use crate::fixture::{ROUND_TRIP, SimulatedRedis, ms, releases, secs, timed};
 
-/// Drops a guard, and delays the request that follows. That is its release, unless a query overtakes it.
+/// Drops a guard of "a", and returns once its release is sent. The network delays that release by 50 ms, so a query
+/// that did not wait for it would arrive first.
 async fn drop_slowly<G>(fleet: &Fleet, guard: G) {
     let writes = Matcher::kinds([CallKind::Release, CallKind::Remove, CallKind::Commit]).named("a");
     let delay = fleet.network.on(writes).times(1).delay_requests(ms(50));
@@ -20,7 +22,7 @@ async fn drop_slowly<G>(fleet: &Fleet, guard: G) {
 }
 
 fn connect(store: Store) -> (Fleet, Keeper) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let keeper = fleet.keeper();
     (fleet, keeper)
 }
@@ -82,6 +84,8 @@ async fn a_counting_semaphore_counts_the_permit_of_a_cancelled_call_as_available
     let redis = SimulatedRedis::new(Layout::Redisson);
     let semaphore = redis.client().counting_semaphore("a");
     semaphore.try_set_permits(5).await.unwrap();
+
+    // The server grants a permit, but the caller is cancelled without a reply. The release of that permit is slow.
     redis.network.on(Matcher::kind(CallKind::Acquire)).lose_replies();
     redis.network.on(releases("a")).delay_requests(ms(50));
 
@@ -97,6 +101,7 @@ async fn a_barrier_is_broken_once_a_wait_is_dropped(store: Store) {
     let mut wait = Box::pin(barrier.wait());
     timeout(secs(1), &mut wait).await.unwrap_err();
 
+    // Dropping the wait sends the request that breaks the barrier, and that request is slow.
     let requests = Matcher::kinds([CallKind::Operate, CallKind::Commit]).named("a");
     fleet.network.on(requests).times(1).delay_requests(ms(50));
     drop(wait);
@@ -105,6 +110,7 @@ async fn a_barrier_is_broken_once_a_wait_is_dropped(store: Store) {
     assert!(barrier.is_broken().await.unwrap());
 }
 
+/// A query's time is the shorter of the two settings, here 200 ms. It waits for a release for at most half of that.
 #[test(paused, model = [(ms(200), secs(10)), (secs(2), ms(200))])]
 async fn a_lost_release_leaves_a_query_half_of_its_time((response_timeout, unreachable_after): (Duration, Duration)) {
     let redis = SimulatedRedis::new(Layout::Redisson);
@@ -119,10 +125,13 @@ async fn a_lost_release_leaves_a_query_half_of_its_time((response_timeout, unrea
     drop(semaphore.acquire().await.unwrap());
     let (available, took) = timed(semaphore.available_permits()).await;
 
-    assert_eq!(available.unwrap(), 4);
-    assert_eq!(took, ms(100) + ROUND_TRIP);
+    let half_of_its_time = response_timeout.min(unreachable_after) / 2;
+    assert_eq!(available.unwrap(), 4, "the permit was never released");
+    assert_eq!(took, half_of_its_time + ROUND_TRIP);
 }
 
+/// Each request takes 120 ms. The wait for the release and the inspection together exceed the timeout of 200 ms, so the
+/// inspection succeeds only if its timeout starts after that wait.
 #[test(paused)]
 async fn an_inspection_after_a_drop_has_its_whole_response_timeout() {
     let redis = SimulatedRedis::new(Layout::Redisson);

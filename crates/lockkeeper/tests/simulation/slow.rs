@@ -1,4 +1,7 @@
-//! A server that needs longer than the response timeout for each request, but less than a tenth of the lease.
+//! Tests servers that are slow, or that leave some requests unanswered.
+//!
+//! A first request times out after two seconds. The timeouts of its retries grow, up to an eighth of the lease. So a
+//! server that replies within a tenth of the lease costs no hold.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -7,8 +10,9 @@ use lockkeeper::simulation::{Flavour, Link, Matcher, ModelOptions, Network, Redi
 use lockkeeper::{Effect, Error, HoldState, Keeper, Lease, Refusal};
 use tokio::time::{sleep, timeout};
 
-use crate::fixture::{locking, ms, secs, succeeding, timed, within_an_hour};
+use crate::fixture::{RESPONSE_TIMEOUT, locking, ms, secs, succeeding, timed, within_an_hour};
 
+/// Longer than the response timeout, but less than a tenth of the default lease.
 const DELAY: Duration = ms(2_650);
 
 #[derive(Clone, Copy, Debug)]
@@ -105,6 +109,7 @@ async fn a_long_lease_bears_a_slower_server_but_an_outage_does_not_prolong_its_r
     link.partition_for(secs(1_900));
     sleep(secs(1_901)).await;
 
+    // However long the lease and the outage, the timeout of a request grows to at most 15 seconds.
     drop(guard);
     assert!(!keeper.close_within(secs(16)).await.timed_out);
 }
@@ -121,6 +126,7 @@ async fn a_participant_with_a_long_lease_bears_a_slower_server(store: SlowStore)
     let round = timeout(secs(10), barrier.wait()).await;
     assert!(matches!(round, Ok(Ok(_))), "{round:?}");
 
+    // A participant that is cancelled also gets the time to leave.
     let pair = keeper.barrier("b", 2).lease(Lease::renewed(secs(120)));
     assert!(timeout(secs(10), pair.wait()).await.is_err());
     assert!(!keeper.close_within(secs(10)).await.timed_out, "it has not left");
@@ -133,6 +139,7 @@ async fn a_last_retry_that_has_too_little_time_does_not_hide_a_refusal(store: Sl
     let [(keeper, link), _] = keepers(&network, store);
     let _guard = keeper.mutex("first").lock().await.unwrap();
 
+    // Each refusal takes 700 ms, so the third request cannot be answered within the try's two seconds.
     link.set_latency(ms(350));
     let _refusing = link.on(Matcher::requests()).refuse(Refusal::ReadOnly);
     let result = keeper.mutex("a").try_lock().await;
@@ -177,6 +184,7 @@ async fn an_unanswered_wait_times_out_only_at_its_own_timeout() {
     assert!(matches!(result, Err(Error::TimedOut { .. })), "{result:?}");
     assert!(took >= secs(400), "{result:?}");
 
+    // A call without a timeout must still end, although the server answers the other calls.
     let result = beside_quick_calls(&keeper, keeper.latch("a").wait()).await;
     assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
 }
@@ -194,6 +202,8 @@ async fn a_retried_query_gets_the_answer_that_came_too_late(flavour: Flavour) {
     assert!(took < secs(5), "{took:?}");
 }
 
+/// The reply to an arrival is lost, and an outage follows. The server remembers the result of a request for a minute,
+/// so a later retry could count as an arrival in the next round.
 #[test(paused, model = [SlowStore::Redis, SlowStore::Session(Flavour::Postgres)])]
 async fn a_long_outage_does_not_count_one_arrival_in_two_rounds(store: SlowStore) {
     for outage in [20, 59, 61, 95, 200].map(secs) {
@@ -247,6 +257,7 @@ async fn a_participant_retries_within_its_lease_while_other_calls_are_answered()
     let [(keeper, link), (other, _)] = keepers(&network, SlowStore::Redis);
     let [early, late] = [&keeper, &other].map(|keeper| keeper.barrier("a", 2).lease(Lease::renewed(secs(12))));
 
+    // For six of its lease's twelve seconds, only the early participant's requests for the barrier are lost.
     let arriving_late = async {
         sleep(secs(3)).await;
         let silent = link.on(Matcher::requests().named("a")).black_hole();
@@ -269,7 +280,7 @@ async fn a_silent_server_does_not_withhold_the_result_of_run(store: SlowStore) {
 
     let (result, took) = timed(guard.run(|_| succeeding(async { link.partition_for(secs(6)) }))).await;
     assert!(result.is_ok(), "{result:?}");
-    assert!(took < secs(3), "{took:?}");
+    assert!(took < RESPONSE_TIMEOUT + secs(1), "{took:?}");
     // The release goes on in the background.
     drop(other.mutex("a").max_wait(secs(15)).lock().await.unwrap());
 }
@@ -286,6 +297,7 @@ async fn an_arrival_with_a_long_lease_that_alone_is_unanswered_ends() {
     assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
 }
 
+/// A request that may have run is retried for at most 30 seconds, its *window*. Refused connections do not count.
 #[test(paused)]
 async fn the_window_of_an_arrival_begins_with_the_first_request_that_may_have_run() {
     let _seeded = seed(1);
@@ -324,7 +336,7 @@ async fn an_error_gives_the_whole_silence_of_the_server(store: SlowStore) {
     }
 }
 
-/// New callers keep the wait queue alive, and with it the memory of the outage.
+/// New callers keep the keeper's queue for the name alive, which remembers the outage.
 #[test(paused, model = models())]
 async fn a_server_that_is_slow_after_a_long_outage_serves_a_steady_stream_of_callers(store: SlowStore) {
     let _seeded = seed(1);

@@ -39,7 +39,7 @@ enum Closing {
 #[test(paused, model = STORES)]
 async fn closing_releases_each_lock_when_its_work_has_stopped(store: Store) {
     for closing in [Closing::Awaited, Closing::Cancelled, Closing::TimedOut] {
-        let fleet = Fleet::on(store, 1);
+        let fleet = Fleet::on(store);
         let [keeper, standby] = [(); 2].map(|()| fleet.keeper());
 
         let mut waiters = Vec::new();
@@ -72,7 +72,7 @@ async fn closing_releases_each_lock_when_its_work_has_stopped(store: Store) {
 
 #[test(paused, model = STORES)]
 async fn closing_waits_for_a_guard_with_a_long_margin(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let keeper = fleet.keeper();
     let mutex = keeper.mutex("a").lease(Lease::renewed(secs(40))).margin(secs(12));
     let guard = mutex.lock().await.unwrap();
@@ -87,7 +87,7 @@ async fn closing_waits_for_a_guard_with_a_long_margin(store: Store) {
 /// The local waiter makes the queue move on from the lost hold, whose session the keeper is about to end.
 #[test(paused, model = STORES)]
 async fn closing_leaves_a_lost_hold_the_rest_of_its_margin(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let [keeper, standby] = [(); 2].map(|()| fleet.keeper());
     let guard = keeper.mutex("a").margin(MARGIN).max_hold(secs(5)).lock().await.unwrap();
     let _local = locking(&keeper.mutex("a"));
@@ -103,7 +103,7 @@ async fn closing_leaves_a_lost_hold_the_rest_of_its_margin(store: Store) {
 
 #[test(paused, model = STORES)]
 async fn a_downgrade_does_not_cut_the_wait_short(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let [keeper, standby] = [(); 2].map(|()| fleet.keeper());
     let guard = keeper.rwlock("a").write().await.unwrap();
     stop_slowly(guard.view(), ms(500));
@@ -115,9 +115,10 @@ async fn a_downgrade_does_not_cut_the_wait_short(store: Store) {
 
 #[test(paused, model = STORES)]
 async fn the_view_of_a_released_guard_says_so(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let keeper = fleet.keeper();
 
+    // Three callers get the lock in turn. The first two unlock, and the keeper closes under the third.
     let mut views = Vec::new();
     let mut ends = Vec::new();
     for caller in [(); 3].map(|()| locking(&keeper.mutex("a"))) {
@@ -130,6 +131,7 @@ async fn the_view_of_a_released_guard_says_so(store: Store) {
         }
     }
 
+    // The first hold began without waiters, so it is not handed off.
     assert_eq!(ends, [Unlocked::Freed, Unlocked::HandedOff]);
     let reasons = [LossReason::Released, LossReason::Released, LossReason::KeeperClosed];
     assert_eq!(
@@ -140,7 +142,7 @@ async fn the_view_of_a_released_guard_says_so(store: Store) {
 
 #[test(paused, model = STORES)]
 async fn a_job_whose_loop_is_dropped_gets_time_to_stop(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let clock = WallClock::at("2027-01-10 09:00:59");
     let [keeper, standby] = [(); 2].map(|()| fleet.process(Keeper::builder().clock(clock.clone())).1);
 
@@ -171,7 +173,7 @@ async fn the_view_of_a_set_reports_a_loss_after_its_other_locks_are_released() {
 #[test(paused, model = STORES)]
 async fn closing_is_quick_whichever_request_is_in_flight(store: Store) {
     for delay in (0..30).map(ms) {
-        let fleet = Fleet::on(store, 1);
+        let fleet = Fleet::on(store);
         let clock = WallClock::at("2027-01-10 09:00:00");
         let [holder, standby] = [(); 2].map(|()| fleet.process(Keeper::builder().clock(clock.clone())).1);
         let _guard = holder.mutex("job").lock().await.unwrap();

@@ -1,4 +1,7 @@
 //! Replicas call the same job on each store, while one of them or the server fails.
+//!
+//! A job's *mark* is the record of the latest scheduled time whose run has succeeded. A call skips the work if the mark
+//! already has its time. A *gap* is the time from one scheduled time to the next.
 
 mod random;
 mod recording;
@@ -60,8 +63,9 @@ async fn assert_one_run(fleet: &Fleet, outage: impl Future<Output = ()>, case: &
 
 #[test(paused, model = STORES)]
 async fn one_replica_runs_the_job_after_a_freeze(store: Store) {
+    // The freeze ends just before the response timeout, well after it, or shortly before a call would give up.
     for length in [ms(1_990), secs(4), secs(9)] {
-        let fleet = Fleet::on(store, 1);
+        let fleet = Fleet::on(store);
         fleet.network.freeze(0);
         let outage = async {
             sleep(length).await;
@@ -77,7 +81,7 @@ async fn one_replica_runs_the_job_after_any_transient_error(store: Store) {
     let refusals = [Refusal::Durability, Refusal::TooManyClients, Refusal::ReadOnly].map(Fault::Refuse);
     let losses = [Fault::RefuseConnection, Fault::Lose, Fault::LoseReply];
     for fault in refusals.into_iter().chain(losses) {
-        let fleet = Fleet::on(store, 1);
+        let fleet = Fleet::on(store);
         let rule = fleet.network.on(Matcher::requests()).inject(fault);
 
         // The client of a real Redis server opens a second connection beside a silent one, but that of the model does
@@ -93,7 +97,7 @@ async fn one_replica_runs_the_job_after_any_transient_error(store: Store) {
 
 #[test(paused, model = STORES)]
 async fn one_replica_runs_the_job_whichever_request_fails(store: Store) {
-    let sound = Fleet::on(store, 1);
+    let sound = Fleet::on(store);
     assert_one_run(&sound, async {}, "without faults").await;
     let requests = sound.network.count(&Matcher::requests());
     drop(sound);
@@ -105,7 +109,7 @@ async fn one_replica_runs_the_job_whichever_request_fails(store: Store) {
         Fault::DelayRequest(secs(5)),
     ] {
         for number in 1..=requests {
-            let fleet = Fleet::on(store, 1);
+            let fleet = Fleet::on(store);
             fleet.network.on(Matcher::requests()).nth(number as u64).inject(fault);
             assert_one_run(&fleet, async {}, &format!("{fault:?} of request {number}")).await;
         }
@@ -114,7 +118,7 @@ async fn one_replica_runs_the_job_whichever_request_fails(store: Store) {
 
 #[test(paused, model = STORES)]
 async fn one_replica_runs_the_job_if_each_reply_takes_a_second(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     fleet.network.set_latency(ms(500));
     assert_one_run(&fleet, async {}, "a slow server").await;
 }
@@ -123,10 +127,11 @@ async fn one_replica_runs_the_job_if_each_reply_takes_a_second(store: Store) {
 #[test(paused, model = STORES)]
 async fn the_job_gets_done_wherever_a_replica_dies(store: Store) {
     for number in 1..12 {
-        let fleet = Fleet::on(store, 1);
+        let fleet = Fleet::on(store);
         let doomed = fleet.replica();
         let survivor = fleet.replica();
 
+        // The link crashes when the replica sends its request with this number.
         let link = doomed.link.clone();
         let mut sent = 0;
         fleet.network.choose(move |call| {

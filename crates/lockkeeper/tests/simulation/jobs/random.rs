@@ -176,7 +176,7 @@ async fn jobs_keep_their_promises_under_random_faults(store: Store) {
     let first = first_seed();
     for seed in (0..run_length("LOCKKEEPER_JOB_RUNS", repetitions(30))).map(|run| first.wrapping_add(run)) {
         note!("LOCKKEEPER_SEED={seed}");
-        let fleet = Fleet::on(store, seed);
+        let fleet = Fleet::seeded(store, seed);
         let began = Instant::now();
 
         inject_random_faults(&fleet);

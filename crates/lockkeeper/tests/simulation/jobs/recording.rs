@@ -17,7 +17,7 @@ enum Leaving {
 #[test(paused, model = STORES)]
 async fn a_success_is_recorded_before_the_release_even_if_the_caller_leaves(store: Store) {
     for leaving in [Leaving::Cancelled, Leaving::CancelledAndClosed] {
-        let fleet = Fleet::on(store, 1);
+        let fleet = Fleet::on(store);
         let running = fleet.replica();
         let waiter = fleet.replica();
         let lost_write = running.link.on(mark_writes()).nth(1).inject(Fault::Lose);
@@ -40,7 +40,7 @@ async fn a_success_is_recorded_before_the_release_even_if_the_caller_leaves(stor
 
 #[test(paused, model = STORES)]
 async fn a_cancelled_close_still_releases_the_other_locks(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let running = fleet.replica();
     let other = fleet.replica();
     let guard = running.keeper.mutex("other").lock().await.unwrap();
@@ -58,7 +58,7 @@ async fn a_cancelled_close_still_releases_the_other_locks(store: Store) {
 
 #[test(paused, model = STORES)]
 async fn a_mark_that_cannot_be_written_leaves_close_the_time_to_release(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let running = fleet.replica();
     let _guard = running.keeper.mutex("other").lock().await.unwrap();
     let refused_writes = running.link.on(mark_writes()).refuse(Refusal::OutOfMemory);
@@ -71,7 +71,7 @@ async fn a_mark_that_cannot_be_written_leaves_close_the_time_to_release(store: S
 
 #[test(paused, model = STORES)]
 async fn a_success_is_recorded_after_an_outage_that_the_lock_outlasts(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let replica = fleet.replica();
     let work = |_| succeeding(async { replica.link.partition_for(secs(15)) });
     assert_eq!(replica.job.run(work).await.unwrap(), Some(()));
@@ -80,13 +80,15 @@ async fn a_success_is_recorded_after_an_outage_that_the_lock_outlasts(store: Sto
 
 #[test(paused, model = STORES)]
 async fn a_success_that_cannot_be_recorded_says_that_it_may_run_again(store: Store) {
+    // The write of the mark meets this fault, or with `None` a partition. The call ends within `longest`, which is
+    // about the default lease unless the refusal is a lasting one.
     for (fault, longest) in [
         (None, secs(32)),
         // The renewals succeed in these, so the lock would last for good.
         (Some(Fault::Refuse(Refusal::OutOfMemory)), secs(31)),
         (Some(Fault::Refuse(Refusal::Permission)), secs(1)),
     ] {
-        let fleet = Fleet::on(store, 1);
+        let fleet = Fleet::on(store);
         let replica = fleet.replica();
         let fail = async {
             match fault {
@@ -109,9 +111,11 @@ async fn a_success_that_cannot_be_recorded_says_that_it_may_run_again(store: Sto
 
 #[test(paused, model = STORES)]
 async fn a_mark_that_arrives_after_its_lock_was_lost_leaves_the_next_run_alone(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let first = fleet.replica();
     let second = fleet.replica();
+
+    // The write arrives after the default lease has ended, in the middle of the second replica's run.
     let _late = first.link.on(mark_writes()).inject(Fault::DelayRequest(secs(40)));
 
     assert!(matches!(runs(&first.job).await, Err(Error::Unrecorded { .. })));
@@ -123,7 +127,7 @@ async fn a_mark_that_arrives_after_its_lock_was_lost_leaves_the_next_run_alone(s
 
 #[test(paused, model = STORES)]
 async fn a_run_that_is_recorded_while_its_keeper_closes_has_succeeded(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let replica = fleet.replica();
     let slow_write = replica.link.on(mark_writes()).inject(Fault::DelayRequest(ms(300)));
     let run = working(&replica.job, secs(1));
@@ -136,8 +140,10 @@ async fn a_run_that_is_recorded_while_its_keeper_closes_has_succeeded(store: Sto
 /// `carry` calls its closure at once, and that may already be the work.
 #[test(paused, model = STORES)]
 async fn work_does_not_start_if_the_lock_was_lost_while_the_mark_was_read(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let replica = fleet.replica();
+
+    // The read that decides whether the work may start is answered only after `max_hold`.
     let deciding_reads = Matcher::requests().when(|call| {
         call.detail.contains("ReadMark(Current)") || (call.kind == CallKind::Read && call.detail.contains("durable"))
     });
@@ -157,7 +163,7 @@ async fn work_does_not_start_if_the_lock_was_lost_while_the_mark_was_read(store:
 /// The first replica has read the old mark. Its write arrives only after another replica has started.
 #[test(paused, model = STORES)]
 async fn at_most_once_does_not_start_after_its_lock_was_lost(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let [slow, other] = [(); 2].map(|()| fleet.replica());
     let write = slow.link.on(mark_writes()).hold_requests();
     let first = working(&slow.job.at_most_once().lease(Lease::fixed(secs(5))), secs(1));
@@ -171,7 +177,7 @@ async fn at_most_once_does_not_start_after_its_lock_was_lost(store: Store) {
 
 #[test(paused, model = STORES)]
 async fn at_most_once_warns_if_it_may_have_left_a_mark_without_a_run(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let warnings = Warnings::collect();
     let replica = fleet.replica();
     let _write = replica.link.on(mark_writes()).hold_replies();
@@ -186,7 +192,9 @@ async fn at_most_once_warns_if_it_may_have_left_a_mark_without_a_run(store: Stor
 
 #[test(paused, model = STORES)]
 async fn at_most_once_does_not_start_again_after_a_run_that_outlasts_its_mark(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
+
+    // A mark of this schedule lasts ten minutes, and the work takes eleven.
     let calls = [(); 2].map(|()| {
         let job = fleet.replica().keeper.job("job").once_per(secs(60));
         working(&job.at_most_once().max_wait(secs(3_600)), secs(660))
@@ -204,7 +212,7 @@ async fn at_most_once_does_not_start_again_after_a_run_that_outlasts_its_mark(st
 
 #[test(paused, model = STORES)]
 async fn a_late_write_does_not_lower_the_mark(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let replica = fleet.replica();
     let late = replica.link.on(mark_writes()).nth(1).hold_requests();
     assert!(runs(&replica.job).await.unwrap());
@@ -218,7 +226,7 @@ async fn a_late_write_does_not_lower_the_mark(store: Store) {
 /// Here the late write is still answered, so its replica goes on to remove the older marks.
 #[test(paused, model = STORES)]
 async fn the_clean_up_after_a_late_write_keeps_a_higher_mark(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let slow = fleet.replica();
     let next = fleet.replica();
     let late = slow.link.on(mark_writes()).nth(1).hold_requests();
@@ -239,8 +247,10 @@ async fn the_clean_up_after_a_late_write_keeps_a_higher_mark(store: Store) {
 #[test(paused, model = STORES)]
 async fn a_mark_expires_after_three_periods_and_not_before_ten_minutes(store: Store) {
     for (period, ttl) in [(secs(1), secs(600)), (secs(900), secs(2_700))] {
-        let fleet = Fleet::on(store, 1);
+        let fleet = Fleet::on(store);
         let job = fleet.replica().keeper.job("job").once_per(period).due(hour(0));
+
+        // This run leaves a mark far in the future, which fails the calls for hour 0 until it expires.
         assert!(runs(&job.clone().due(hour(1_000_000))).await.unwrap());
 
         sleep(ttl - ms(100)).await;

@@ -1,4 +1,7 @@
 //! Tests `Job::repeat`: which scheduled times get a run, through deployments, outages and changes of the clock.
+//!
+//! The wall clock of each test starts at 09:04:00 UTC. Schedules are in Berlin's time, which in January is an hour
+//! ahead, but all expected times are in UTC.
 
 use std::sync::{Arc, Mutex};
 
@@ -23,7 +26,7 @@ struct Service {
 impl Service {
     fn on(store: Store) -> Self {
         Self {
-            fleet: Fleet::on(store, 1),
+            fleet: Fleet::on(store),
             clock: WallClock::at("2027-01-10 09:04:00"),
             starts: Arc::default(),
         }
@@ -35,11 +38,13 @@ impl Service {
         Replica { link, job, keeper }
     }
 
+    /// Starts the loop of a job whose work notes its start, takes `length`, and returns `result`.
     fn repeat(&self, job: Job, length: Duration, result: Result<(), &'static str>) -> Loop {
         let starts = Arc::clone(&self.starts);
         spawn(job.repeat(async move |run| {
             let due = humantime::format_rfc3339(run.due()).to_string();
-            starts.lock().unwrap().push(due[11..16].to_owned());
+            let hours_and_minutes = &due[11..16];
+            starts.lock().unwrap().push(hours_and_minutes.to_owned());
             sleep(length).await;
             result.map_err(anyhow::Error::msg)
         }))
@@ -71,9 +76,11 @@ async fn each_time_runs_once_and_none_at_deployment(store: Store) {
     let warnings = Warnings::collect();
     let replicas = [(); 3].map(|()| service.deploy(EVERY_FIVE_MINUTES));
 
+    // Nothing runs until 09:04:59, and two times have run by 09:14.
     assert_eq!(service.starts_within(59).await, "");
     assert_eq!(service.starts_within(541).await, "09:05 09:10");
 
+    // The new schedule does not catch up on 09:12, and first runs at 09:16.
     join_all(replicas.map(stop)).await;
     let _changed_schedule = service.deploy("*/4 * * * *");
     assert_eq!(service.starts_within(121).await, "09:16");
@@ -87,17 +94,18 @@ async fn a_new_replica_finishes_what_the_old_ones_have_left(store: Store) {
     let first = service.deploy(EVERY_FIVE_MINUTES);
     assert_eq!(service.starts_within(70).await, "09:05");
 
-    // There is no mark yet, but the lock is held.
+    // There is no mark yet, but the lock is held. The first replica stops during its run, and the second repeats it.
     let second = service.deploy(EVERY_FIVE_MINUTES);
     assert_eq!(service.starts_within(1).await, "");
     stop(first).await;
     assert_eq!(service.starts_within(300).await, "09:05 09:10");
 
-    // Now the lock is free, and only the older mark shows that a run is missing.
+    // The run for 09:10 is cut short too. The lock is free, and only the older mark shows that a run is missing.
     stop(second).await;
     let third = service.deploy(EVERY_FIVE_MINUTES);
     assert_eq!(service.starts_within(70).await, "09:10");
 
+    // The third replica has finished its run, so nothing is left for the fourth.
     stop(third).await;
     let _fourth = service.deploy(EVERY_FIVE_MINUTES);
     assert_eq!(service.starts_within(70).await, "");
@@ -109,23 +117,26 @@ async fn a_time_is_tried_through_outages_until_the_next_arrives(store: Store) {
     let warnings = Warnings::collect();
     let (replica, _loop) = service.deploy(EVERY_FIVE_MINUTES);
 
+    // An outage until 09:05:40 delays the run.
     replica.link.partition_for(secs(100));
     assert_eq!(service.starts_within(115).await, "09:05");
     assert_eq!(warnings.count("; retrying"), 1);
 
+    // An outage during that run outlasts the lease, so the run starts again.
     replica.link.partition_for(secs(60));
     assert_eq!(service.starts_within(200).await, "09:05");
 
+    // An outage from 09:09:15 to 09:15:55 covers the whole gap of 09:10.
     replica.link.partition_for(secs(400));
     assert_eq!(service.starts_within(500).await, "09:15");
 
-    // The first outage has also kept the replica from learning whether the time before its start had a run.
+    // The first outage has also kept the replica from learning whether 09:00, the time before its start, had a run.
     assert_eq!(warnings.count("missed a scheduled time"), 2);
     assert_eq!(warnings.count("due=2027-01-10T09:00:00Z"), 1);
     assert_eq!(warnings.count("due=2027-01-10T09:10:00Z"), 1);
 }
 
-/// The first read of the mark is still unanswered when the gap ends.
+/// The replica starts 10 ms before 09:05, and its first read of the mark is still unanswered at that time.
 #[test(paused, model = STORES)]
 async fn a_start_just_before_a_scheduled_time_is_no_outage(store: Store) {
     let service = Service::on(store);
@@ -149,6 +160,7 @@ async fn an_outage_that_costs_a_frequent_job_a_time_is_logged(store: Store) {
     let replica = service.replica("*/5 * * * * *");
     service.repeat(replica.job, secs(1), Ok(()));
 
+    // The job is due every five seconds. The outage from second 9 to 21 covers the gaps of seconds 10 and 15.
     sleep(secs(9)).await;
     replica.link.partition();
     sleep(secs(12)).await;
@@ -163,15 +175,18 @@ async fn a_hung_run_is_logged_once_and_its_standby_warns_only_of_an_outage(store
     service.repeat(service.replica(EVERY_FIVE_MINUTES).job, secs(9_000), Ok(()));
     assert_eq!(service.starts_within(70).await, "09:05");
 
+    // Nothing is logged until 09:09:59.
     let (standby, _loop) = service.deploy(EVERY_FIVE_MINUTES);
     sleep(secs(289)).await;
     assert_eq!(warnings.total(), 0);
 
+    // The next scheduled time causes one warning, and the later ones cause none.
     sleep(secs(2)).await;
     assert_eq!(warnings.count("still running"), 1);
     assert_eq!(service.starts_within(700).await, "");
     assert_eq!(warnings.total(), 1);
 
+    // The standby warns only once it cannot reach the server.
     standby.link.partition();
     sleep(secs(300)).await;
     assert_eq!(warnings.count("missed a scheduled time"), 1);
@@ -187,9 +202,11 @@ async fn a_panic_is_a_failed_run_whose_tasks_get_time_to_stop(store: Store) {
         panic!("no rows in {}", run.hold().name())
     }));
 
+    // The run has panicked 100 ms ago, at 09:05, and its task needs 500 ms to stop.
     sleep(secs(60) + ms(100)).await;
     assert_just_after(duration_of(standby.keeper.mutex("job").lock()).await, ms(400));
 
+    // The run for 09:10 panics too.
     sleep(secs(300)).await;
     assert_eq!(warnings.count("it panicked: no rows in job"), 2);
     assert_eq!(standby.keeper.inspect("job").await.unwrap().mark, None);
@@ -206,6 +223,7 @@ async fn the_tasks_of_a_cancelled_run_by_hand_get_the_margin_and_then_a_warning(
         std::future::pending::<anyhow::Result<()>>().await
     });
 
+    // The call is cancelled, and the lock stays held for the default margin of one second.
     tokio::time::timeout(secs(1), call).await.unwrap_err();
     assert_just_after(duration_of(standby.keeper.mutex("job").lock()).await, secs(1));
     assert_eq!(warnings.count("has not stopped within the margin"), 1);
@@ -217,6 +235,8 @@ async fn a_clock_that_steps_back_starts_no_run(store: Store) {
     let service = Service::on(store);
     let _replica = service.deploy(EVERY_FIVE_MINUTES);
     assert_eq!(service.starts_within(1).await, "");
+
+    // The latest scheduled time is now 08:55. It gets no run, but 09:00 does when it arrives.
     service.clock.step_to(utc("2027-01-10 08:56:00"));
     assert_eq!(service.starts_within(250).await, "09:00");
 }
@@ -227,10 +247,12 @@ async fn a_widened_schedule_runs_at_deployment_unless_the_mark_is_cleared(store:
     let hourly = service.replica("0 * * * *");
     assert!(runs(&hourly.job).await.unwrap());
 
+    // The mark of 09:00 is an older time of the new schedule, so the run for 09:03 seems to be missing.
     let widened = service.deploy("0,3 * * * *");
     assert_eq!(service.starts_within(5).await, "09:03");
     stop(widened).await;
 
+    // Without a mark, a new loop waits for the next time.
     hourly.keeper.clear_mark("job").await.unwrap();
     let _restarted = service.deploy("0,3 * * * *");
     assert_eq!(service.starts_within(5).await, "");
@@ -243,6 +265,8 @@ async fn a_long_run_is_not_cancelled_and_then_only_the_latest_time_counts(store:
     let _loops = replicas
         .each_ref()
         .map(|replica| service.repeat(replica.job.clone(), secs(700), Ok(())));
+
+    // The run for 09:05 takes until 09:16:40, which is 760 seconds from now. 09:10 then gets no run.
     assert_eq!(service.starts_within(759).await, "09:05");
     assert_eq!(service.starts_within(5).await, "09:15");
     let mark = replicas[0].keeper.inspect("job").await.unwrap().mark;
@@ -258,6 +282,7 @@ async fn each_replica_tries_failing_or_overlong_work_once(store: Store) {
     service.repeat(job().max_hold(secs(5)), secs(60), Ok(()));
     service.repeat(job().lease(Lease::fixed(secs(5))), secs(60), Ok(()));
 
+    // Each of the three replicas has had its turn before 09:10, and has another after it.
     assert_eq!(service.starts_within(359).await, "09:05 09:05 09:05");
     assert_eq!(warnings.count("does not retry"), 3);
     assert_eq!(warnings.count("the disk is full"), 1);
@@ -271,6 +296,8 @@ async fn a_run_that_loses_its_lock_in_a_pause_of_the_process_is_tried_again(stor
     let service = Service::on(store);
     let _replica = service.deploy(EVERY_FIVE_MINUTES);
     assert_eq!(service.starts_within(65).await, "09:05");
+
+    // The process pauses for two leases, five seconds into its run.
     service.clock.deadlines.put_forward(secs(60));
     assert_eq!(service.starts_within(200).await, "09:05");
 }
@@ -290,6 +317,7 @@ async fn a_missing_permission_ends_only_a_loop_that_was_never_served(store: Stor
     assert!(matches!(newcomer.unwrap_err().downcast(), Ok(Error::Refused { .. })));
 
     assert_eq!(service.starts_within(120).await, "");
+    // The old loop has retried since 09:05. A generous bound for that minute: four requests a second.
     assert!(refusing.times_fired() <= 4 * 60, "{}", refusing.times_fired());
 
     refusing.remove();
@@ -303,9 +331,11 @@ async fn the_loop_follows_a_clock_that_steps_a_year_ahead_and_back(store: Store)
     let (replica, _loop) = service.deploy("0 3,4 * * *");
     assert_eq!(service.starts_within(1).await, "");
 
+    // The schedule has 02:00 and 03:00 in UTC. After the step ahead, the latest of these runs.
     service.clock.step_to(utc("2028-01-10 09:00:00"));
     assert_eq!(service.starts_within(60).await, "03:00");
 
+    // After the step back, the mark of next year blocks the run for 02:00 until it is cleared.
     service.clock.step_to(utc("2027-01-11 01:58:00"));
     assert_eq!(service.starts_within(200).await, "");
     assert_eq!(warnings.count("is in the future"), 1);
@@ -333,6 +363,7 @@ async fn a_replica_that_finds_a_mark_in_the_future_logs_it_and_does_not_catch_up
 
 #[test(paused, model = STORES)]
 async fn a_nightly_job_runs_once_when_the_clocks_change(store: Store) {
+    // In March, Berlin's clocks skip 02:30, so the job runs when they change. In October it runs at the first 02:30.
     for (night, due) in [("2027-03-28 00:25:00", "01:00"), ("2027-10-31 00:25:00", "00:30")] {
         let service = Service::on(store);
         service.clock.step_to(utc(night));

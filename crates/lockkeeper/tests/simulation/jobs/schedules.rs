@@ -5,10 +5,24 @@ use lockkeeper::InvalidInput;
 use super::*;
 use crate::fixture::{WallClock, timed, utc};
 
-fn nightly(fleet: &Fleet, clock: &WallClock, expression: &str) -> (Keeper, Job) {
+/// A new process, and its job with a schedule in Berlin's time. In winter that is an hour ahead of UTC.
+fn scheduled(fleet: &Fleet, clock: &WallClock, expression: &str) -> (Keeper, Job) {
     let keeper = fleet.process(Keeper::builder().clock(clock.clone())).1;
     let job = keeper.job("job").cron(expression, "Europe/Berlin");
     (keeper, job)
+}
+
+/// Tells a failure of the work from one of the library.
+#[derive(Debug)]
+enum RunError {
+    Work,
+    Library,
+}
+
+impl From<Error> for RunError {
+    fn from(_: Error) -> Self {
+        Self::Library
+    }
 }
 
 /// Three o'clock in Berlin on 92 days, which include the start of daylight saving time.
@@ -25,15 +39,16 @@ fn nights() -> impl Iterator<Item = std::time::SystemTime> {
 
 #[test(paused, model = STORES)]
 async fn a_run_that_is_repeated_in_the_morning_does_not_take_the_next_night(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let clock = WallClock::at("2027-03-01 00:00:00");
-    let (_, job) = nightly(&fleet, &clock, "0 3 * * *");
+    let (_, job) = scheduled(&fleet, &clock, "0 3 * * *");
 
     for night in nights() {
         clock.step_to(night);
-        let failed = job.run(async |_| Err::<(), Option<Error>>(None)).await;
-        assert!(matches!(failed, Err(None)));
+        let failed = job.run(async |_| Err::<(), _>(RunError::Work)).await;
+        assert!(matches!(failed, Err(RunError::Work)));
 
+        // An operator repeats the failed run seven hours later.
         clock.step_to(night + secs(7 * 3_600));
         assert!(runs(&job).await.unwrap());
     }
@@ -41,11 +56,12 @@ async fn a_run_that_is_repeated_in_the_morning_does_not_take_the_next_night(stor
 
 #[test(paused, model = STORES)]
 async fn calls_with_a_random_delay_cause_one_run_each_night(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let clock = WallClock::at("2027-03-01 00:00:00");
-    let job = nightly(&fleet, &clock, "30 3 * * *").1.at_most_once();
+    let job = scheduled(&fleet, &clock, "30 3 * * *").1.at_most_once();
 
     for night in nights() {
+        // Three calls come at random times between 03:30 and 04:30. Only the first to be made runs the work.
         for is_first in [true, false, false] {
             clock.step_to(night + secs(fastrand::u64(1_800..5_400)));
             assert_eq!(runs(&job).await.unwrap(), is_first);
@@ -55,11 +71,12 @@ async fn calls_with_a_random_delay_cause_one_run_each_night(store: Store) {
 
 #[test(paused, model = STORES)]
 async fn a_mark_from_a_wrong_clock_is_an_error_until_it_is_cleared(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let clock = WallClock::at("2028-01-10 09:00:00");
-    let (keeper, job) = nightly(&fleet, &clock, "0 3 * * *");
+    let (keeper, job) = scheduled(&fleet, &clock, "0 3 * * *");
     assert!(runs(&job).await.unwrap());
 
+    // The clock was a year ahead. The error names the call's scheduled time, that of the mark, and the remedy.
     clock.step_to(utc("2027-01-10 09:00:00"));
     let error = runs(&job).await.unwrap_err();
     assert!(matches!(error, Error::MarkInFuture { .. }), "{error:?}");
@@ -70,33 +87,42 @@ async fn a_mark_from_a_wrong_clock_is_an_error_until_it_is_cleared(store: Store)
     assert!(keeper.clear_mark("job").await.unwrap());
     assert!(runs(&job).await.unwrap());
 
+    // A call for yesterday also finds a later mark, but a correct one. So its error does not advise clearing it.
     let late = runs(&job.due(utc("2027-01-09 09:00:00"))).await.unwrap_err();
     assert!(matches!(late, Error::Superseded { .. }), "{late}");
     assert!(!late.to_string().contains("clear"), "{late}");
 }
 
+/// By default, a call waits for a busy lock for one gap of the schedule. A mark lasts for three gaps.
 #[test(paused, model = STORES)]
 async fn the_mark_and_the_wait_follow_uneven_gaps(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    // The call belongs to 09:00. Its gap ends at 09:02, and the next two at 09:03 and 09:15.
+    let one_gap = secs(2 * 60);
+    let three_gaps = secs(15 * 60);
+
+    let fleet = Fleet::on(store);
     let clock = WallClock::at("2027-01-10 09:01:00");
-    let (keeper, job) = nightly(&fleet, &clock, "0,2,3,15 * * * *");
+    let (keeper, job) = scheduled(&fleet, &clock, "0,2,3,15 * * * *");
     let job = job.due(clock.wall_time());
     let guard = keeper.mutex("job").lock().await.unwrap();
 
     let (result, took) = timed(runs(&job)).await;
     assert!(result.unwrap_err().is_busy(), "{took:?}");
-    assert_eq!(took.as_secs(), 120, "{took:?}");
+    assert_eq!(took.as_secs(), one_gap.as_secs(), "{took:?}");
 
     drop(guard);
-    for (pause, has_no_mark) in [(0, true), (15 * 60 - 1, false), (2, true)] {
-        sleep(secs(pause)).await;
-        assert_eq!(runs(&job).await.unwrap(), has_no_mark);
-    }
+    let runs_after = async |pause| {
+        sleep(pause).await;
+        runs(&job).await.unwrap()
+    };
+    assert!(runs_after(Duration::ZERO).await, "there is no mark yet");
+    assert!(!runs_after(three_gaps - secs(1)).await, "the mark has a second left");
+    assert!(runs_after(secs(2)).await, "the mark has expired");
 }
 
 #[test(paused)]
 async fn a_bad_schedule_fails_before_any_request() {
-    let fleet = Fleet::on(Store::Redis, 1);
+    let fleet = Fleet::on(Store::Redis);
     let keeper = fleet.replica().keeper;
     for (expression, zone) in [
         ("", "UTC"),

@@ -3,7 +3,7 @@
 use lockkeeper::simulation::CallKind;
 
 use super::*;
-use crate::fixture::{hour, timed};
+use crate::fixture::{RESPONSE_TIMEOUT, UNREACHABLE_AFTER, hour, timed};
 
 fn with_max_wait(job: Job, wait: Option<Duration>) -> Job {
     match wait {
@@ -14,7 +14,7 @@ fn with_max_wait(job: Job, wait: Option<Duration>) -> Job {
 
 #[test(paused, model = STORES)]
 async fn a_waiting_replica_takes_over_from_a_dead_one(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let dead = fleet.replica();
     let waiter = fleet.replica();
     let _cut_short = working(&dead.job, secs(600));
@@ -24,12 +24,13 @@ async fn a_waiting_replica_takes_over_from_a_dead_one(store: Store) {
     let (result, took) = timed(runs(&waiter.job)).await;
 
     assert!(result.unwrap());
+    // The lock is free after about the default lease of 30 seconds.
     assert!((secs(25)..secs(35)).contains(&took), "{took:?}");
 }
 
 #[test(paused, model = STORES)]
 async fn a_call_waits_for_a_busy_job_for_one_period_or_its_timeout(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let running = fleet.replica();
     let waiter = fleet.replica();
     let _run = working(&running.job, secs(3_000));
@@ -49,25 +50,28 @@ async fn a_call_waits_for_a_busy_job_for_one_period_or_its_timeout(store: Store)
         );
         assert!(names_holder, "{result:?}");
 
+        // The default wait begins only with the request for the lock, after the mark was read.
         let allowance = if wait.is_some() { Duration::ZERO } else { ms(20) };
         assert!((expected..=expected + allowance).contains(&took), "{took:?}");
     }
 
+    // A wait of zero is a try.
     let result = runs(&job.max_wait(Duration::ZERO)).await;
     assert!(matches!(result, Err(Error::Busy { .. })), "{result:?}");
 }
 
 #[test(paused, model = STORES)]
 async fn a_failing_server_ends_a_call_as_it_ends_a_lock(store: Store) {
+    // The period never matters. Without `max_wait` the call gives up as `lock` does, and with zero as a try does.
     for (period, wait, expected) in [
-        (secs(1), None, secs(10)),
-        (secs(3_600), None, secs(10)),
+        (secs(1), None, UNREACHABLE_AFTER),
+        (secs(3_600), None, UNREACHABLE_AFTER),
         (secs(3_600), Some(secs(3)), secs(3)),
         (secs(1), Some(secs(60)), secs(60)),
-        (secs(3_600), Some(Duration::ZERO), secs(2)),
+        (secs(3_600), Some(Duration::ZERO), RESPONSE_TIMEOUT),
     ] {
         for is_frozen in [false, true] {
-            let fleet = Fleet::on(store, 1);
+            let fleet = Fleet::on(store);
             let job = fleet.replica().keeper.job("job").once_per(period).due(hour(0));
             if is_frozen {
                 fleet.network.freeze(0);
@@ -88,7 +92,7 @@ async fn a_failing_server_ends_a_call_as_it_ends_a_lock(store: Store) {
 /// The period limits only the wait for another holder.
 #[test(paused, model = STORES)]
 async fn a_short_period_outlasts_an_outage_during_the_acquire(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let job = fleet.replica().keeper.job("job").once_per(secs(1)).due(hour(0));
     let acquires = Matcher::kinds([CallKind::Acquire, CallKind::Commit]).named("job");
     let rule = fleet.network.on(acquires).inject(Fault::Lose);
@@ -100,11 +104,11 @@ async fn a_short_period_outlasts_an_outage_during_the_acquire(store: Store) {
     assert!(result.unwrap());
 }
 
-/// The server freezes after each request in turn.
+/// A call reads the mark, locks, and reads the mark again. The server freezes at each of these requests in turn.
 #[test(paused, model = STORES)]
 async fn the_timeout_covers_both_reads_and_the_lock(store: Store) {
     for number in 1..8 {
-        let fleet = Fleet::on(store, 1);
+        let fleet = Fleet::on(store);
         let job = fleet.replica().job.max_wait(secs(3));
 
         let network = fleet.network.clone();
@@ -118,7 +122,7 @@ async fn the_timeout_covers_both_reads_and_the_lock(store: Store) {
             None
         });
 
-        // The error `None` shows that the work has started.
+        // The work fails with `None`, so that result shows that it has started. Otherwise the call must time out.
         let (result, took) = timed(job.run(async |_| Err::<(), Option<Error>>(None))).await;
         assert!(
             matches!(result, Err(None)) || result.is_err() && took == secs(3),
@@ -129,11 +133,13 @@ async fn the_timeout_covers_both_reads_and_the_lock(store: Store) {
 
 #[test(paused, model = STORES)]
 async fn a_call_skips_if_the_run_has_succeeded_while_others_kept_the_lock_busy(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let [running, other, waiter] = [(); 3].map(|()| fleet.replica());
     let minutely = |replica: &Replica| replica.keeper.job("job").once_per(secs(60)).due(hour(0));
     let _run = working(&minutely(&running), secs(5));
     sleep(secs(1)).await;
+
+    // This call queues before the waiter, and keeps the lock for longer than the waiter's period.
     let _next_period = working(&minutely(&other).due(hour(1)), secs(600));
     sleep(secs(1)).await;
 
@@ -144,7 +150,7 @@ async fn a_call_skips_if_the_run_has_succeeded_while_others_kept_the_lock_busy(s
 
 #[test(paused, model = STORES)]
 async fn two_hundred_replicas_cause_one_run_and_few_requests(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let replicas = [(); 200].map(|()| fleet.replica());
 
     let results = join_all(replicas.iter().map(|replica| working(&replica.job, secs(5)))).await;
@@ -152,5 +158,5 @@ async fn two_hundred_replicas_cause_one_run_and_few_requests(store: Store) {
     let results: Vec<_> = results.into_iter().map(|result| result.unwrap().unwrap()).collect();
     assert_eq!(results.iter().filter(|has_run| **has_run).count(), 1);
     let requests = fleet.network.count(&Matcher::requests());
-    assert!(requests <= 200 * 12, "{requests}");
+    assert!(requests <= 200 * 12, "more than a dozen for each replica: {requests}");
 }

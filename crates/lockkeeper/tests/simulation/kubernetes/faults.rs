@@ -40,6 +40,7 @@ async fn one_faulty_request_costs_no_term_and_leaves_no_holder(fault: Fault) {
         sleep(secs(10)).await;
         assert!(cluster.is_free(), "request {number}");
 
+        // The run had fewer requests than this number, so each has had its fault.
         if rule.times_fired() == 0 {
             assert!(number > 10);
             return;
@@ -57,7 +58,7 @@ async fn a_retried_acquire_gets_the_term_of_its_first_request() {
 
     assert_eq!(cluster.spec()["leaseTransitions"], 1);
     assert_eq!(election.leader().await.unwrap().unwrap().term, Some(leadership.token()));
-    // The first request waited two seconds for its reply.
+    // The lease counts from the first request, which waited two seconds for its reply. Drift and margin take 1.3 more.
     assert!(leadership.remaining() < secs(27), "{:?}", leadership.remaining());
 }
 
@@ -77,7 +78,8 @@ async fn a_cancelled_acquire_cannot_run_late() {
     assert!(cluster.is_free(), "{}", cluster.spec());
 }
 
-/// The acquire runs and is answered while the reply to the revocation's read is on its way.
+/// To *revoke* a cancelled acquire, the client first reads the Lease. Here the acquire runs and is answered while the
+/// reply to that read is on its way.
 #[test(paused)]
 async fn a_cancelled_acquire_that_overtakes_its_revocation_is_released() {
     let cluster = Cluster::new();
@@ -106,6 +108,7 @@ async fn a_write_with_an_unclear_reply_is_revoked(status: u16) {
     cluster.model.reply_with(CallKind::Commit, status, None, "{}");
     assert_eq!(election.try_campaign().await.unwrap_err().effect(), Effect::Possible);
 
+    // The client gets time to revoke the write, and only then the server runs it after all.
     cluster.model.reply_normally();
     sleep(secs(5)).await;
     cluster.model.run_intercepted();
@@ -121,6 +124,7 @@ async fn a_restart_or_a_freeze_of_some_seconds_costs_no_term() {
     let (_, standby) = cluster.standby().await;
     let term = leader.term();
 
+    // Stops and freezes alternate. A round is no multiple of the renewal interval, so each begins at another phase.
     for round in 0..20 {
         match round % 2 {
             0 => cluster.network.stop(0),
@@ -189,6 +193,8 @@ async fn a_silent_renewal_does_not_delay_another_election() {
     let (_stuck, healthy) = tokio::join!(campaign("stuck"), campaign("healthy"));
 
     link.on(writes().named("stuck")).black_hole();
+
+    // Both renewals were due after ten seconds. Without its own, `healthy` would have less than 20 seconds left.
     sleep(ms(10_100)).await;
     assert!(healthy.remaining() > secs(28), "{:?}", healthy.remaining());
 }
@@ -198,6 +204,7 @@ async fn a_candidate_sends_no_request_before_retry_after() {
     let cluster = Cluster::new();
     let (link, election) = cluster.election();
 
+    // The server throttles the reads, with a `Retry-After` of four seconds.
     cluster.model.reply_with(CallKind::Read, 429, Some(4), "");
     let _candidacy = election.stand().unwrap();
     sleep(secs(20)).await;
@@ -214,6 +221,7 @@ async fn a_renewal_pauses_for_only_a_second() {
     let term = leader.term();
     cluster.network.clear_log();
 
+    // The server throttles the writes, with a `Retry-After` that is longer than the lease.
     cluster.model.reply_with(CallKind::Commit, 429, Some(32), "");
     sleep(secs(27)).await;
     cluster.model.reply_normally();
@@ -247,6 +255,7 @@ async fn a_server_that_denies_requests_while_it_starts_is_waited_for() {
     let campaign = spawn(async move { (election.campaign().await, election) });
     sleep(secs(2)).await;
 
+    // A starting server denies every request until it has loaded the permissions.
     for kind in [CallKind::Read, CallKind::Commit] {
         cluster.model.reply_with(kind, 403, None, "");
     }
@@ -273,6 +282,7 @@ async fn an_overloaded_server_is_reported_as_such() {
     let is_throttled = matches!(error, Error::Refused { refusal, .. } if refusal == Refusal::TooManyClients);
     assert!(is_throttled, "{error}");
     assert!(error.is_retryable(), "{error}");
+    // The client pauses for a second after each such reply, and gives up after ten.
     assert!(link.count(&reads()) <= 11);
 }
 
@@ -299,10 +309,12 @@ async fn an_overtaken_reply_does_not_delay_the_takeover() {
     let mut standby = election.stand().unwrap();
     sleep(ms(9_500)).await;
 
+    // This read is sent half a second before the leader's first renewal, and answered a second after it.
     link.on(reads()).nth(1).delay_replies(ms(1_500));
     election.leader().await.unwrap();
     leader_link.crash();
 
+    // The lease counts from that renewal, so 29 seconds are left.
     let took = duration_of(standby.changed()).await;
     assert!(took < ms(29_100), "{took:?}");
 }
@@ -334,6 +346,8 @@ async fn a_standby_waits_out_the_holder_of_a_deleted_lease(may_watch: bool) {
         if is_cut_off {
             link.partition();
         }
+
+        // The standby cannot know whether the holder is still working, so it waits for a whole lease.
         cluster.model.delete(NAME);
         sleep(LEASE - ms(1)).await;
         assert!(matches!(hold.state(), HoldState::Lost(_)));

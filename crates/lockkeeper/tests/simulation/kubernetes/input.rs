@@ -1,4 +1,4 @@
-//! Tests calls that the Kubernetes engine does not support, and malformed replies from the API server.
+//! Tests calls that the Kubernetes engine rejects, and replies of the API server that it must not trust.
 
 use lockkeeper::simulation::CallKind;
 use lockkeeper::{Effect, Error, InvalidInput, Lease, MultiLock};
@@ -51,6 +51,7 @@ async fn an_invalid_name_or_lease_fails_before_any_request() {
         assert!(has_rule, "{result:?}");
     }
 
+    // The shortest lease on Kubernetes is three seconds.
     let election = keeper.election(NAME).lease(Lease::renewed(ms(2_999)));
     for result in [election.stand().map(drop), election.campaign().await.map(drop)] {
         let is_invalid = matches!(result, Err(Error::Invalid { what, .. }) if what == InvalidInput::Lease);
@@ -62,6 +63,7 @@ async fn an_invalid_name_or_lease_fails_before_any_request() {
 
 #[test(paused)]
 async fn a_reply_that_is_no_lease_is_not_taken_for_a_free_one() {
+    // The version becomes the fencing token, which must be below 2^53.
     let metadata = json!({ "name": NAME, "uid": "u", "resourceVersion": "9007199254740992" });
     let too_high = json!({ "kind": "Lease", "metadata": metadata, "spec": {} }).to_string();
 
@@ -93,6 +95,8 @@ async fn a_write_that_the_server_has_altered_grants_nothing() {
     let cluster = Cluster::new();
     let (_, election) = cluster.election();
     election.campaign().await.unwrap().unlock().await.unwrap();
+
+    // The server accepts each write, but replies with the Lease as it was before.
     let unchanged = cluster.model.lease(NAME).to_string();
     cluster.model.reply_with(CallKind::Commit, 200, None, &unchanged);
 
@@ -104,6 +108,8 @@ async fn endless_conflicts_do_not_flood_the_server() {
     let cluster = Cluster::new();
     let (link, election) = cluster.election();
     cluster.model.reply_with(CallKind::Commit, 409, None, "");
+
+    // The campaign gives up after ten seconds. Without pauses, it would send thousands of writes in that time.
     assert!(election.campaign().await.unwrap_err().is_retryable());
     assert!(link.count(&writes()) < 120, "{}", link.count(&writes()));
 }

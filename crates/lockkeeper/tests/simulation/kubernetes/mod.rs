@@ -1,4 +1,7 @@
 //! Elections on the model of the Kubernetes API server.
+//!
+//! The API server does not expire a Lease. A standby takes over once it has seen no renewal for a whole lease. It
+//! learns of changes through a watch, or by reading about once a second if its Role allows no watch.
 
 mod faults;
 mod input;
@@ -73,6 +76,7 @@ impl Cluster {
         (link, candidacy)
     }
 
+    /// The `spec` of the stored Lease. Its `leaseTransitions` counts the terms that were granted.
     fn spec(&self) -> Value {
         self.model.lease(NAME)["spec"].take()
     }
@@ -90,7 +94,7 @@ fn writes() -> Matcher {
     Matcher::kind(CallKind::Commit)
 }
 
-/// Returns how long it takes until `next` leads, and checks each 10 ms that it does not lead beside `previous`.
+/// Returns how long it takes until `next` leads, in steps of 10 ms. Asserts that `previous` no longer leads then.
 async fn wait_for_takeover(previous: &Candidacy, next: &Candidacy) -> Duration {
     let began = Instant::now();
     while !next.is_leader() {

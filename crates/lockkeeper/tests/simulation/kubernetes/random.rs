@@ -35,6 +35,7 @@ fn random_fault(_: &Call) -> Option<Fault> {
         Fault::Partition(up_to(12_000)),
         Fault::Freeze(up_to(4_000)),
     ];
+    // Each of the ten faults strikes one call in a hundred.
     faults.get(fastrand::usize(..100)).copied()
 }
 
@@ -53,12 +54,14 @@ async fn keep_campaigning(election: Election, latest: LatestTerm, terms: Arc<Mut
         }
         *terms.lock().unwrap() += 1;
 
+        // The leader works for a random time, and keeps announcing its deadline.
         let end = Instant::now() + up_to(8_000);
         while Instant::now() < end && !leadership.remaining().is_zero() {
             *latest.lock().unwrap() = Some((term, Instant::now() + leadership.remaining()));
             sleep(ms(100)).await;
         }
 
+        // The work has ended, so the next term may begin.
         if let Some((_, works_until)) = latest.lock().unwrap().as_mut().filter(|(own, _)| *own == term) {
             *works_until = Instant::now();
         }
@@ -77,6 +80,8 @@ async fn run() -> u64 {
     let start = || -> (Link, _) {
         let link = cluster.network.link();
         cluster.model.set_wall_clock_error(&link, fastrand::i64(-3_600..3_600));
+
+        // The clock is up to half a percent slow or fast, so two clocks differ by less than the drift allowance.
         let clock = SteeredClock::with_pace(fastrand::u32(995_100..1_004_900));
         let keeper = cluster.model.keeper(&link, Keeper::builder().clock(clock));
         let lease = Lease::renewed(ms(fastrand::u64(3_000..MAX_LEASE_MS)));

@@ -7,7 +7,7 @@ use tokio::time::{sleep, timeout};
 use super::{Cluster, LEASE, NAME, wait_for_takeover};
 use crate::fixture::{duration_of, ms, secs};
 
-/// Writes a holder as another library does, which keeps our annotations.
+/// Writes a holder as another library does, which keeps our annotations. Each `renewal` gives another `renewTime`.
 fn write_foreign_holder(cluster: &Cluster, duration: Value, renewal: u32) {
     cluster.model.edit(NAME, |lease| {
         lease["spec"]["holderIdentity"] = "pod-7_go".into();
@@ -28,6 +28,7 @@ async fn a_foreign_leader_has_no_term_and_keeps_its_own_duration() {
     assert_eq!(leader.candidate.as_str(), "pod-7_go");
     assert_eq!(leader.term, None);
 
+    // The foreign leader renews every 99 seconds, just within its own duration. Then it stops.
     let mut standby = election.stand().unwrap();
     for renewal in 1..10 {
         assert!(timeout(secs(99), standby.changed()).await.is_err(), "two holders");
@@ -117,6 +118,8 @@ async fn each_renewal_stores_a_later_second() {
     let cluster = Cluster::new();
     let (link, election) = cluster.election();
     let leadership = election.campaign().await.unwrap();
+
+    // The stored time without its fraction of a second.
     let second = || cluster.spec()["renewTime"].as_str().unwrap()[..19].to_owned();
 
     for clock_error in [0, 0, -1, -3_600] {
@@ -126,7 +129,8 @@ async fn each_renewal_stores_a_later_second() {
         assert!(second() > before, "{} after {before}", second());
     }
 
-    // Other libraries compare the time with their own clocks, so it must be true again.
+    // Other libraries compare the time with their own clocks, so it must be true again. The model starts at 08:00:00,
+    // and the leader renews every ten seconds.
     cluster.model.set_wall_clock_error(&link, 0);
     sleep(secs(25)).await;
     assert_eq!(second(), "2027-01-15T08:00:20");

@@ -9,6 +9,7 @@ use crate::fixture::{ms, secs, timed};
 
 #[test(paused, model = [true, false])]
 async fn a_standby_follows_a_resignation(may_watch: bool) {
+    // The leader resigns at ten different points between its renewals and the standby's reads.
     for phase in 0..10 {
         let cluster = Cluster::with_watch(may_watch);
         let (_, leader) = cluster.leader().await;
@@ -18,6 +19,7 @@ async fn a_standby_follows_a_resignation(may_watch: bool) {
 
         leader.resign().await.unwrap();
         let took = wait_for_takeover(&leader, &standby).await;
+        // Without a watch, the standby reads about once a second.
         let longest = if may_watch { ms(10) } else { ms(1_200) };
         assert!(took <= longest, "{took:?}");
         assert!(standby.term() > term, "a token has fallen");
@@ -26,6 +28,7 @@ async fn a_standby_follows_a_resignation(may_watch: bool) {
 
 #[test(paused, model = [true, false])]
 async fn a_standby_takes_over_one_lease_after_the_last_renewal(may_watch: bool) {
+    // The leader crashes at ten different points between its renewals and the standby's reads.
     for phase in 0..10 {
         let cluster = Cluster::with_watch(may_watch);
         let (link, leader) = cluster.leader().await;
@@ -36,6 +39,7 @@ async fn a_standby_takes_over_one_lease_after_the_last_renewal(may_watch: bool) 
         wait_for_takeover(&leader, &standby).await;
 
         let waited = cluster.network.now() - link.calls(&writes()).last().unwrap().at;
+        // Without a watch, the standby sees the last renewal up to about a second late.
         let slack = if may_watch { ms(20) } else { ms(1_200) };
         assert!((LEASE..=LEASE + slack).contains(&waited), "{waited:?}");
     }
@@ -51,9 +55,12 @@ async fn a_quiet_election_needs_few_requests(may_watch: bool) {
     cluster.network.clear_log();
     sleep(secs(60 * MINUTES as u64)).await;
 
+    // The leader renews every ten seconds.
     assert_eq!(leader.count(&writes()), 6 * MINUTES);
     assert_eq!(leader.count(&reads()), 0);
 
+    // A watch lasts five minutes. Without one, the standby reads at most once a second, and now and then tries to
+    // watch.
     let most_reads = if may_watch { 3 * MINUTES } else { 60 * MINUTES };
     let most_watches = if may_watch { 4 } else { 4 * MINUTES };
     let standby_reads = standby.count(&reads());
@@ -85,7 +92,7 @@ async fn an_abandoned_lease_is_busy_until_a_keeper_has_seen_it_expire() {
     let (_, keeper) = cluster.process();
     assert!(keeper.election(NAME).leader().await.unwrap().is_some());
 
-    // Each try has a handle of its own.
+    // The new keeper watches for one lease, from its first read. That time adds up although each try has a new handle.
     for _ in 0..3 {
         let tried = keeper.election(NAME).try_campaign().await;
         assert!(matches!(tried, Err(Error::Busy { .. })), "{tried:?}");
@@ -118,7 +125,7 @@ async fn a_renewal_does_not_shorten_an_extended_term() {
     let cluster = Cluster::new();
     let (link, election) = cluster.election();
     let leadership = election.lease(Lease::renewed(ms(4_500))).campaign().await.unwrap();
-    assert_eq!(cluster.spec()["leaseDurationSeconds"], 5);
+    assert_eq!(cluster.spec()["leaseDurationSeconds"], 5, "rounded up to whole seconds");
 
     let extended = Instant::now();
     leadership.extend(secs(100)).await.unwrap();

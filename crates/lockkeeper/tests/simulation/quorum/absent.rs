@@ -83,6 +83,8 @@ async fn a_release_that_depends_on_a_dead_node_holds_up_nobody(nodes: Nodes) {
     drop(guard);
 
     let (again, took) = timed(mutex.lock()).await;
+
+    // One round for the release of the dropped guard, and two for the acquire.
     assert_eq!(took, ROUND_TRIP + TWO_ROUNDS);
     assert_eq!(again.unwrap().unlock().await.unwrap(), Unlocked::Freed);
 }
@@ -111,7 +113,8 @@ async fn a_short_wait_on_slow_nodes_is_no_outage(nodes: Nodes) {
     };
 
     assert_outage(&outage);
-    // The release after the first wait has been silent for 250 ms when the last wait ends.
+    // A silence of 250 ms is an outage. The release after the first wait has been silent that long when the last wait
+    // ends.
     assert_eq!(ms(10) * (timeouts + 2), ms(250));
 }
 
@@ -138,6 +141,8 @@ async fn closing_does_not_wait_for_a_node_that_was_never_reached() {
 async fn a_failed_attempt_is_undone_on_a_node_that_was_away(nodes: Nodes) {
     let redis = nodes.redis();
     let client = redis.client();
+
+    // Another owner holds a majority that begins at node 1, so node 0 is free.
     for node in nodes.majority() {
         redis.node(node + 1).occupy("a", redis.layout, None);
     }
@@ -145,14 +150,14 @@ async fn a_failed_attempt_is_undone_on_a_node_that_was_away(nodes: Nodes) {
     let away = client.link.on(releases("a").on_node(0)).black_hole();
     assert!(client.mutex("a").try_lock().await.unwrap_err().is_busy());
     sleep(secs(5)).await;
-    assert_eq!(redis.count("a"), nodes.majority().len() + 1);
+    assert_eq!(redis.nodes_with("a"), nodes.majority().len() + 1);
     assert!(redis.node(0).exists("a"));
 
     away.remove();
     // The pause between two releases is at most a second.
     sleep(secs(1) + ROUND_TRIP).await;
     assert!(!redis.node(0).exists("a"));
-    assert_eq!(redis.count("a"), nodes.majority().len());
+    assert_eq!(redis.nodes_with("a"), nodes.majority().len());
 }
 
 #[test(paused)]

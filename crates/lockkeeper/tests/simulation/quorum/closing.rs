@@ -1,4 +1,7 @@
 //! Tests `close` on a quorum. It gives a slow node the time for its releases, and does not wait for a failed one.
+//!
+//! A release is complete once a majority has replied. A record that may remain on another node is a *leftover*. The
+//! keeper retries its release in the background, and `close` gives those retries only half a second.
 
 use std::time::Duration;
 
@@ -31,6 +34,7 @@ enum Ending {
 
 const ENDINGS: [Ending; 2] = [Ending::Unlock, Ending::Drop];
 
+/// The quorum, how its minority fails, how the holds end, and how many holds there are.
 #[derive(Clone, Copy, Debug)]
 struct Outage(Nodes, Failure, Ending, usize);
 
@@ -90,12 +94,13 @@ async fn closing_does_not_wait_for_a_failed_minority(outage: Outage) {
     end_all(guards, ending).await;
 
     assert_closes_within_a_second(&client).await;
-    for node in nodes.minority().end..nodes.all().end {
+    let healthy_nodes = nodes.minority().end..nodes.count();
+    for node in healthy_nodes {
         assert_eq!(holds_on(&redis, node), 0, "node {node}");
     }
 }
 
-/// There are more leftovers than a closing keeper retries at once.
+/// The silent node has 5,000 leftovers, and a closing keeper retries at most 4,096 at once.
 #[test(paused, long)]
 async fn closing_does_not_wait_for_the_leftovers_of_a_long_silence() {
     let redis = THREE.redis();
@@ -123,7 +128,8 @@ async fn closing_does_not_wait_for_the_attempts_of_a_waiter_on_a_silent_node() {
     assert_closes_within_a_second(&client).await;
 }
 
-/// The release itself waits briefly for that node, because only its reply could show that the lock was still held.
+/// Another owner has node 2, so the lock is held on nodes 0 and 1. The release waits briefly for the silent node 0,
+/// because only its reply could show that the lock was still held.
 #[test(paused)]
 async fn closing_does_not_wait_for_a_silent_node_of_a_bare_majority() {
     let redis = THREE.redis();
@@ -164,7 +170,7 @@ async fn a_slow_node_gets_every_release_beside_a_silent_one() {
     assert_eq!(holds_on(&redis, 0), 0);
 }
 
-/// Most of these retries find no free slot at first.
+/// A keeper limits its requests in flight, so most of these retries must first wait for others to end.
 #[test(paused)]
 async fn a_slow_node_gets_the_retry_of_every_lost_release() {
     let redis = THREE.redis();
@@ -181,6 +187,7 @@ async fn a_slow_node_gets_the_retry_of_every_lost_release() {
     assert_eq!(holds_on(&redis, 0), 0);
 }
 
+/// The acquires reach node 0 only after their releases, so `close` must release them again.
 #[test(paused, model = ENDINGS)]
 async fn a_slow_grant_that_its_release_has_overtaken_is_revoked(ending: Ending) {
     let redis = THREE.redis();
@@ -190,12 +197,15 @@ async fn a_slow_grant_that_its_release_has_overtaken_is_revoked(ending: Ending) 
 
     end_all(lock_many(&client, MANY).await, ending).await;
     assert_closes_within_a_second(&client).await;
+
+    // The process exits, so it cannot clean up later. Any acquire that is still on its way arrives.
     client.link.crash();
     sleep(SLOW).await;
 
     assert_eq!(holds_on(&redis, 0), 0);
 }
 
+/// With node 0 down, the next holder needs both other nodes. So a record that remained on node 1 would block it.
 #[test(paused)]
 async fn closing_waits_for_a_leftover_that_blocks_the_lock() {
     let redis = THREE.redis();
@@ -203,10 +213,12 @@ async fn closing_waits_for_a_leftover_that_blocks_the_lock() {
     let client = redis.client();
     let guard = client.mutex("a").lock().await.unwrap();
 
+    // Only the sixth release reaches node 1.
     redis.network.on(releases("a").on_node(1)).times(5).black_hole();
     drop(guard);
     let took = duration_of(client.close()).await;
 
+    // `close` has waited for longer than the second within which it returns in the other tests.
     assert!(took > secs(1), "{took:?}");
-    assert_eq!(redis.count("a"), 0);
+    assert_eq!(redis.nodes_with("a"), 0);
 }

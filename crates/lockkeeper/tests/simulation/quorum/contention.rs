@@ -41,7 +41,8 @@ async fn eight_contenders_all_get_their_turns(nodes: Nodes) {
     redis.assert_nothing_left().await;
 }
 
-/// Otherwise each node would keep the free lock for another waiter, and none would get a majority.
+/// Each node queues the waiters by their *tickets*. If the orders differed, each node would keep the free lock for
+/// another waiter, and none would get a majority.
 #[test(paused, model = QUORUMS)]
 async fn all_nodes_order_the_tickets_alike_from_the_start(nodes: Nodes) {
     let redis = nodes.redis();
@@ -105,8 +106,8 @@ async fn a_minority_that_is_free_calls_nobody_while_the_lock_is_held(nodes: Node
     let attempts = join_all(waits).await;
 
     assert_eq!(redis.network.count(&Matcher::signals()), 0);
-    // The pauses are random, and start again when the waiters block each other.
-    // The plain layout polls ten times a second anyway.
+    // These bounds for one waiter's attempts in two seconds are loose, because the pauses are random, and start again
+    // when the waiters block each other. The plain layout polls ten times a second anyway.
     let most = if redis.layout == Layout::Plain { 60 } else { 25 };
     assert!(attempts.iter().sum::<usize>() <= most * waiters.len(), "{attempts:?}");
 

@@ -19,7 +19,7 @@ const FAULTS: [Fault; 6] = [
     Fault::LoseReply,
     Fault::ResetAfterRequest,
     Fault::ResetInsteadOfReply,
-    // Just before and just after its use-by time.
+    // Just before and just after the response timeout of two seconds, after which the server rejects an acquire.
     Fault::DelayRequest(ms(1_990)),
     Fault::DelayRequest(ms(2_010)),
 ];
@@ -31,10 +31,13 @@ struct Plan {
     /// How many nodes are stopped. With a whole minority, each request is decisive.
     stopped: usize,
     fault: Fault,
+    /// The number of the first request that fails, counted from 0.
     first: usize,
+    /// How many requests in a row fail.
     count: usize,
 }
 
+/// Locks, extends and unlocks. `last` has the previous holder's token, and is locked for as long as the guard is used.
 async fn take_a_turn(redis: &SimulatedRedis, client: &Client, last: &Mutex<Option<Token>>, plan: Plan) {
     let mutex = client.mutex("a").lease(Lease::fixed(LEASE)).max_wait(secs(20));
     let guard = mutex.lock().await.unwrap_or_else(|error| panic!("{plan:?}: {error}"));
@@ -67,6 +70,7 @@ async fn run(plan: Plan) -> Option<CallKind> {
     let rival = redis.client();
     let last = Mutex::new(None);
 
+    // Only the client's requests to the running nodes are numbered.
     let running = super::on(plan.stopped..plan.nodes.count(), Matcher::requests());
     let requests = running.on_link(client.link.number());
     let mut numbers = 0..;
@@ -100,6 +104,7 @@ async fn assert_each_request_may_fail(plan: Plan) {
         failed_kinds.push(kind);
     }
 
+    // The fault has met each phase of a turn.
     failed_kinds.dedup();
     assert_eq!(failed_kinds, [Acquire, RaiseToken, Renew, Release]);
 }

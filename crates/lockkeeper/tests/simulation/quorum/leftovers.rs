@@ -29,6 +29,7 @@ async fn an_attempt_waits_for_a_leftover_that_it_cannot_outvote(nodes: Nodes) {
     let mutex = redis.client().mutex("a");
     let guard = mutex.lock().await.unwrap();
 
+    // The first release to the last node is lost. With the minority down, the next attempt needs that node.
     redis
         .network
         .on(releases("a").on_node(nodes.count() - 1))
@@ -48,7 +49,7 @@ async fn leftovers_on_a_silent_node_do_not_delay_the_release_of_a_dropped_guard(
     take_many_turns(&client, Lease::default()).await;
     drop(guard);
     sleep(ROUND_TRIP).await;
-    assert_eq!(redis.count("a"), 0);
+    assert_eq!(redis.nodes_with("a"), 0);
 }
 
 /// Otherwise the clean-up would fall ever further behind, for as long as the node is silent.
@@ -61,6 +62,8 @@ async fn a_queued_clean_up_ends_when_its_leftover_has_expired() {
     let client = redis.client_within(response_timeout);
 
     take_many_turns(&client, Lease::fixed(lease)).await;
+
+    // No leftover can outlive the timeout of its acquire and its lease.
     sleep(response_timeout + lease + ms(100)).await;
 
     redis.network.clear_log();
@@ -68,6 +71,7 @@ async fn a_queued_clean_up_ends_when_its_leftover_has_expired() {
     assert_eq!(client.link.count(&Matcher::kind(CallKind::Release)), 0);
 }
 
+/// A busy acquire leaves a *ticket*, the waiter's place in that node's queue.
 #[test(paused, model = QUORUMS)]
 async fn a_ticket_that_reaches_a_node_after_its_grant_delays_nobody_and_expires(nodes: Nodes) {
     let redis = nodes.redis();
@@ -84,6 +88,7 @@ async fn a_ticket_that_reaches_a_node_after_its_grant_delays_nobody_and_expires(
     guard.unlock().await.unwrap();
     let guard = waiter.await.unwrap();
 
+    // The late attempt leaves a ticket for a caller that no longer waits.
     late.release();
     sleep(ROUND_TRIP).await;
     guard.unlock().await.unwrap();
@@ -93,6 +98,7 @@ async fn a_ticket_that_reaches_a_node_after_its_grant_delays_nobody_and_expires(
     assert!(took <= TWO_ROUNDS, "{took:?}");
     guard.unwrap().unlock().await.unwrap();
 
+    // Tickets expire after two seconds without a request.
     sleep(secs(2)).await;
     assert!(!redis.node(0).exists("lockkeeper_tickets:{a}"));
 }

@@ -49,6 +49,8 @@ async fn a_release_wakes_a_waiter_whichever_node_loses_its_signal(nodes: Nodes) 
     let redis = nodes.redis();
     let first = redis.client();
     let second = redis.client();
+
+    // The signal of each node is lost in turn. In the last round no node has this number, so none is lost.
     for silent in 0..=nodes.count() {
         let guard = first.mutex("a").lock().await.unwrap();
         let waiting = locking(&second.mutex("a"));
@@ -79,13 +81,13 @@ async fn a_busy_attempt_leaves_nothing_behind(nodes: Nodes) {
 
     assert_eq!(time_left_of(&mutex.try_lock().await.unwrap_err()), None);
     sleep(ROUND_TRIP).await;
-    assert_eq!(redis.count("a"), nodes.majority().len());
+    assert_eq!(redis.nodes_with("a"), nodes.majority().len());
 
     let (timed_out, took) = timed(mutex.clone().max_wait(ms(100)).lock()).await;
     assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
     assert_eq!(took, ms(100));
     sleep(TWO_ROUNDS).await;
-    assert_eq!(redis.count("a"), nodes.majority().len());
+    assert_eq!(redis.nodes_with("a"), nodes.majority().len());
 
     for node in nodes.majority() {
         redis.node(node).remove("a");
@@ -101,6 +103,8 @@ async fn busy_members_do_not_matter_while_a_majority_is_free(nodes: Nodes) {
     let client = redis.client();
     for first in nodes.all() {
         let name = format!("busy-{first}");
+
+        // A minority is busy. It begins at node `first`, and wraps around.
         for step in nodes.minority() {
             redis
                 .node((first + step) % nodes.count())
@@ -111,7 +115,7 @@ async fn busy_members_do_not_matter_while_a_majority_is_free(nodes: Nodes) {
         let (guard, took) = timed(mutex.lock()).await;
         assert_eq!(took, TWO_ROUNDS);
         assert_eq!(guard.unwrap().unlock().await.unwrap(), Unlocked::Freed);
-        assert_eq!(redis.count(&name), nodes.minority().len());
+        assert_eq!(redis.nodes_with(&name), nodes.minority().len());
     }
 }
 
@@ -122,13 +126,14 @@ async fn a_majority_that_is_busy_reports_when_it_may_be_free(nodes: Nodes) {
         server.occupy("a", redis.layout, Some(secs(ttl)));
     }
 
-    // Three busy nodes need two expiries for a majority. So do five nodes of which one is free.
+    // The lock is available once a majority is free. Of three nodes, that is after the expiries at 20 and 40 seconds.
+    // Of five, the last is free already, so it is after those at 5 and 20 seconds.
     let expiry = secs(if nodes.count() == 3 { 40 } else { 20 });
     let failed = redis.client().mutex("a").try_lock().await.unwrap_err();
     assert_eq!(time_left_of(&failed), Some(expiry - ROUND_TRIP / 2));
 }
 
-/// Held, majority down, all down. From leandromoreira/redlock-rb#108.
+/// A held lock is busy, but a quorum without a majority is unreachable. From leandromoreira/redlock-rb#108.
 #[test(paused, model = QUORUMS)]
 async fn too_few_nodes_are_an_outage_and_not_a_holder(nodes: Nodes) {
     let redis = nodes.redis();
@@ -142,6 +147,7 @@ async fn too_few_nodes_are_an_outage_and_not_a_holder(nodes: Nodes) {
     let guard = client.mutex("mine").lease(lease).lock().await.unwrap();
     let other = client.mutex("other").lease(lease).lock().await.unwrap();
 
+    // A majority goes down. Existing holds can be neither extended nor released.
     for node in nodes.majority() {
         redis.network.stop(node);
     }
@@ -151,6 +157,7 @@ async fn too_few_nodes_are_an_outage_and_not_a_holder(nodes: Nodes) {
     assert!(matches!(error, Error::ReleaseUnconfirmed { .. }), "{error:?}");
     assert_eq!(error.effect(), Effect::Possible);
 
+    // New calls report the outage, and exactly which nodes are down, whether or not the name is held.
     for name in ["held", "free"] {
         let error = client.mutex(name).try_lock().await.unwrap_err();
         assert_outage(&error);
@@ -166,6 +173,7 @@ async fn too_few_nodes_are_an_outage_and_not_a_holder(nodes: Nodes) {
         assert_eq!(took, ms(900));
     }
 
+    // So does a call without a timeout, and a try once all nodes are down.
     assert_outage(&within_an_hour(client.mutex("free").lock()).await.unwrap_err());
     for node in nodes.all() {
         redis.network.stop(node);
@@ -181,6 +189,7 @@ async fn each_node_reports_its_own_outcome() {
     redis.network.freeze(2);
     redis.node(3).set_items("a", vec!["x".to_owned()]);
 
+    // Three failures rule out a majority, so the call waits neither for the frozen node 2 nor for the healthy node 4.
     let error = redis.client().mutex("a").try_lock().await.unwrap_err();
     use NodeOutcome::{Pending, Refused, Unreachable, WrongKind};
     assert!(
@@ -218,7 +227,7 @@ async fn a_release_of_an_expired_hold_reports_it_at_once(nodes: Nodes) {
         assert_eq!(took, ms(265) - TWO_ROUNDS);
         assert_eq!(guard.state(), HoldState::Lost(LossReason::DeadlinePassed));
         sleep(ms(40)).await;
-        assert_eq!(redis.count("a"), 0);
+        assert_eq!(redis.nodes_with("a"), 0);
 
         let next = if is_taken {
             Some(second.mutex("a").try_lock().await.unwrap())
@@ -242,7 +251,7 @@ async fn a_release_of_an_expired_hold_reports_it_at_once(nodes: Nodes) {
     assert_lost!(guard.unlock().await, LossReason::GoneOnServer);
 
     sleep(secs(10)).await;
-    // A native release that finds nothing is followed by the general one.
+    // In Redisson's layout, a release with plain commands that finds nothing is followed by the release script.
     let per_node = if redis.layout == Layout::Plain { 1 } else { 2 };
     assert_eq!(
         first.traffic("b"),
@@ -258,7 +267,7 @@ async fn a_forced_unlock_frees_all_nodes_and_the_holder_learns_of_it(nodes: Node
     let guard = first.mutex("a").lease(Lease::renewed(ms(900))).lock().await.unwrap();
 
     assert!(second.force_unlock("a").await.unwrap());
-    assert_eq!(redis.count("a"), 0);
+    assert_eq!(redis.nodes_with("a"), 0);
 
     assert_eq!(within_an_hour(guard.lost()).await, LossReason::GoneOnServer);
     assert_eq!(first.traffic("a").acquires, nodes.count());
@@ -275,6 +284,8 @@ async fn a_forced_unlock_frees_all_nodes_and_the_holder_learns_of_it(nodes: Node
 async fn inspection_reports_what_a_majority_has_and_what_each_node_has(nodes: Nodes) {
     let redis = nodes.redis();
     let client = redis.client();
+
+    // Another owner has node 0, so the client gets only the others.
     redis.node(0).occupy("a", redis.layout, Some(secs(60)));
     let peer = redis.node(0).holder("a").unwrap();
     let guard = client.mutex("a").lock().await.unwrap();
@@ -307,6 +318,8 @@ async fn a_lock_that_is_split_between_owners_is_not_taken_for_data() {
     let redis = THREE.redis();
     let first = redis.client();
     let second = redis.client();
+
+    // The first owner keeps only node 0, and the second only node 1.
     let _first = first.mutex("a").lock().await.unwrap();
     redis.node(1).remove("a");
     redis.node(2).remove("a");
@@ -328,7 +341,7 @@ async fn closing_the_keeper_frees_all_nodes(nodes: Nodes) {
     let report = client.close().await;
     assert_eq!(report.freed, ["a"]);
     assert_eq!(report.unconfirmed, [""; 0]);
-    assert_eq!(redis.count("a"), 0);
+    assert_eq!(redis.nodes_with("a"), 0);
 }
 
 #[test(paused, model = QUORUMS)]
@@ -351,7 +364,7 @@ async fn another_kind_of_key_on_a_majority_is_reported(nodes: Nodes) {
     let error = client.mutex("a").try_lock().await.unwrap_err();
     assert!(matches!(error, Error::WrongKind { .. }), "{error:?}");
     sleep(TWO_ROUNDS).await;
-    assert_eq!(redis.count("a"), nodes.majority().len());
+    assert_eq!(redis.nodes_with("a"), nodes.majority().len());
     assert!(matches!(client.force_unlock("a").await, Err(Error::WrongKind { .. })));
 
     // A single wrong key is outvoted and left unchanged.
@@ -360,7 +373,7 @@ async fn another_kind_of_key_on_a_majority_is_reported(nodes: Nodes) {
     }
     let guard = client.mutex("a").lock().await.unwrap();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
-    assert_eq!(redis.count("a"), 1);
+    assert_eq!(redis.nodes_with("a"), 1);
     assert_eq!(redis.node(0).members("a"), vec!["x".to_owned()]);
 }
 
@@ -383,15 +396,17 @@ async fn an_unlock_counts_what_earlier_requests_freed() {
     client.link.on(releases("a").on_node(0)).swallow_reply_then_reset();
     // The client cannot know whether this call freed the lock on that node.
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Ended);
-    assert_eq!(redis.count("a"), 1);
+    assert_eq!(redis.nodes_with("a"), 1);
 }
 
 #[test(paused, model = QUORUMS)]
 async fn a_request_that_runs_just_before_its_timeout_is_revoked(nodes: Nodes) {
     let redis = nodes.redis();
     let client = redis.client();
+
+    // The response timeout is two seconds.
     client.link.on(acquires("a").on_node(0)).delay_requests(ms(1_999));
     client.mutex("a").lock().await.unwrap().unlock().await.unwrap();
     sleep(secs(4)).await;
-    assert_eq!(redis.count("a"), 0);
+    assert_eq!(redis.nodes_with("a"), 0);
 }

@@ -62,7 +62,7 @@ async fn a_late_grant_belongs_to_the_hold(nodes: Nodes) {
     sleep(ROUND_TRIP).await;
     assert_eq!(held_on(&redis, "a", guard.owner()), Vec::from_iter(nodes.all()));
 
-    // It is renewed with the others, and freed with them.
+    // The late record is renewed with the others, every 300 ms, and freed with them.
     sleep(secs(2)).await;
     assert_eq!(guard.state(), HoldState::Held);
     assert_eq!(redis.node(0).ttl("a"), redis.node(1).ttl("a"));
@@ -70,7 +70,7 @@ async fn a_late_grant_belongs_to_the_hold(nodes: Nodes) {
     assert_eq!(client.link.count(&acquires("a")), nodes.count());
 
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
-    assert_eq!(redis.count("a"), 0);
+    assert_eq!(redis.nodes_with("a"), 0);
 }
 
 #[test(paused, model = QUORUMS)]
@@ -87,18 +87,20 @@ async fn a_grant_that_comes_after_the_release_is_revoked(nodes: Nodes) {
 async fn a_cancelled_attempt_is_revoked_everywhere(nodes: Nodes) {
     let redis = nodes.redis();
     let mutex = redis.client().mutex("a");
+
+    // The caller is cancelled in the round of the grants, or in the round that writes the token back.
     for round in [acquires("a"), write_backs("a")] {
         let held = redis.network.on(round).hold_replies();
         let attempt = locking(&mutex);
         held.fired().await;
         sleep(ROUND_TRIP).await;
-        assert_eq!(redis.count("a"), nodes.count());
+        assert_eq!(redis.nodes_with("a"), nodes.count());
 
         attempt.abort();
         assert!(attempt.await.unwrap_err().is_cancelled());
         // The release does not wait for the missing replies.
         sleep(ROUND_TRIP).await;
-        assert_eq!(redis.count("a"), 0);
+        assert_eq!(redis.nodes_with("a"), 0);
 
         held.release();
         redis.assert_nothing_left().await;

@@ -32,7 +32,7 @@ const FIVE: Nodes = Nodes(5, Layout::Plain);
 const QUORUMS: [Nodes; 2] = [THREE, FIVE];
 
 impl Nodes {
-    /// Each node has another time, so each grants another token.
+    /// The clock of each node is a second ahead of the previous one's, so each node grants another token.
     fn redis(self) -> SimulatedRedis {
         let redis = SimulatedRedis::quorum(self.0, self.1);
         for (server, ahead) in redis.model.servers().iter().zip(0..) {
@@ -85,7 +85,7 @@ async fn assert_late_grant_is_revoked(redis: &SimulatedRedis, late: Rule) {
 
     late.release();
     sleep(ROUND_TRIP).await;
-    assert_eq!(redis.count("a"), 1);
+    assert_eq!(redis.nodes_with("a"), 1);
     assert!(redis.node(0).exists("a"));
 
     retries.release();

@@ -19,17 +19,20 @@ async fn a_hold_is_renewed_while_a_majority_answers_and_no_longer(nodes: Nodes) 
     for node in nodes.minority() {
         redis.network.stop(node);
     }
+
+    // A delay of zero changes nothing. The rule only shows when the sixth renewal is sent.
     let renewed = client.link.on(renewals("a").on_node(nodes.count() - 1)).nth(6);
     renewed.delay_requests(ms(0)).fired().await;
     let sent = Instant::now();
     sleep(TWO_ROUNDS).await;
     assert_eq!(guard.state(), HoldState::Held);
 
+    // One more node stops, so no majority is left.
     redis.network.stop(nodes.minority().end);
     let reason = within_an_hour(guard.lost()).await;
     assert!(matches!(reason, LossReason::RenewalFailed(_)), "{reason:?}");
     // Drift and margin take 101 ms, so the deadline passes while a majority still has the record.
-    assert_eq!(sent.elapsed(), ms(799));
+    assert_eq!(sent.elapsed(), ms(900 - 101));
     let rest = Vec::from_iter(nodes.minority().end..nodes.count());
     assert_eq!(held_on(&redis, "a", guard.owner()), rest);
 }
@@ -42,6 +45,8 @@ async fn a_node_that_lost_the_record_is_given_it_again(nodes: Nodes) {
 
     for node in nodes.all() {
         forget(&redis, node, "a");
+
+        // A delay of zero changes nothing. The rule only shows when the next renewal is sent.
         let renewed = client.link.on(renewals("a")).nth(1).delay_requests(ms(0));
         renewed.fired().await;
         sleep(TWO_ROUNDS).await;
@@ -51,6 +56,7 @@ async fn a_node_that_lost_the_record_is_given_it_again(nodes: Nodes) {
         assert_eq!(guard.state(), HoldState::Held);
     }
 
+    // Each node got the first acquire and one that restored its record. Each round of renewals went to all nodes.
     assert_eq!(
         client.traffic("a"),
         Traffic::NONE
@@ -72,8 +78,11 @@ async fn many_lost_records_are_restored_a_few_at_a_time() {
 
     redis.node(0).flush();
     redis.network.clear_log();
+
+    // The next renewal is due after ten seconds.
     sleep(secs(11)).await;
 
+    // One task restores 32 records, one after another. So two tasks send their requests in 32 pairs.
     assert_eq!(redis.node(0).keys().len(), 64);
     let restores = client.link.calls(&Matcher::kind(CallKind::Acquire));
     let bursts = restores.chunk_by(|one, next| one.at == next.at).map(<[_]>::len);
@@ -97,7 +106,7 @@ async fn a_hold_is_gone_only_when_a_majority_reports_it(nodes: Nodes) {
     guard.extend(secs(20)).await.unwrap();
     assert_eq!(guard.state(), HoldState::Held);
     sleep(ROUND_TRIP).await;
-    assert_eq!(redis.count("a"), nodes.count());
+    assert_eq!(redis.nodes_with("a"), nodes.count());
 
     for node in nodes.majority() {
         forget(&redis, node, "a");
@@ -161,7 +170,7 @@ async fn an_answer_that_took_longer_than_the_lease_is_worth_nothing(nodes: Nodes
 
     assert_eq!(reason, LossReason::DeadlinePassed);
     // Drift and margin take 79 ms.
-    assert_eq!(took, ms(621) - TWO_ROUNDS);
+    assert_eq!(took, ms(700 - 79) - TWO_ROUNDS);
     assert_lost!(extended, LossReason::DeadlinePassed);
 
     held.release();

@@ -1,4 +1,8 @@
 //! Tests that fencing tokens rise on a quorum, although each node takes its tokens from its own clock.
+//!
+//! A token is a time in microseconds, or higher than the name's last token. The client takes the highest token of its
+//! majority and *writes it back* to the nodes. It rejects a token that is more than an hour ahead of those of a
+//! majority. A node keeps one *high-water mark* for all names, and an entry for each name that is ahead of that mark.
 
 use std::time::Duration;
 
@@ -10,6 +14,9 @@ use super::{Nodes, QUORUMS, THREE, assert_outage, outcomes, write_backs};
 use crate::fixture::{Client, ROUND_TRIP, SimulatedRedis, acquires, ms, secs, timed};
 
 const DAY: Duration = secs(86_400);
+
+/// The key in which a node stores its high-water mark, under the empty name, and the names that are ahead.
+const CLOCK_KEY: &str = "lockkeeper_clock:{aaaa}:";
 
 /// The last token but one.
 const NEARLY_LAST: u64 = (1 << 53) - 2;
@@ -56,14 +63,15 @@ async fn the_next_majority_knows_the_token_of_a_node_that_was_ahead(nodes: Nodes
 
 #[test(paused, model = QUORUMS)]
 async fn a_minority_can_neither_stop_names_nor_spread_its_token(nodes: Nodes) {
+    // Four ways in which a node gets far ahead: Redisson's counter, the name's token, the high-water mark, the clock.
     let faults: [fn(&ModelServer); 4] = [
         |node| node.set_text("redisson_lock_token:{a}", &NEARLY_LAST.to_string(), None),
         |node| node.reserve_tokens("a", NEARLY_LAST),
-        // The high-water mark.
         |node| node.reserve_tokens("", NEARLY_LAST),
         |node| node.step_clock_forward(DAY),
     ];
 
+    // Each fault strikes each run of neighbouring nodes that is a minority.
     let all_minorities = |fault| nodes.majority().map(move |first| (fault, first));
     for (fault, first) in faults.into_iter().flat_map(all_minorities) {
         let redis = nodes.redis();
@@ -81,12 +89,14 @@ async fn a_minority_can_neither_stop_names_nor_spread_its_token(nodes: Nodes) {
     }
 }
 
-/// Before each grant, any one node moves ahead by about the limit, and any minority may be cut off.
+/// Before each grant, a random node moves ahead by up to just over an hour, and any minority may be cut off.
 #[test(paused, model = QUORUMS)]
 async fn tokens_rise_while_nodes_move_ahead_in_steps(nodes: Nodes) {
     for seed in 0..3 {
         let redis = nodes.redis();
         let mut random = fastrand::Rng::with_seed(seed);
+
+        // The last token of each of the two names, "0" and "1".
         let mut last = [0; 2];
         for _ in 0..40 {
             let node = redis.node(random.usize(..nodes.count()));
@@ -181,7 +191,7 @@ async fn a_node_whose_clock_is_far_behind_keeps_nothing_for_each_name() {
     redis.network.stop(1);
     assert!(lock_once(&client, "a").await > last);
     lock_once(&client, "b").await;
-    assert_eq!(redis.node(0).members("lockkeeper_clock:{aaaa}:"), [""]);
+    assert_eq!(redis.node(0).members(CLOCK_KEY), [""], "only the high-water mark");
 }
 
 /// The node has restarted since the others' clocks were ahead.
@@ -197,7 +207,8 @@ async fn a_node_whose_high_water_mark_is_far_behind_keeps_entries_for_few_names(
     for name in 0..300 {
         assert!(lock_once(&client, &name.to_string()).await > high);
     }
-    assert_eq!(redis.node(0).members("lockkeeper_clock:{aaaa}:").len(), 128 + 1);
+    // A node keeps at most 128 names beside its high-water mark.
+    assert_eq!(redis.node(0).members(CLOCK_KEY).len(), 128 + 1);
 
     // It has learnt the others' high-water mark, so it can stand in for one of them.
     redis.network.stop(1);
@@ -219,7 +230,7 @@ async fn tokens_that_cannot_be_written_back_are_not_given_out(nodes: Nodes) {
     assert_eq!(mutex.try_lock().await.unwrap().unlock().await.unwrap(), Unlocked::Freed);
 }
 
-/// That node has granted a low token to another caller, which can still win a majority with the third.
+/// Node 0 has granted a low token to another caller, which can still win a majority with node 2.
 #[test(paused)]
 async fn a_write_back_does_not_count_on_a_node_that_another_owner_holds() {
     let redis = THREE.redis();

@@ -153,6 +153,8 @@ fn run(
             } else {
                 spawn_local(Rc::clone(&deployment).measure_call(process, demand));
             }
+
+            // Exponentially distributed gaps make the arrivals independent of each other.
             arrival += workload.interval.mul_f64(-(1.0 - random.f64()).ln());
         }
 

@@ -44,7 +44,7 @@ async fn assert_newcomers_are_served<G>(acquire: impl AsyncFn() -> Result<G, Err
 
 #[test(paused, model = STORES)]
 async fn writers_that_time_out_and_come_back_let_new_readers_in(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let reading = fleet.keeper().rwlock("a").max_wait(secs(4));
     let writing = fleet.keeper().rwlock("a").max_wait(SHORT_WAIT);
     let _long_read = reading.read().await.unwrap();
@@ -60,7 +60,7 @@ async fn writers_that_time_out_and_come_back_let_new_readers_in(store: Store) {
 
 #[test(paused, model = STORES)]
 async fn calls_for_many_permits_that_time_out_and_come_back_let_single_ones_in(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let modest = fleet.keeper().semaphore("a").permits(3).max_wait(secs(4));
     let greedy = fleet.keeper().semaphore("a").permits(3).max_wait(SHORT_WAIT);
     let _long_hold = modest.acquire().await.unwrap();
@@ -76,12 +76,13 @@ async fn calls_for_many_permits_that_time_out_and_come_back_let_single_ones_in(s
 
 #[test(paused, model = [Store::Etcd, Store::ZooKeeper, Store::Postgres])]
 async fn a_writer_that_was_already_waiting_inherits_the_place_of_one_that_times_out(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let holding = fleet.keeper().rwlock("a");
     let writing = fleet.keeper().rwlock("a");
     let late = fleet.keeper().rwlock("a");
     let guard = holding.write().await.unwrap();
 
+    // Two writers of one process share an entry in the queue. The first times out after a third writer has queued.
     let impatient = writing.clone().max_wait(SHORT_WAIT);
     spawn(async move { impatient.write().await });
     let heir = spawn(async move { writing.write().await.unwrap().token() });
@@ -95,7 +96,7 @@ async fn a_writer_that_was_already_waiting_inherits_the_place_of_one_that_times_
 
 #[test(paused, model = STORES)]
 async fn a_crowd_of_writers_that_time_out_sends_few_requests(store: Store) {
-    let fleet = Fleet::on(store, 1);
+    let fleet = Fleet::on(store);
     let _guard = fleet.keeper().rwlock("a").write().await.unwrap();
     let (link, keeper) = fleet.process(Keeper::builder());
     let writing = keeper.rwlock("a").max_wait(SHORT_WAIT);
@@ -106,6 +107,7 @@ async fn a_crowd_of_writers_that_time_out_sends_few_requests(store: Store) {
         sleep(ms(5)).await;
     }
 
+    // Far fewer than one for each of the thousand callers.
     let requests = link.count(&Matcher::requests());
     assert!(requests < 100, "{requests}");
 }
@@ -127,6 +129,8 @@ async fn a_poller_takes_its_turn_although_the_tries_of_its_process_succeed() {
             sleep(ms(25)).await;
         }
     });
+
+    // Meanwhile, other callers of the poller's process keep getting single permits.
     let trying = polling.clone();
     spawn(async move {
         for _ in 0..20 {
@@ -136,6 +140,7 @@ async fn a_poller_takes_its_turn_although_the_tries_of_its_process_succeed() {
     });
     sleep(ms(100)).await;
 
+    // A poller joins the server's queue once it has waited for a second, and is served soon after that.
     let (permits, waited) = timed(polling.polling(Polling::every(ms(100))).acquire_many(5)).await;
 
     drop(permits.unwrap());
@@ -175,6 +180,7 @@ async fn a_reader_that_is_killed_while_it_waits_costs_only_one_short_write() {
     killed.link.crash();
     guard.unlock().await.unwrap();
 
+    // Other readers keep arriving, but leave the lock free most of the time.
     let reading = redis.client().rwlock("a");
     spawn(async move {
         for _ in 0..1_000 {
@@ -187,6 +193,7 @@ async fn a_reader_that_is_killed_while_it_waits_costs_only_one_short_write() {
         }
     });
 
+    // The writer tries once a second, and only its first call fails.
     let mut failed_writes = Vec::new();
     for number in 0..10 {
         sleep(secs(1)).await;

@@ -51,6 +51,7 @@ async fn a_wait_without_a_timeout_outlasts_a_backlog(flavour: Flavour) {
 
 #[test(paused, model = [Etcd, ZooKeeper, Postgres])]
 async fn an_outage_counts_from_the_last_reply(flavour: Flavour) {
+    // The call gives up ten seconds after the last of the other replies.
     for (progress, expected) in [(&[][..], 10), (&[1], 11), (&[3], 13), (&[1, 5], 15)] {
         let (ended, took) = lock_behind_backlog(flavour, None, progress).await;
         assert!(ended.as_ref().is_err_and(Error::is_unreachable), "{ended:?}");
@@ -60,6 +61,7 @@ async fn an_outage_counts_from_the_last_reply(flavour: Flavour) {
 
 #[test(paused, model = [Etcd, ZooKeeper, Postgres])]
 async fn an_early_backlog_hides_no_later_silence(flavour: Flavour) {
+    // The only other reply comes after one second, so the wait ends in a silence of several response timeouts.
     for wait in [secs(6), secs(9)] {
         let (ended, took) = lock_behind_backlog(flavour, Some(wait), &[1]).await;
         assert!(ended.as_ref().is_err_and(Error::is_unreachable), "{ended:?}");
@@ -69,6 +71,7 @@ async fn an_early_backlog_hides_no_later_silence(flavour: Flavour) {
 
 #[test(paused, model = [Etcd, ZooKeeper, Postgres])]
 async fn a_backlog_ends_an_earlier_silence(flavour: Flavour) {
+    // The last other reply comes one second before the wait ends. All numbers are seconds.
     for (wait, progress) in [(6, &[5][..]), (6, &[1, 3, 5]), (4, &[3]), (9, &[8])] {
         let wait = secs(wait);
         let (ended, took) = lock_behind_backlog(flavour, Some(wait), progress).await;
@@ -90,5 +93,5 @@ async fn a_busy_attempt_that_outlasts_a_response_timeout_is_reported_as_busy() {
     let (ended, took) = timed(process.mutex("a").try_lock()).await;
 
     assert!(matches!(ended, Err(Error::Busy { .. })), "{ended:?}");
-    assert_eq!(took.as_secs(), 3);
+    assert_eq!(took.as_secs(), 3, "two slow replies");
 }

@@ -15,7 +15,7 @@ async fn a_long_lease_is_doubtful_after_half_of_the_session_and_lost_with_it(fla
     let guard = holder.mutex("a").lease(Lease::fixed(secs(600))).lock().await.unwrap();
 
     holder.link.partition();
-    // The drift allowance and the margin.
+    // The time from half of the session to the deadline, which is before its end by the drift allowance and the margin.
     let after_half = timeout / 2 - (timeout / 100 + ms(2) + timeout / 10);
     sleep(guard.remaining() - after_half - ms(1)).await;
     assert_eq!(guard.state(), HoldState::Held);
@@ -46,7 +46,7 @@ async fn an_extension_does_not_rely_on_the_watch(flavour: Flavour) {
     let operator = store.process().await;
     let guard = holder.mutex("a").lock().await.unwrap();
 
-    // The hold has its watch then.
+    // A hold starts to watch its entry after a second. The test then holds back the events of that watch.
     sleep(secs(2)).await;
 
     holder.link.on(Matcher::signals()).hold_replies();
@@ -82,7 +82,7 @@ async fn a_failed_heartbeat_is_retried_within_a_quarter_of_its_interval(flavour:
     let store = SimulatedSessionStore::on(flavour);
     let heartbeats = Matcher::kind(CallKind::Heartbeat);
     let holder = store.process_for(secs(3)).await;
-    let interval = ms(500);
+    let interval = ms(500); // a sixth of the session's timeout
     let guard = holder.mutex("a").lock().await.unwrap();
 
     let outage = holder.link.on(heartbeats.clone()).refuse_connections();
@@ -101,6 +101,8 @@ async fn a_failed_heartbeat_is_retried_within_a_quarter_of_its_interval(flavour:
 async fn the_margin_is_the_shorter_of_those_of_the_lease_and_the_session(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
     let holder = store.process_for(secs(6)).await;
+
+    // Each margin is a tenth: of the lease of two seconds, or of the session of six.
     for (lease, margin) in [(secs(2), ms(200)), (secs(9), ms(600))] {
         let guard = holder.mutex("a").lease(Lease::fixed(lease)).lock().await.unwrap();
         assert_eq!(guard.view().margin(), margin);

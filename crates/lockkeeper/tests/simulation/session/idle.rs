@@ -1,4 +1,7 @@
 //! A session exists only while something depends on it, and costs little more than its heartbeats.
+//!
+//! A keeper closes a session after ten seconds without use. It also *sweeps* now and then: it lists the names, and
+//! removes the expired records that any keeper has left.
 
 use lockkeeper::simulation::{CallKind, Matcher};
 use lockkeeper::{HoldState, Keeper, Lease};
@@ -27,6 +30,7 @@ async fn reading_writes_nothing_and_needs_no_session(flavour: Flavour) {
     writer.close().await;
     sleep(secs(2)).await;
 
+    // An inspection, queries and an observer all work, even on an expired record.
     assert_eq!(reader.inspect("expired").await.unwrap().kind, None);
     assert_eq!(reader.semaphore("expired").available_permits().await.unwrap(), 0);
     assert_eq!(reader.latch("latch").count().await.unwrap(), 2);
@@ -84,6 +88,8 @@ async fn an_idle_keeper_closes_its_session_and_sends_nothing(flavour: Flavour) {
 async fn a_caller_never_gets_a_session_that_is_closing(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
     let mutex = new_process(&store).mutex("a");
+
+    // The next call comes in each millisecond around the closing of the idle session.
     for idle_ms in 9_995..10_010 {
         let guard = mutex.try_lock().await.unwrap();
         sleep(secs(25)).await;
@@ -114,7 +120,7 @@ async fn holders_and_waiters_keep_their_session_and_send_little_else(flavour: Fl
 
     let others = Matcher::any().when(|call| !matches!(call.kind, CallKind::Heartbeat | CallKind::Entries));
     assert_eq!(holder.link.count(&others), 0);
-    // A waiter reads and watches each of its names again twice a minute.
+    // A waiter reads and watches each of its names again twice a minute. For two names and ten minutes, that is 80.
     let counts = [locker, runner, searcher, latched].map(|waiter| waiter.link.count(&others));
     assert!(counts.iter().all(|count| *count <= 80), "{counts:?}");
     assert_eq!(store.network.count(&Matcher::kind(CallKind::Close)), 0);
@@ -144,6 +150,7 @@ async fn short_processes_and_short_sessions_sweep_what_earlier_ones_have_left(fl
             sleep(secs(630)).await;
         }
 
+        // Only what the last run has left may remain.
         let left = store.model.names();
         assert!(left.len() <= 2, "{left:?}");
     }
@@ -165,6 +172,7 @@ async fn a_keeper_sweeps_once_in_five_minutes_however_many_sessions_it_opens(fla
         }
     }
 
+    // Each run opened a new session. The runs are 40 seconds apart, so run 8 is the first after five minutes.
     assert_eq!(count(CallKind::Open), 10);
     assert_eq!(sweeping_runs, [0, 8]);
 }
@@ -205,6 +213,7 @@ async fn guards_that_outlive_their_closed_keeper_leave_no_task(flavour: Flavour)
     assert!(!process.close().await.timed_out);
     sleep(secs(1)).await;
 
+    // If a task had stayed alive for one of the guards, dropping them would end it.
     let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
     let before = tasks();
     drop(guards);

@@ -1,4 +1,6 @@
-//! Each lease has its own session, so that a crash frees a lock after its lease.
+//! A keeper opens one session for each length of lease, so that a crash frees a lock after its lease.
+//!
+//! Once six sessions are open, further leases are rounded up to coarse timeouts, each four times the previous one.
 
 use futures_util::future::join_all;
 use lockkeeper::simulation::{CallKind, Matcher};
@@ -34,6 +36,7 @@ async fn a_crash_frees_each_kind_of_hold_after_its_own_lease(flavour: Flavour) {
         duration_of(async { drop(other.rwlock("read").write().await.unwrap()) }),
     );
 
+    // The last heartbeat came shortly before the crash, so a little less than the whole lease may be left.
     for (took, lease) in [(long, secs(90)), (leader, secs(3)), (permit, secs(6)), (read, secs(12))] {
         assert!(
             lease * 2 / 3 <= took && took <= lease + ROUND_TRIP * 3,
@@ -54,6 +57,7 @@ async fn a_crashed_participant_breaks_the_barrier_after_its_own_lease(flavour: F
     sleep(secs(25)).await;
     crashing.link.crash();
 
+    // The shorter of the two leases decides.
     let (result, took) = timed(other.barrier("a", 4).wait()).await;
     assert!(result.is_err(), "{result:?}");
     assert!(secs(2) <= took && took < ms(3_050), "{took:?}");
@@ -88,7 +92,7 @@ async fn many_leases_share_few_sessions_and_none_gets_a_shorter_one(flavour: Fla
         guards.push(mutex.lock().await.unwrap());
     }
 
-    // Six exact ones, and those of 128, 512, 2,048 and 8,192 seconds.
+    // Six sessions have exact timeouts, and the coarse ones are those of 128, 512, 2,048 and 8,192 seconds.
     assert_eq!(holder.link.count(&Matcher::kind(CallKind::Open)), 10);
 
     holder.link.crash();
@@ -106,13 +110,17 @@ async fn an_extended_hold_outlasts_the_timeout_of_its_session(flavour: Flavour) 
     let [holder, other] = store.processes().await;
     let guard = holder.mutex("a").lease(Lease::fixed(secs(3))).lock().await.unwrap();
     guard.extend(secs(100)).await.unwrap();
-    assert!(guard.remaining() < secs(3));
+    assert!(guard.remaining() < secs(3), "the session still limits the deadline");
 
     let rival = other.mutex("a");
     let ((reason, held), (next, waited)) = tokio::join!(timed(guard.lost()), timed(rival.lock()));
 
     assert_eq!(reason, LossReason::DeadlinePassed);
-    assert_eq!(held.as_secs(), 97);
+    assert_eq!(
+        held.as_secs(),
+        97,
+        "100 seconds, less just over two for drift and margin"
+    );
     assert!(next.is_ok(), "two holders");
     assert!(held < waited, "two holders");
 }
@@ -128,6 +136,7 @@ async fn permits_of_alternating_leases_still_share_transactions(flavour: Flavour
         permits.push(handle.acquire().await.unwrap());
     }
 
+    // A hundred releases in two sessions take only a few round trips.
     let (released, took) = timed(join_all(permits.into_iter().map(lockkeeper::SemaphorePermit::unlock))).await;
     assert!(released.iter().all(Result::is_ok), "{took:?}");
     assert!(took <= ROUND_TRIP * 3, "{took:?}");

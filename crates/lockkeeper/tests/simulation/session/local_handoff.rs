@@ -1,4 +1,7 @@
 //! Tests local hand-off on the stores with sessions. One entry on the server serves several callers in a row.
+//!
+//! Such a series is a *run*. It ends after the hand-off budget, by default 1.5 ms, or when the *block* of tokens that
+//! the grant has reserved is used up. A block has 64 tokens, or 1,024 on PostgreSQL.
 
 use std::time::Duration;
 
@@ -104,6 +107,7 @@ async fn each_local_holder_has_its_whole_fixed_lease_after_a_slow_grant(flavour:
     clock.put_forward(ms(100));
     request.release();
 
+    // The second guard begins at the very end of the budget, and still has its whole lease.
     let first = soon("the slow grant", queue.remove(0)).await.unwrap();
     clock.put_forward(Duration::from_micros(1_500));
     assert_eq!(first.unlock().await.unwrap(), Unlocked::HandedOff);

@@ -1,4 +1,5 @@
-//! A caller with a long lease waits in a shorter session, and moves its entry when its turn comes.
+//! A caller with a long lease waits in a session of 30 seconds, so that its crash does not block the queue for long.
+//! When its turn comes, it *moves* its entry to the session of its own lease.
 
 use lockkeeper::simulation::Flavour::{Etcd, Postgres};
 use lockkeeper::simulation::{CallKind, Fault, Matcher};
@@ -11,12 +12,14 @@ use crate::fixture::{ROUND_TRIP, locking, secs, soon, spawn, timed, wait_until};
 
 const LONG: Lease = Lease::renewed(secs(600));
 
-/// One lock of each kind. Each conflicts with its counterpart in [`rivals`].
+/// A mutex, a fair mutex, a writer, a reader and a permit. Each is named after its index, and conflicts with the lock
+/// at that index in [`rivals`].
 fn one_of_each_kind(keeper: &Keeper) -> [MultiLock; 5] {
     let [mutex, fair, writer, _, permit] = rivals(keeper);
     [mutex, fair, writer, MultiLock::new().read(keeper.rwlock("3")), permit]
 }
 
+/// As [`one_of_each_kind`], but with a writer in place of the reader.
 fn rivals(keeper: &Keeper) -> [MultiLock; 5] {
     [
         MultiLock::new().mutex(keeper.mutex("0")),
@@ -35,6 +38,7 @@ async fn enqueue(store: &SimulatedSessionStore, lock: MultiLock, name: &str) -> 
     waiter
 }
 
+/// The transactions that move an entry to another session.
 fn moves() -> Matcher {
     Matcher::kind(CallKind::Commit).containing(", move")
 }
@@ -94,6 +98,8 @@ async fn a_holder_that_had_to_wait_outlasts_an_outage_of_minutes(flavour: Flavou
 async fn a_free_lock_takes_one_transaction_in_one_session(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
     let keeper = store.process().await;
+
+    // The session that the keeper opened at its start is closed by then.
     sleep(secs(60)).await;
     let opened = keeper.link.count(&Matcher::kind(CallKind::Open));
 
@@ -132,8 +138,7 @@ async fn a_waiter_keeps_its_turn_through_a_fault_of_its_move(flavour: Flavour) {
 }
 
 /// The short session ends during the outage. Only a retry of the move tells the waiter that its entry has survived.
-/// Otherwise it would take that for the entry of another caller, and wait behind it for as long as the long session
-/// lasts.
+/// Otherwise it would take that entry for another caller's, and wait behind it for as long as the long session lasts.
 #[test(paused, model = [Etcd, Postgres])]
 async fn a_move_whose_reply_is_lost_in_a_long_outage_leaves_no_orphan(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
@@ -185,6 +190,7 @@ async fn an_entry_that_is_gone_before_its_move_grants_nothing(flavour: Flavour) 
     held.unlock().await.unwrap();
     soon("the move", rule.fired()).await;
 
+    // While the move is held back, the waiter's entry is removed and another holder takes the lock.
     assert!(holder.force_unlock("0").await.unwrap());
     let held = holder.mutex("0").lock().await.unwrap();
 

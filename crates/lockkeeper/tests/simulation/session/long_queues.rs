@@ -1,5 +1,7 @@
 //! Many waiters of one keeper, each with its own entry. Only the first of them polls.
 
+use std::time::Duration;
+
 use futures_util::future::{join_all, poll_immediate};
 use lockkeeper::simulation::{CallKind, Fault, Flavour, Matcher, SessionOptions};
 use lockkeeper::{Error, Keeper, Refusal};
@@ -8,6 +10,9 @@ use tokio::time::{sleep, timeout};
 
 use super::simulated_store::{Process, SimulatedSessionStore};
 use crate::fixture::{SteeredClock, ms, secs, spawn};
+
+/// Longer than the time between two polls, which is 30 seconds and some jitter.
+const ONE_POLL: Duration = secs(35);
 
 async fn fair_waiters(keeper: &Keeper, count: usize) -> Vec<JoinHandle<Result<(), Error>>> {
     let mutexes = (0..count).map(|_| keeper.fair_mutex("a"));
@@ -45,6 +50,7 @@ async fn a_longer_queue_costs_no_more_polls(flavour: Flavour) {
         polls.push(reads() - before);
     }
 
+    // Ten times the waiters cause less than twice the reads.
     assert!(polls[1] < polls[0] * 2, "{polls:?}");
 }
 
@@ -60,8 +66,9 @@ async fn a_long_queue_is_served_without_any_event(flavour: Flavour) {
         waiter.abort();
     }
 
+    // Without events, each of the other 40 waiters may need a poll.
     drop(held);
-    for result in timeout(secs(40 * 35), join_all(waiters)).await.unwrap() {
+    for result in timeout(ONE_POLL * 40, join_all(waiters)).await.unwrap() {
         result.unwrap().unwrap();
     }
 }
@@ -80,7 +87,7 @@ async fn waiters_that_enqueue_again_in_another_order_are_served_without_any_even
     sleep(secs(60)).await;
 
     drop(held);
-    for result in timeout(secs(10 * 35), join_all(waiters)).await.unwrap() {
+    for result in timeout(ONE_POLL * 10, join_all(waiters)).await.unwrap() {
         result.unwrap().unwrap();
     }
 }
@@ -110,7 +117,7 @@ async fn one_poll_makes_up_for_a_lost_event_of_many_readers(flavour: Flavour) {
     timeout(secs(1), &mut readers).await.unwrap_err();
 
     drop(held);
-    assert!(timeout(secs(35), readers).await.unwrap().iter().all(Result::is_ok));
+    assert!(timeout(ONE_POLL, readers).await.unwrap().iter().all(Result::is_ok));
 }
 
 #[test(paused, model = Flavour::ALL)]
@@ -143,12 +150,14 @@ async fn a_waiter_whose_session_ends_before_it_subscribes_enqueues_again(flavour
     let held = holder.fair_mutex("a").lock().await.unwrap();
     let _first = fair_waiters(&other, 1).await;
 
+    // The second waiter's first request is refused, and the reply to its retry is held back.
     let commits = || other.link.on(Matcher::kind(CallKind::Commit).named("a"));
     commits().times(1).refuse(Refusal::NotReady);
     let reply = commits().nth(2).hold_replies();
     let second = fair_waiters(&other, 1).await.remove(0);
     assert_eq!(reply.times_fired(), 1);
 
+    // By the keeper's clock, the session of 30 seconds ends before that reply arrives.
     clock.put_forward(secs(31));
     reply.release();
     sleep(secs(5)).await;

@@ -1,4 +1,8 @@
 //! The session engine on the model of etcd, ZooKeeper and PostgreSQL.
+//!
+//! Each holder or waiter has an *entry* under the lock's name, which belongs to a session and ends with it. A keeper
+//! opens one session for each length of lease, and keeps it alive with heartbeats. Semaphores, latches and barriers
+//! also have a *record*, which stores their state.
 
 mod backlog;
 mod deadlines;

@@ -47,10 +47,12 @@ async fn a_silent_holder_knows_of_its_loss_before_its_session_expires(flavour: F
     let (granted, took) = timed(waiter).await;
     drop(granted.unwrap().unwrap());
 
+    // The waiter gets the lock one message after the session has expired on the server.
     assert!(lost_after < left);
     assert_eq!(lost_after + took, left + ms(1));
 }
 
+/// Before a keeper retries an unanswered transaction, it *settles* it: it makes sure that it can no longer run.
 #[test(paused, model = [Etcd, ZooKeeper, Postgres])]
 async fn a_late_commit_has_no_effect_unless_settling_is_broken(flavour: Flavour) {
     for is_broken in [false, true] {
@@ -94,6 +96,7 @@ async fn a_waiter_survives_a_broken_watch_and_a_lost_event(flavour: Flavour) {
     sleep(ms(200)).await;
     assert_eq!(other.link.count(&Matcher::kind(CallKind::Watch)), 2);
 
+    // The event of the release is lost, so the waiter finds the lock only when it reads again.
     other.link.on(Matcher::signals()).nth(1).black_hole();
     held.unlock().await.unwrap();
     let (granted, took) = timed(waiter).await;
@@ -121,6 +124,7 @@ async fn records_expire_in_virtual_time(flavour: Flavour) {
     let barrier = store.process().await.barrier("b", 1);
     barrier.wait().await.unwrap();
 
+    // The record of a barrier without participants lasts for a minute.
     sleep(secs(59)).await;
     assert!(store.model.record("b").is_some());
     sleep(secs(2)).await;
@@ -136,6 +140,7 @@ async fn a_holder_does_not_believe_a_deposed_primary_that_lacks_its_entry() {
     let held = process.mutex("a").lock().await.unwrap();
     sleep(secs(2)).await;
 
+    // The first read does not find the entry, so the holder checks with a read that no failover can take back.
     let reads = process.link.calls(&Matcher::kind(CallKind::Read));
     assert_eq!(
         reads.iter().map(|read| &read.detail).collect::<Vec<_>>(),

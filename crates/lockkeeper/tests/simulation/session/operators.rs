@@ -27,7 +27,7 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(flavour: Flavour) 
     let permit = keeper.semaphore("permit").permits(2).lease(lease);
     let permit = permit.acquire_many(2).await.unwrap();
 
-    // Each hold has its watch then.
+    // Each hold starts to watch its entry after a second.
     sleep(secs(2)).await;
 
     for (name, hold) in [
@@ -38,7 +38,8 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(flavour: Flavour) 
         ("permit", permit.view()),
     ] {
         assert!(operator.force_unlock(name).await.unwrap(), "{name}");
-        // The event arrives with the operator's reply. One that names no removal takes a read, and a durable one.
+        // The event arrives with the operator's reply. If it does not name the removed entry, the holder needs two
+        // reads: an ordinary one, and a durable one that confirms it.
         let is_named = flavour != Postgres && name != "permit";
         let reads = if is_named { Duration::ZERO } else { ROUND_TRIP * 2 };
         let (reason, took) = timed(hold.lost()).await;
@@ -77,7 +78,7 @@ async fn a_hold_gets_its_watch_after_a_second_or_with_an_extension(flavour: Flav
     assert_eq!(extended.state(), HoldState::Lost(LossReason::GoneOnServer));
 
     assert_eq!(young.lost().await, LossReason::GoneOnServer);
-    // A durable read confirms the first.
+    // The watch starts after a second with a read, and a durable read confirms the loss.
     assert_eq!(granted.elapsed(), secs(1) + ROUND_TRIP * 2);
 }
 
@@ -115,9 +116,11 @@ async fn a_restored_backup_revives_no_released_entry(flavour: Flavour) {
     permits.unlock().await.unwrap();
     store.model.restore(backup);
 
-    // The keeper checks its entries in each third of its session timeout.
+    // The keeper checks its entries in each third of its session timeout, so after ten seconds.
     let entries = || ["mutex", "writer", "permits", "job:lockkeeper_mark", "kept"].map(|name| store.roles(name).len());
 
+    // The check removes the released mutex, writer and two permits. The third permit, the mark, and the holder and
+    // the waiter of "kept" stay.
     sleep_until(opened + secs(10) - ROUND_TRIP).await;
     assert_eq!(entries(), [1, 1, 3, 1, 2]);
     sleep(ROUND_TRIP * 3).await;
@@ -129,6 +132,8 @@ async fn a_restored_backup_revives_no_released_entry(flavour: Flavour) {
     drop(waiter.await.unwrap().unwrap());
 }
 
+/// A *sweep* lists the names and removes what has expired. A keeper's first one comes 30 seconds after it has opened
+/// its session.
 #[test(paused, model = Flavour::ALL)]
 async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);

@@ -8,7 +8,8 @@ use tokio::time::{Instant, sleep};
 use super::*;
 use crate::fixture::{ROUND_TRIP, SteeredClock, locking, ms, secs, soon, succeeding, timed, wait_until};
 
-/// The server gets each heartbeat of the first session, so it keeps that for longer than the keeper relies on it.
+/// The server gets each heartbeat of the waiter's first session, but the replies are lost. So it keeps that session for
+/// longer than the keeper relies on it.
 #[test(paused, model = Flavour::ALL)]
 async fn a_waiter_does_not_rely_on_its_entry_in_a_lost_session(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
@@ -17,10 +18,12 @@ async fn a_waiter_does_not_rely_on_its_entry_in_a_lost_session(flavour: Flavour)
     let held = holder.mutex("a").lock().await.unwrap();
     let waiter = store.enqueue(&other, "a").await;
 
+    // The keeper gives the session up, and its request to close it is lost too.
     let heartbeats = other.link.on(Matcher::kind(CallKind::Heartbeat)).lose_replies();
     other.link.on(Matcher::kind(CallKind::Close)).black_hole().fired().await;
     heartbeats.remove();
 
+    // The waiter enqueues again in a new session, behind its own old entry.
     let old_session_ends = Instant::now() + store.model.session_time_left(&other.link).unwrap();
     wait_until("a second entry of the waiter", || store.roles("a").len() == 3).await;
     let entries = store.model.entries("a");
@@ -66,7 +69,7 @@ async fn a_late_heartbeat_does_not_revive_a_session_that_was_given_up(flavour: F
         .hold_replies();
     heartbeat.fired().await;
 
-    // The heartbeat was sent after one second.
+    // The heartbeat was sent after one second, so this jump passes the end of the session of six seconds.
     clock.put_forward(ms(5_500));
 
     drop(held);
@@ -115,7 +118,7 @@ async fn an_unanswered_request_does_not_shorten_a_later_grant(flavour: Flavour) 
     held.unlock().await.unwrap();
     let (guard, granted) = waiter.await.unwrap().unwrap();
 
-    let drift = ms(1_202);
+    let drift = secs(120) / 100 + ms(2);
     let margin = secs(1);
     assert_eq!(guard.remaining() + granted.elapsed(), secs(120) - drift - margin);
 }

@@ -1,4 +1,6 @@
-//! Many callers that want permits at the same time.
+//! Tests many callers that want permits at the same time.
+//!
+//! Each held permit has an entry on the server. A process whose callers wait has one more entry, its *applicant*.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -9,7 +11,7 @@ use lockkeeper::{Error, LossReason, Semaphore, SemaphorePermit, Unlocked};
 use tokio::time::sleep;
 
 use super::*;
-use crate::fixture::{ROUND_TRIP, ms, soon, spawn, timed, wait_until};
+use crate::fixture::{RESPONSE_TIMEOUT, ROUND_TRIP, ms, soon, spawn, timed, wait_until};
 
 const NAME: &str = "pool";
 
@@ -69,7 +71,7 @@ async fn waiters_share_their_requests_and_keep_their_order(flavour: Flavour) {
     all.unlock().await.unwrap();
     let granted = soon("the first hundred", join_all(queue.drain(..100))).await;
     assert!(granted.iter().all(Result::is_ok));
-    // A caller alone needs two.
+    // Each caller alone would need two round trips. This total is a measured one, which shows any loss of sharing.
     assert_eq!(keeper.round_trips() - before, 17);
 
     sleep(FEW_REQUESTS).await;
@@ -103,6 +105,7 @@ async fn competing_processes_never_exceed_the_total(flavour: Flavour) {
     let callers = keepers.iter().zip(0..).map(async |(keeper, number)| {
         let semaphore = keeper.semaphore(NAME).permits(3);
         for round in 0..10 {
+            // The callers want one, two and three permits in turn.
             let wanted = 1 + (number + round) % 3;
             let permit = match semaphore.try_acquire_many(wanted).await {
                 Err(Error::Busy { .. }) => semaphore.acquire_many(wanted).await,
@@ -121,7 +124,8 @@ async fn competing_processes_never_exceed_the_total(flavour: Flavour) {
     assert_eq!(keepers[0].semaphore(NAME).available_permits().await.unwrap(), 3);
 }
 
-/// The first waiter wants more than there are, and the third must not take the free permit from the second.
+/// There are two permits, and one is held. Three processes ask for three, two and one, in that order. The first can
+/// never be served, and the third must not take the free permit from the second.
 #[test(paused, model = Flavour::ALL)]
 async fn permits_go_to_processes_in_arrival_order(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
@@ -136,6 +140,7 @@ async fn permits_go_to_processes_in_arrival_order(flavour: Flavour) {
         assert_eq!(stored(&store), permits(1).and_applicants(waits.len()));
     }
 
+    // The second waiter gets both permits, and after it the third gets one. The first keeps waiting.
     drop(held);
     for (wait, expected) in waits
         .drain(1..)
@@ -165,6 +170,7 @@ async fn followers_leave_permits_to_an_earlier_waiter(flavour: Flavour) {
 
     let mut queue = enqueue(&semaphore, 20).await;
 
+    // The permits come back five at a time. The local waiters get none, because the other process came first.
     let mut held = held.into_iter().map(|permit| permit.unwrap().unlock());
     let releases = async {
         for left in [20, 15, 10, 5] {
@@ -226,7 +232,7 @@ async fn a_cancelled_acquire_whose_reply_is_lost_leaves_no_permit(flavour: Flavo
     let (all, took) = timed(other.semaphore(NAME).acquire_many(3)).await;
     assert_eq!(all.unwrap().num_permits(), 3);
     // The keeper reads, waits out the response timeout, settles, reads and removes. The waiter reads and adds.
-    assert_eq!(FEW_REQUESTS + took, ms(2_000) + ROUND_TRIP * 6);
+    assert_eq!(FEW_REQUESTS + took, RESPONSE_TIMEOUT + ROUND_TRIP * 6);
 }
 
 #[test(paused, model = Flavour::ALL)]

@@ -1,4 +1,7 @@
 //! Semaphores, latches and barriers with lost replies, competing processes and dead ones.
+//!
+//! Each of these objects has a *record* with its state. A change of it also stores a *receipt*, from which a retry
+//! learns that the first request has run.
 
 use futures_util::future::{join_all, poll_immediate};
 use lockkeeper::simulation::{CallKind, Fault, Matcher};
@@ -83,9 +86,10 @@ async fn an_arrival_whose_reply_is_lost_takes_one_seat(flavour: Flavour) {
     let barrier = keeper.barrier("b", 2);
     let other = store.process().await.barrier("b", 2);
 
-    // Without a record, the first write would only create that.
+    // This creates the record. Otherwise the first write, whose reply is lost, would not be the arrival.
     other.reset().await.unwrap();
 
+    // The participant whose reply is lost arrives first, and in the second round last.
     for index in [0, 1] {
         let arrival = keeper.link.on(commits("b")).nth(1).lose_replies();
         let arrive = async |barrier: &Barrier, index| {
@@ -146,6 +150,7 @@ async fn a_permit_is_either_drained_or_granted(flavour: Flavour) {
     let other = store.process().await.semaphore("s");
     other.set_permits(5).await.unwrap();
 
+    // The drain has read five free permits. Another process takes two before its write arrives.
     let drain = keeper.link.on(commits("s").containing("total=0")).hold_requests();
     let (drained, _permit) = tokio::join!(semaphore.drain_permits(), async {
         soon("the request", drain.fired()).await;
@@ -175,7 +180,7 @@ async fn a_cancelled_wait_leaves_the_latch_at_the_next_clean_up(flavour: Flavour
     let answered = requests.last().unwrap().at + ROUND_TRIP;
     wait_until("the removal", || store.roles("l").is_empty()).await;
     let removal = keeper.link.calls(&Matcher::kind(CallKind::Remove).named("l"))[0].at;
-    // The clean-up reads first.
+    // The clean-up runs every 500 ms, and reads first.
     assert_eq!(removal - answered, ms(500) + ROUND_TRIP);
 }
 

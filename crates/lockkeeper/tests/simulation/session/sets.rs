@@ -1,4 +1,6 @@
 //! A set of locks beside a peer that locks in another order.
+//!
+//! While a set waits for one member, it keeps the earlier ones for 50 to 100 ms. Then it *gives way* and releases them.
 
 use tokio::time::sleep;
 
@@ -18,6 +20,7 @@ async fn a_set_gives_way_to_nested_locks_and_keeps_its_place_in_the_queue(flavou
     assert_eq!(store.roles("b").len(), 2);
     let behind = store.enqueue(&later, "b").await;
 
+    // The peer holds "b" and wants "a". Part of the set's time has already passed.
     let (inner, waited) = timed(peer.mutex("a").lock()).await;
     assert!((ms(30)..=ms(100) + ROUND_TRIP).contains(&waited), "{waited:?}");
     inner.unwrap().unlock().await.unwrap();

@@ -73,6 +73,7 @@ async fn a_first_participant_that_is_told_of_a_break_has_broken_the_barrier(flav
         let first = store.process_for(SESSION_TIMEOUT).await;
         let other = store.process().await;
 
+        // The first write creates the barrier, and the second is the arrival.
         let arrival = first.link.on(commits("start")).nth(2);
         arrival.inject(Fault::Partition(PARTITION));
         let first = spawn(async move { first.barrier("start", 2).wait().await });
@@ -104,6 +105,7 @@ async fn a_participant_that_misses_the_opening_breaks_the_next_round_unless_it_h
         });
         sleep(Duration::from_secs(1)).await;
 
+        // The last arrival opens the round, but its participant gets no reply and is then cut off.
         let arrival = last.link.on(commits("start")).nth(1).lose_replies();
         let waiting = spawn(async move { barrier.wait().await });
         arrival.fired().await;
@@ -128,6 +130,7 @@ async fn an_arrival_in_doubt_does_not_break_a_barrier_that_was_reset_since(flavo
     let barrier = store.process().await.barrier("start", 3);
     let late = cut_off_at_its_write(&store, "start").await.barrier("start", 3);
 
+    // The late participant is cut off after one second, and the barrier is reset after two.
     let arriving_late = async {
         sleep(Duration::from_secs(1)).await;
         late.wait().await
@@ -149,6 +152,7 @@ async fn the_entry_of_a_waiter_is_removed_again_after_a_restore(flavour: Flavour
     let latch = process.latch("gate");
     latch.try_set_count(1).await.unwrap();
 
+    // The backup is taken after the latch has opened, just before the waiter's entry is removed.
     let removal = process
         .link
         .on(Matcher::kind(CallKind::Remove).named("gate"))

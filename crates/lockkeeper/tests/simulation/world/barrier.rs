@@ -21,6 +21,7 @@ use super::state::World;
 /// that may be too short without any fault. The call then fails with the documented `Unreachable`.
 const TIME_TO_LEAVE: Duration = ms(250);
 
+/// One round of the barrier, with what its participants have done so far.
 struct Gathering {
     world: Rc<World>,
     name: String,
@@ -191,6 +192,7 @@ impl Gathering {
             return Err((Violation::FailedWithoutFault, format!("broken: {}", detail())));
         }
 
+        // A seat must be of a new round and within the parties. Without a drop-out, all seats are of one round.
         let is_wrong = |(round, index): &(u64, u32)| {
             Some(*round) <= last_round || *index >= self.parties || (is_clean && *round != seats[0].0)
         };

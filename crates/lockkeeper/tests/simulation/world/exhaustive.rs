@@ -11,7 +11,7 @@ use super::scenario::{LEASE, Object, Scenario, Store, ms};
 use super::soak::{Extent, survive};
 use super::turn::{End, Turn, Wait};
 
-/// Each caller acquires three times, with a mix of unlocks, drops and a cancelled wait.
+/// Each caller takes four turns, with a mix of unlocks, drops and a cancelled wait.
 fn mixed_turns(store: Store, object: Object) -> Scenario {
     let script = |client: usize, caller, number| {
         let client = u64::try_from(client).unwrap();
@@ -47,6 +47,7 @@ fn mixed_turns(store: Store, object: Object) -> Scenario {
 /// One client holds a mutex for longer than a lease, and another waits for it.
 pub(crate) fn long_hold(store: Store) -> Scenario {
     let script = |client, _, number| {
+        // The first client starts at once and works for two leases. The second starts later and works briefly.
         let (pause, work) = [(Duration::ZERO, LEASE * 2), (ms(20), ms(1))][client];
         (number == 0).then_some(Turn {
             pause,
@@ -141,6 +142,7 @@ fn local_handoffs_survive_every_single_fault(extent: Extent) {
 
 #[test(model = [Extent::Sample], long = [Extent::Whole])]
 fn local_handoffs_survive_a_crash_or_partition_before_a_clock_step(extent: Extent) {
+    // The first mishap strikes one of the first 24 calls, and the clock steps back up to three calls later.
     let plans = |(first, step)| {
         let mishaps = [Mishap::Call(Fault::Crash), PARTITION, clock_step(first)];
         mishaps.map(|mishap| Plan::at([(first, mishap), (step, clock_step(step))]))

@@ -34,6 +34,7 @@ pub(crate) async fn play(world: &Rc<World>) -> Result<(), Finding> {
 
 /// `served` has for each caller the start of its latest turn with a grant, once it has had enough turns.
 async fn take_turns(world: Rc<World>, caller: usize, served: Rc<RefCell<Vec<Option<Duration>>>>) {
+    // The callers are dealt to the clients in turn, so `caller / clients` is the caller's number within its client.
     let clients = world.scenario.clients;
     for number in 0.. {
         let turn = match world.scenario.script {

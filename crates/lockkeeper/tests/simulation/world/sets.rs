@@ -21,7 +21,7 @@ const FAIR: MutexOf = |keeper, name| keeper.fair_mutex(name);
 
 /// A caller that keeps acquiring one name.
 struct Rival {
-    /// The process in which it runs. The caller of the set has the first.
+    /// The number of the process in which it runs. The set's caller runs in process 0.
     place: usize,
     mutex: MutexOf,
     name: String,
@@ -139,7 +139,7 @@ fn a_and_b(keeper: &Keeper) -> MultiLock {
         .mutex(keeper.fair_mutex("b"))
 }
 
-/// The set passes each queue twice at most, because it gives way in the first wait.
+/// The set passes each queue twice at most, because it releases its other member in the first wait.
 #[test(model = [Store::Redis].into_iter().chain(SESSION_STORES).flat_map(|store| [(store, true), (store, false)]))]
 fn two_names_are_served_if_each_has_a_queue_of_three_seconds((store, is_fair): (Store, bool)) {
     let mutex = if is_fair { FAIR } else { ORDINARY };
@@ -166,7 +166,8 @@ fn sets_survive_random_faults_on_a_distant_store((store, object): (Store, Object
     });
 }
 
-/// Both times are shorter than one queue, so the set is served only if it refreshes the member that it keeps.
+/// The fixed lease and `max_hold` are both shorter than one queue. So the set is served only if it restarts them for
+/// the member that it keeps while it waits for the other.
 #[test(model = [Store::Redis, Store::Etcd].into_iter().flat_map(|store| [(store, true), (store, false)]))]
 fn a_long_wait_spends_at_most_a_tenth_of_a_fixed_lease_or_max_hold((store, is_fixed): (Store, bool)) {
     const LIFETIME: Duration = ms(1_000);
@@ -185,7 +186,7 @@ fn a_long_wait_spends_at_most_a_tenth_of_a_fixed_lease_or_max_hold((store, is_fi
     assert!(remaining >= LIFETIME - LIFETIME / 10 - reserved, "{remaining:?}");
 }
 
-/// They sort before the busy names, so the caller keeps them through its longest waits.
+/// These members sort before the busy names, so the caller keeps them through its longest waits.
 #[test(model = [Store::Redis, Store::Etcd])]
 fn readers_writers_and_permits_are_refreshed_too(store: Store) {
     let set = |keeper: &Keeper| {
@@ -198,6 +199,7 @@ fn readers_writers_and_permits_are_refreshed_too(store: Store) {
     };
 
     let remaining = serve(store, ms(1), queues(3, ms(1_000), FAIR), set).remaining;
+    // At most a tenth of the lease is spent. The margin takes 20 ms, and the allowance for drift 12.
     assert!(remaining >= ms(900 - 20 - 12), "{remaining:?}");
 }
 
@@ -216,7 +218,7 @@ fn ten_free_names_take_as_many_round_trips_as_one(store: Store) {
             let guard = set.lock().await.unwrap();
             let locked = world.now();
             guard.unlock().await.unwrap();
-            // Rounding down hides the network's jitter.
+            // A round trip takes 40 ms. Rounding down hides the network's jitter.
             [locked - began, world.now() - locked].map(|time| time.as_millis() / 40)
         };
 

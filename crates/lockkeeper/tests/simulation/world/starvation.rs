@@ -13,7 +13,9 @@ fn single_locks() -> impl Iterator<Item = (Store, Object)> {
     })
 }
 
-/// A near client keeps an object busy for longer than the bound, and a far one wants it once.
+/// A near client keeps an object busy for longer than the `PROGRESS_BOUND`, and a far one wants it once.
+///
+/// Each of the near client's two callers takes 28 turns of 400 ms, which is more than 22 seconds in all.
 fn far_client_beside_a_near_one(store: Store, object: Object) -> Option<Finding> {
     let script = |client, caller, number| {
         let turn = Turn::working(ms(400));
@@ -35,7 +37,7 @@ fn far_client_beside_a_near_one(store: Store, object: Object) -> Option<Finding>
         ..Scenario::new(store, object)
     };
 
-    // A recheck may fall into the moment in which the lock is free.
+    // Three seeds, because in one run the far client's retry may happen to find the lock free.
     (0..3).find_map(|seed| run(seed, Trace::Off, || scenario.clone()).finding)
 }
 

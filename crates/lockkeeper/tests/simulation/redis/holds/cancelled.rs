@@ -13,9 +13,10 @@ use crate::fixture::{
 const NAME: &str = "held";
 const RESPONSE_TIMEOUT: Duration = ms(700);
 
-/// A revocation retries its release after at most 10 ms, and again after at most 20 ms.
+/// The clean-up after a dropped call retries its release after at most 10 ms, and again after at most 20 ms.
 const TWO_RETRIES: Duration = ms(35);
 
+/// Which message of a call the network holds back.
 #[derive(Clone, Copy, Debug)]
 enum Held {
     Request,
@@ -142,6 +143,7 @@ async fn a_waiter_dropped_as_it_is_granted_leaves_nothing(layout: Layout) {
 /// The waiter is dropped in each millisecond of its busy reply, its subscription, its second attempt and its grant.
 #[test(paused, model = LAYOUTS)]
 async fn a_waiter_dropped_at_any_time_leaves_nothing(layout: Layout) {
+    // The holder unlocks after `freed` milliseconds, and the waiter is dropped after `dropped`.
     let cases = [0, 3, 5, 7]
         .into_iter()
         .flat_map(|freed| (0..12).map(move |dropped| (freed, dropped)));

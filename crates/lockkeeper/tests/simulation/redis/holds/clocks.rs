@@ -63,6 +63,7 @@ async fn a_restored_machine_learns_that_its_hold_expired(layout: Layout) {
     assert_eq!(guard.state(), HoldState::Held, "only the token protects here");
     assert!(next.token() > guard.token());
 
+    // The first renewal, after a third of the lease, finds the loss.
     clock.go_on();
     assert_lost_after(guard.lost(), ms(300), LossReason::GoneOnServer).await;
     assert_lost!(guard.unlock().await, LossReason::GoneOnServer);
@@ -78,7 +79,7 @@ async fn a_slow_clock_stays_inside_the_servers_interval(layout: Layout) {
     // Any latency would only make the key outlast the deadline by more.
     redis.network.set_latency(Duration::ZERO);
 
-    // The drift allowance covers a 1 % difference in clock rate. The margin covers more.
+    // These clocks are 2% and 1% slow. The drift allowance alone covers 1%, and the default margin covers more.
     for (pace, margin) in [(980_000, None), (990_000, Some(Duration::ZERO))] {
         let client = steered(&redis, &SteeredClock::with_pace(pace));
         for lease in [ms(100), secs(1), secs(9)] {

@@ -1,4 +1,7 @@
 //! The ticket queue serves a distant process, which would lose every race after a release.
+//!
+//! A waiter takes a *ticket*, which is its place in that queue. A free object is kept for the oldest ticket for one
+//! *turn* of 250 ms. Apart from the turns, the bounds on the waits here are generous.
 
 use std::time::Duration;
 
@@ -75,7 +78,7 @@ async fn far_processes_are_all_served(place: Place) {
     assert!(took < secs(15), "{took:?}");
 }
 
-/// The older process is so far away that each of its turns passes unused. The fenced mutex never yields.
+/// The older waiter is so far away that each of its turns passes unused. The fenced mutex has no other cause of delay.
 #[test(paused)]
 async fn a_process_that_misses_its_turns_delays_each_hold_by_one_turn() {
     let redis = SimulatedRedis::new(Layout::Redisson);
@@ -112,12 +115,13 @@ async fn a_wait_for_too_many_permits_holds_up_the_queue_until_it_times_out() {
     spawn(async move { greedy.max_wait(secs(30)).acquire_many(2).await });
     sleep(secs(20)).await;
 
+    // The call for both permits is ahead in the queue, and has ten seconds left.
     let (permit, took) = timed(far.acquire()).await;
     drop(permit.unwrap());
     assert!(secs(10) < took && took < secs(11), "{took:?}");
 }
 
-/// They begin to wait together, so each node sees another of them as the oldest.
+/// Three processes begin to wait together, so each node sees another of them as the oldest.
 #[test(paused)]
 async fn processes_that_are_each_near_another_node_are_served() {
     let redis = Place::Quorum.redis();
@@ -137,7 +141,7 @@ async fn processes_that_are_each_near_another_node_are_served() {
     assert!(took < secs(15), "{took:?}");
 }
 
-/// The fenced mutex never yields, so only turns delay its callers.
+/// The fenced mutex is never left free for clients outside its queue, so only turns delay its callers.
 #[test(paused)]
 async fn dead_waiters_cost_one_turn_together() {
     let redis = SimulatedRedis::new(Layout::Redisson);
@@ -197,6 +201,7 @@ async fn readers_wait_longer_than_a_turn_for_a_distant_writer() {
         sleep(ms(10)).await;
     }
 
+    // The writer's round trip takes 400 ms.
     let writer = redis.client();
     writer.link.set_latency(ms(200));
     drop(writer.rwlock("a").max_wait(secs(4)).write().await.unwrap());

@@ -93,6 +93,7 @@ async fn connections_that_keep_closing_cost_one_renewal_a_second() {
     let client = redis.client();
     let guard = client.mutex("a").lock().await.unwrap();
 
+    // Each restart closes the connection, which triggers a renewal. This goes on for four and a half seconds.
     for _ in 0..150 {
         redis.server().restart_with_data();
         sleep(ms(30)).await;
@@ -100,6 +101,7 @@ async fn connections_that_keep_closing_cost_one_renewal_a_second() {
     }
     assert_eq!(client.link.count(&renewals("a")), 5);
 
+    // The next of these renewals still finds a loss.
     redis.server().restart();
     assert!(duration_of(guard.lost()).await < secs(1));
 }
@@ -130,6 +132,7 @@ async fn a_lease_counts_from_the_first_request_because_a_failover_may_lose_the_r
     let guard = client.mutex("a").lease(Lease::fixed(lease)).lock().await.unwrap();
     assert_eq!(client.link.count(&acquires("a")), 2);
 
+    // The promoted replica has the key with the expiry of the first request.
     redis.server().expire("a", Some(first_expiry - Instant::now()));
     redis.server().announce_failover();
     sleep(ROUND_TRIP * 2).await;

@@ -15,6 +15,7 @@ use crate::fixture::{Client, LAYOUTS, ROUND_TRIP, SimulatedRedis, Traffic, acqui
 const LEASE: Duration = ms(400);
 const FREEZE: Duration = ms(500);
 
+/// The number of owner ids in the client's acquires. After a late grant, it starts again with a new one.
 fn owners_asking(client: &Client) -> usize {
     let calls = client.link.calls(&acquires("late"));
     let owners: BTreeSet<_> = calls.iter().flat_map(|call| &call.owners).collect();

@@ -1,4 +1,7 @@
-//! Local hand-off between callers of one process: fast, bounded, and otherwise invisible.
+//! Tests local hand-off, in which an unlock passes the hold to the next caller of the same process without a request.
+//!
+//! The *hand-off budget* limits for how long, and to how many callers, one hold is passed on. Each of those callers
+//! needs a fencing token, so the grant reserves a *block* of tokens.
 
 use std::cell::Cell;
 use std::pin::Pin;
@@ -63,6 +66,8 @@ impl StoppedClockMutex {
     /// The block of tokens that the server has recorded for the hold.
     fn block(&self) -> TokenBlock {
         let server = self.redis.server();
+
+        // The record has the first token and the size of the block, separated by a space.
         let record = match self.redis.layout {
             Layout::Plain => server.text("lockkeeper_token:{turns}"),
             _ => server
@@ -124,6 +129,7 @@ async fn the_budget_ends_by_count(layout: Layout) {
     }
     use Unlocked::{Freed, HandedOff};
 
+    // Each hold serves three guards. The seventh guard begins the third hold.
     assert_eq!(unlocked, [HandedOff, HandedOff, Freed, HandedOff, HandedOff, Freed]);
     assert!(owners.is_sorted_by_key(|(_, token)| *token));
     let runs: Vec<usize> = owners.chunk_by(|one, next| one.0 == next.0).map(<[_]>::len).collect();
@@ -137,6 +143,8 @@ async fn the_budget_ends_by_count(layout: Layout) {
 
 #[test(paused, model = LAYOUTS)]
 async fn a_block_of_tokens_stays_within_the_floor(layout: Layout) {
+    // A block has one token for each microsecond of the budget's time, which is 1.5 ms by default.
+    // It has no more than the budget's count, and at least one.
     let budgets = [
         (Keeper::builder(), 1500),
         (Keeper::builder().handoff_budget(ms(1), 4000), 1000),
@@ -194,8 +202,11 @@ async fn each_local_guard_has_its_whole_fixed_lease(layout: Layout) {
         assert_eq!(remaining, started - ms(15) * index, "a hand-off moves no deadline");
     }
 
-    // The TTL includes the clock drift allowed during the hand-off budget.
-    assert_eq!(fixture.redis.server().ttl("turns"), Some(ms(5051) - ROUND_TRIP / 2));
+    // The TTL includes the budget, and a millisecond for the clock drift during it.
+    assert_eq!(
+        fixture.redis.server().ttl("turns"),
+        Some(lease + ms(50) + ms(1) - ROUND_TRIP / 2)
+    );
 }
 
 /// The reply and the first guard each use less than the budget, but together they exceed it.
@@ -290,6 +301,8 @@ async fn a_doubtful_hold_is_not_handed_off(layout: Layout) {
 #[test(paused, model = LAYOUTS)]
 async fn another_process_gets_in_under_a_hot_queue(layout: Layout) {
     const HOLD: Duration = ms(1);
+
+    // The budget ends by its time, or by its count. `run` is how long one series of hand-offs then lasts.
     for (time, count, run) in [(ms(20), 1_000_000, ms(20)), (secs(10), 200, HOLD * 200)] {
         let redis = SimulatedRedis::new(layout);
         let hot = redis.client_from(Keeper::builder().handoff_budget(time, count));
@@ -324,7 +337,7 @@ async fn another_process_gets_in_under_a_hot_queue(layout: Layout) {
 
         assert!(handoffs.get() > 50, "the queue was not hot: {handoffs:?}");
         // The other process waits for one run of hand-offs at most, and then for a release and an acquire.
-        // In the plain layout, it may also wait for a yield that its own polls have caused.
+        // In the plain layout, the lock may also be left free for a while, because of that process's own polls.
         let yielded = if layout == Layout::Plain {
             (run / 8).max(ms(5))
         } else {
@@ -350,8 +363,8 @@ async fn a_try_after_a_drop_waits_for_the_slow_release(layout: Layout) {
     }
 }
 
-/// Callers queue behind a direct attempt that is in flight. It finds the lock busy, and its caller then waits or gives
-/// up.
+/// Callers queue behind a first caller whose request is in flight. That caller finds the lock busy, and then waits or
+/// gives up.
 #[test(paused, model = LAYOUTS)]
 async fn a_queue_behind_a_busy_first_attempt_is_not_forgotten(layout: Layout) {
     for first_waits in [true, false] {
@@ -366,7 +379,7 @@ async fn a_queue_behind_a_busy_first_attempt_is_not_forgotten(layout: Layout) {
         held.fired().await;
         let mut queue: Vec<Locking<'_>> = (0..2).map(|_| enqueue(&mutex)).collect();
 
-        // Let the dispatcher see the direct attempt and wait for its result.
+        // The queue's background task, the dispatcher, sees that request and waits for its result.
         sleep(ms(50)).await;
         held.release();
 

@@ -1,4 +1,7 @@
-//! Remote hand-off of a mutex when hand-off messages are lost, late or have no receiver.
+//! Tests remote hand-off, in which a release grants the mutex to the first queued waiter and sends it a message.
+//!
+//! The lock is then *reserved* for that waiter with a short lease, until its first renewal. In some tests the message
+//! is lost or late, or has no receiver.
 
 use std::time::Duration;
 
@@ -15,10 +18,11 @@ use crate::fixture::{
 
 const NAME: &str = "baton";
 
-/// The waiters' lease. A lock handed to a silent waiter is reserved for a third of it, plus the margin and the time for
-/// one renewal.
+/// The waiters' lease.
 const LEASE: Duration = secs(6);
-const RESERVATION: Duration = ms(2_762);
+
+/// How long a lock is reserved: a third of [`LEASE`], its drift allowance and margin, and the time for one renewal.
+const RESERVATION: Duration = ms(2_000 + 62 + 600 + 100);
 
 type Waiter = JoinHandle<Result<(MutexGuard, Instant), Error>>;
 
@@ -109,11 +113,13 @@ async fn a_handed_off_lock_is_relied_on_for_less_than_its_reservation() {
         let client = redis.client();
         let waiter = enqueue(&redis, &client.mutex(NAME).lease(Lease::renewed(LEASE))).await;
 
+        // The release comes `wait` after the waiter's last request.
         let asked = client.link.calls(&acquires(NAME)).last().unwrap().at;
         sleep(asked + wait - redis.network.now()).await;
         redis.server().step_clock_forward(step);
         let (guard, _) = hand_off(guard, waiter).await;
 
+        // The drift allowance of 1% covers the time since that request too, unless the server's clock has stepped.
         let lasts = if step.is_zero() {
             RESERVATION - (wait + RESERVATION) / 100 - ROUND_TRIP
         } else {
@@ -258,7 +264,7 @@ async fn a_lost_handoff_message_costs_one_retry() {
     assert_eq!(client.traffic(NAME), Traffic::NONE.acquires(1));
     assert!(
         took <= ms(5_500),
-        "{took:?} is more than a poll interval with its jitter"
+        "{took:?} is more than the poll interval of five seconds with its jitter"
     );
 
     guard.unlock().await.unwrap();
@@ -317,7 +323,8 @@ async fn a_stale_handoff_message_is_ignored() {
     guard.unlock().await.unwrap();
 }
 
-/// By the server's clock, the busy reply then seems older than the hand-off that has expired before it.
+/// The waiter gets a busy reply, and then the message of a hand-off that had expired before that reply. By the server's
+/// clock, which has stepped back, the reply seems to be the older one.
 #[test(paused)]
 async fn an_expired_handoff_is_ignored_although_the_clock_has_stepped_back() {
     let (redis, guard) = redis_with_held_lock().await;
@@ -387,7 +394,8 @@ async fn a_handoff_to_a_departed_caller_reaches_the_next_waiter(departs_after_ms
     redis.assert_nothing_left().await;
 }
 
-/// By Redisson's rule, `{baton}` has the queue of `baton`. A release of one was handed to a waiter of the other.
+/// By Redisson's rule for key names, `{baton}` has the queue of `baton`. A release of one could be handed to a waiter
+/// of the other.
 #[test(paused)]
 async fn a_name_cannot_share_the_queue_of_another() {
     let (redis, _guard) = redis_with_held_lock().await;
@@ -400,6 +408,8 @@ async fn a_name_cannot_share_the_queue_of_another() {
 async fn a_wait_behind_a_stalled_receiver_is_no_outage() {
     let (redis, guard) = redis_with_held_lock().await;
     let mutex = redis.client().mutex(NAME).lease(Lease::renewed(secs(2)));
+
+    // This caller joins the queue, and is then no longer polled.
     let mut stalled = Box::pin(mutex.lock());
     tokio::time::timeout(ms(20), &mut stalled).await.unwrap_err();
 

@@ -15,6 +15,7 @@ use crate::fixture::{
 };
 
 const LEASE: Duration = ms(1500);
+/// The time between two renewals: a third of the lease.
 const PERIOD: Duration = ms(500);
 
 /// Asserts for `span` that the guard has this state and `other` cannot acquire.
@@ -67,7 +68,12 @@ async fn a_black_hole_within_the_lease_does_not_end_the_hold(layout: Layout) {
     hole.fired().await;
     assert_stays(HoldState::Held, &guard, &other, LEASE / 2 - PERIOD).await;
     assert_stays(HoldState::Doubtful, &guard, &other, ms(100)).await;
-    assert_eq!(guard.remaining(), trusted(LEASE) - ms(850), "nothing came through");
+    let since_the_acquire = LEASE / 2 + ms(100);
+    assert_eq!(
+        guard.remaining(),
+        trusted(LEASE) - since_the_acquire,
+        "nothing came through"
+    );
 
     hole.remove();
     // The last lost renewal times out, and the pause after it is at most an eighth of the period.
@@ -107,6 +113,7 @@ async fn a_released_lock_is_never_renewed(layout: Layout) {
             sleep(PERIOD - ms(1)).await;
         }
 
+        // The hold ends by an unlock, by a drop, or by the unlocks of two re-entrant guards.
         match round % 3 {
             0 => assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed),
             1 => drop(guard),
@@ -123,7 +130,7 @@ async fn a_released_lock_is_never_renewed(layout: Layout) {
 
     sleep(LEASE * 3).await;
     let renewed_holds = assert_renewed_only_while_held(&redis);
-    assert_eq!(renewed_holds, 6);
+    assert_eq!(renewed_holds, 6, "the even rounds");
     redis.assert_nothing_left().await;
 }
 
@@ -135,6 +142,8 @@ async fn nothing_is_renewed_after_many_fast_cycles(layout: Layout) {
     let cycles = async |task: u64| {
         let mutex = client.mutex(&format!("fast:{task}"));
         let mutex = mutex.lease(Lease::renewed(ms(90))).margin(ms(2));
+
+        // Every third hold lasts for 0 to 48 ms, and a renewal is due after 30. Every second guard is only dropped.
         for round in 0..36 {
             let guard = mutex.lock().await.unwrap();
             if round % 3 == 0 {
@@ -190,7 +199,10 @@ async fn a_far_too_long_ttl_is_cut_by_the_next_renewal(layout: Layout) {
         redis.server().ttl("stepped").unwrap()
     };
 
+    // The server's clock steps back by an hour, which adds that hour to the TTL. A renewal cuts it to the lease.
     assert_eq!(ttl_after_a_step_and_a_renewal().await, LEASE - ms(1));
+
+    // After an extension, a renewal cuts it only to the extended length.
     guard.extend(secs(5)).await.unwrap();
     let longest = secs(5) - ms(1) - ROUND_TRIP;
     assert_eq!(ttl_after_a_step_and_a_renewal().await, longest, "as was asked for");
@@ -209,7 +221,8 @@ async fn a_far_too_long_ttl_delays_a_waiter_by_one_recheck(layout: Layout) {
     let (guard, waited) = timed(waiting).await;
     drop(guard.unwrap().unwrap());
 
-    // A waiter with a queue entry asks again every five seconds. The pause has up to a tenth of jitter.
+    // A waiter with a queue entry asks again every five seconds, and one in the plain layout every 100 ms. The pause
+    // has up to a tenth of jitter.
     let recheck = if layout == Layout::Plain { ms(100) } else { secs(5) };
     assert!(
         (recheck..=recheck * 11 / 10 + ROUND_TRIP).contains(&waited),
@@ -288,6 +301,8 @@ async fn a_failed_renewal_is_retried_within_an_eighth_of_the_time_left() {
     for pair in calls.windows(2) {
         let failed = pair[0].at + ROUND_TRIP;
         let pause = pair[1].at - failed;
+
+        // The pause is also at most an eighth of the renewal interval, and is shortened at random by up to half.
         let longest = (deadline - failed).min(secs(1)) / 8;
         // Timers round up to milliseconds.
         assert!(

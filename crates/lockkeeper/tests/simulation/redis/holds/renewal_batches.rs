@@ -52,6 +52,7 @@ async fn a_bad_entry_does_not_hurt_the_batch(layout: Layout) {
         assert_eq!(guard.state(), HoldState::Lost(LossReason::GoneOnServer));
     }
 
+    // In two leases there are six more renewals, each without the three lost holds.
     assert_all_stay_held_but(&guards, &[7, 8, 9]).await;
     assert_eq!(batch_sizes(&redis), [50, 47, 47, 47, 47, 47, 47]);
 
@@ -67,6 +68,7 @@ async fn a_lost_reply_of_a_batch_hurts_nobody(layout: Layout) {
     let client = redis.client_within(ms(300));
     let guards = hold_many(&client, 20).await;
 
+    // The reply to the first batch is lost, and the connection of a later one breaks.
     let renewals = || client.link.on(Matcher::kind(CallKind::Renew));
     let faults = [
         renewals().swallow_reply_then_reset(),

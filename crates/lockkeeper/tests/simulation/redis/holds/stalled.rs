@@ -4,7 +4,9 @@ use futures_util::poll;
 use lockkeeper::{Error, Layout, Polling, Unlocked};
 use tokio::time::{Instant, sleep};
 
-use crate::fixture::{ROUND_TRIP, SimulatedRedis, acquires, locking, ms, releases, secs, timed, within_an_hour};
+use crate::fixture::{
+    RESPONSE_TIMEOUT, ROUND_TRIP, SimulatedRedis, acquires, locking, ms, releases, secs, timed, within_an_hour,
+};
 
 /// Only the unlocking task can finish the release, so `try_lock` in that task must not wait for it forever.
 #[test(paused)]
@@ -20,14 +22,15 @@ async fn a_try_ends_although_an_unlock_is_not_polled() {
 
     let (tried, took) = timed(mutex.try_lock()).await;
     assert!(tried.is_err(), "{tried:?}");
-    assert_eq!(took, secs(2), "the response timeout");
+    assert_eq!(took, RESPONSE_TIMEOUT);
 
     slow.release();
     assert_eq!(unlocking.await.unwrap(), Unlocked::Ended);
     drop(mutex.try_lock().await.unwrap());
 }
 
-/// The polling pause of a direct attempt must not delay the callers that have queued behind it.
+/// A *direct* attempt is the first request of a caller that has nobody before it in its process. The polling pause of
+/// that caller must not delay those that have queued behind it.
 #[test(paused)]
 async fn an_exhausted_direct_attempt_wakes_the_queue() {
     let redis = SimulatedRedis::new(Layout::Redisson);
@@ -67,7 +70,7 @@ async fn a_frozen_server_does_not_withhold_the_result() {
     // The release gets one response timeout.
     let (result, took) = timed(carried).await;
     assert_eq!(result.unwrap(), 7);
-    assert_eq!(took, ROUND_TRIP + secs(2));
+    assert_eq!(took, ROUND_TRIP + RESPONSE_TIMEOUT);
 
     redis.network.thaw(0);
     redis.assert_nothing_left().await;

@@ -50,12 +50,13 @@ async fn a_holder_that_locks_again_at_once_starves_nobody(waiter: Waiter) {
     });
     sleep(HOLD / 2).await;
 
-    // A poller must also happen to poll during a yield.
+    // A poller must also happen to ask during a *yield*, a short time for which the lock is left free.
     let holds = if waiter == Waiter::Polling { 10 } else { 1 };
     drop(waiter.of(&client).max_wait(HOLD * holds).lock().await.unwrap());
 }
 
-/// The first request ends the hold, and the second serves the waiters.
+/// Such a release has two requests: the first ends the hold, and the second serves the waiters. Each is lost in turn,
+/// before or after it has run.
 #[test(paused, model = WAITERS)]
 async fn no_lost_request_or_reply_keeps_the_lock_from_a_waiter(waiter: Waiter) {
     for (request, has_run) in [(1, false), (1, true), (2, false), (2, true)] {
@@ -89,7 +90,8 @@ async fn no_lost_request_or_reply_keeps_the_lock_from_a_waiter(waiter: Waiter) {
     }
 }
 
-/// Two messages would end this process's own yield. A fenced mutex has no queue entry that shows its wait.
+/// A holder that had to wait expects other waiters, so it uses the script at once. This holds for a fenced mutex too,
+/// although that has no queue entry which shows its wait.
 #[test(paused)]
 async fn a_holder_that_has_waited_releases_in_one_request() {
     let redis = SimulatedRedis::new(Layout::Redisson);
@@ -112,5 +114,5 @@ async fn a_cancelled_unlock_is_retried_in_one_request() {
 
     assert!(tokio::time::timeout(ROUND_TRIP / 2, guard.unlock()).await.is_err());
     sleep(secs(1)).await;
-    assert_eq!(holder.traffic(NAME).releases, 2);
+    assert_eq!(holder.traffic(NAME).releases, 2, "the cancelled request and one retry");
 }

@@ -28,6 +28,7 @@ async fn short_holds_are_handed_off_in_milliseconds(layout: Layout) {
         hold_times
     };
 
+    // A gap lasts from the end of one unlock to the next grant. The sorted gaps give the median and the longest.
     let mut hold_times = soon("all turns", join_all((0..KEEPERS).map(turns))).await.concat();
     hold_times.sort();
     let mut gaps: Vec<_> = hold_times.windows(2).map(|pair| pair[1].0 - pair[0].1).collect();
@@ -41,7 +42,7 @@ async fn short_holds_are_handed_off_in_milliseconds(layout: Layout) {
     };
     assert_eq!(gaps[gaps.len() / 2], usual, "{gaps:?}");
 
-    // The longest gap is a yield to outside waiters.
+    // Now and then the lock is left free for 5 ms, so that clients outside the queue get a chance.
     assert!(gaps[gaps.len() - 1] <= ms(5) + ROUND_TRIP * 2, "{gaps:?}");
     redis.assert_nothing_left().await;
 }
@@ -98,7 +99,7 @@ async fn a_release_before_hundreds_of_waiters_is_no_herd(layout: Layout) {
         assert!(poll_immediate(waiter).await.is_none(), "it is held");
     }
 
-    // The first caller must read the busy reply to its direct attempt.
+    // Only the first caller has sent a request. It must be polled to read the busy reply.
     assert!(tokio::time::timeout(ms(20), &mut waiters[0]).await.is_err());
 
     redis.network.clear_log();

@@ -1,4 +1,7 @@
-//! A mutex that its queue always wants is left free only as much as the outside waiters need.
+//! Tests *yields*: a mutex that its queue always wants is left free now and then, for waiters outside that queue.
+//!
+//! A yield lasts for an eighth of the time since the previous one while such a waiter is seen, and otherwise for a
+//! 64th. An outside waiter that has asked once counts as seen for five seconds.
 
 use std::ops::Range;
 
@@ -9,7 +12,7 @@ use crate::fixture::{SimulatedRedis, ms, secs, spawn};
 
 const NAME: &str = "row";
 
-/// In thousandths of the time. The lock also stays free for a round trip after each yield.
+/// Ranges around those two shares, in thousandths of the time. The lock is also free for a round trip after each yield.
 const FREE_FOR_NOBODY: Range<u32> = 10..30;
 const FREE_FOR_OUTSIDER: Range<u32> = 80..170;
 
@@ -96,6 +99,7 @@ async fn an_outside_waiter_gets_long_yields_for_five_seconds(visit: Visit) {
         Visit::ForeignHold => redis.server().occupy(NAME, Layout::Redisson, Some(ms(20))),
     }
 
+    // The first watch covers seconds 0 to 3 after the visit, and the second covers seconds 6 to 9.
     assert_free_share(&redis, FREE_FOR_OUTSIDER).await;
     sleep(secs(3)).await;
     assert_free_share(&redis, FREE_FOR_NOBODY).await;

@@ -21,8 +21,8 @@ impl Conversion {
     }
 }
 
-/// A lost reply makes the client revoke the old owner id after the next conversion, repeatedly and for one response
-/// timeout. Converting back meanwhile must not reuse that id.
+/// A conversion gives the hold a new owner id. After a lost reply, the client keeps releasing the old id for one
+/// response timeout. Converting back meanwhile must not reuse that id.
 #[test(paused)]
 async fn a_hold_that_is_converted_back_survives_the_revocation_of_its_predecessor() {
     let redis = new_redis();
@@ -35,6 +35,8 @@ async fn a_hold_that_is_converted_back_survives_the_revocation_of_its_predecesso
     assert_eq!(lost.times_fired(), 1);
 
     let writer = writer.downgrade().await.unwrap().try_upgrade().await.unwrap();
+
+    // The hold is watched for more than three seconds, which outlasts those releases.
     for _ in 0..300 {
         let second = other.try_write().await;
         assert!(

@@ -1,4 +1,7 @@
-//! Many processes take turns in the ticket queue, and wait for no timer while their signals arrive.
+//! Tests crowds of processes that contend for one object on Redis.
+//!
+//! Each waiting process has a *ticket*, its place in the object's queue. It is woken by the signals of releases, and
+//! needs its timers only if signals are lost. So a gap of [`SIGNAL_TIMEOUT`] between two grants shows a missed turn.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -40,7 +43,7 @@ impl Subject {
         Self::Election,
     ];
 
-    /// Holds the object once, for as long as `work` runs.
+    /// Holds the object once, for as long as `work` runs. Among readers and writers, the even indices read.
     async fn hold(self, client: &Client, index: u32, work: impl Future<Output = ()>) -> Result<(), Error> {
         let _guard: Box<dyn Send> = match self {
             Self::ReadersAndWriters if index.is_multiple_of(2) => Box::new(client.rwlock("a").read().await?),
@@ -150,6 +153,8 @@ fn crowds_of(size: u32) -> [(Subject, u32); Subject::ALL.len()] {
 #[test(paused, model = [crowds_of(8), crowds_of(32)].concat(), long = crowds_of(100))]
 async fn a_crowd_takes_turns_without_timers_and_with_few_requests((subject, size): (Subject, u32)) {
     let crowd = Crowd::start(subject, size).await;
+
+    // A round is enough time for one hold of each process, with its requests.
     let round = WORK * 3 * size;
     sleep(round).await;
 
@@ -163,6 +168,7 @@ async fn a_crowd_takes_turns_without_timers_and_with_few_requests((subject, size
     assert!(gap < SIGNAL_TIMEOUT);
     assert!(wait < round);
 
+    // A waiter sleeps through half of the signals before its turn, so its requests grow only slowly with the crowd.
     let most_requests = if size <= 32 { 11 } else { 13 };
     // An election signals the start of a term too.
     let signals_per_hold = if subject == Subject::Election { 2 } else { 1 };
@@ -282,7 +288,8 @@ async fn after_a_change_of_leader_only_one_candidate_polls() {
     redis.network.clear_log();
     sleep(secs(60)).await;
 
-    // The others ask when the leader's lease would expire, which is at least 20 seconds away.
+    // One candidate leads, and the next polls once a second. The other 18 ask when the leader's lease would expire,
+    // which is at least 20 seconds away.
     assert!(redis.network.count(&acquires("a")) <= 60 + 18 * 3);
 }
 
@@ -295,6 +302,7 @@ async fn a_keeper_returns_its_ticket_before_it_has_closed(subject: Subject) {
     let waiter = spawn(async move { subject.hold(&client, 1, async {}).await });
     sleep(ms(30)).await;
 
+    // The process exits right after the close, so a ticket that it had kept would stall the crowd.
     leaving.close().await;
     leaving.link.crash();
 
@@ -308,6 +316,7 @@ async fn overlapping_calls_for_too_many_permits_block_nobody_for_longer_than_the
     let [modest, greedy] = [(); 2].map(|()| redis.client().semaphore("a").permits(3));
     let _kept = modest.acquire().await.unwrap();
 
+    // A new call for all permits begins each second and waits for two, so one is always waiting.
     for start in 0..60 {
         let greedy = greedy.clone().max_wait(secs(2));
         spawn(async move {
@@ -328,5 +337,6 @@ async fn the_next_waiter_goes_on_as_soon_as_a_call_for_many_permits_gives_up() {
     spawn(async move { greedy.max_wait(ms(300)).acquire_many(100).await });
     sleep(ms(100)).await;
 
+    // The call for all permits gives up 200 ms from now.
     assert!(duration_of(modest.acquire()).await < ms(210));
 }

@@ -15,6 +15,7 @@ async fn a_lost_reply_costs_no_term() {
     let mut observation = other.election("lost").observe();
     assert_eq!(observation.changed().await.unwrap(), None);
 
+    // The reply to the campaign is lost.
     client.link.on(acquires("lost")).swallow_reply_then_reset();
     let election = client.election("lost").candidate("one");
     let (leadership, leader) = tokio::join!(election.campaign(), observation.changed());
@@ -25,6 +26,7 @@ async fn a_lost_reply_costs_no_term() {
         "the retry got the same term"
     );
 
+    // The first release is lost too.
     client.link.on(releases("lost")).nth(1).black_hole();
     assert_eq!(leadership.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!(client.traffic("lost"), Traffic::NONE.acquires(2).releases(2));
@@ -75,6 +77,8 @@ async fn a_lost_message_costs_one_recheck() {
 
     let observing = spawn(async move { observation.changed().await });
     redis.wait_for_subscriber("unheard").await;
+
+    // The term ends without a message.
     redis.server().remove("unheard");
     assert_eq!(within_an_hour(observing).await.unwrap().unwrap(), None);
 

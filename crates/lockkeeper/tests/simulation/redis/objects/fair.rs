@@ -1,5 +1,7 @@
 //! The fair mutex's queue with dead, frozen and Redisson waiters.
 //!
+//! Once the lock is free, the first waiter has a *grace period* to take it. Then its entry is removed.
+//!
 //! A dead waiter leaves only its queue entry, so the tests simulate one by writing that entry.
 
 use std::time::Duration;
@@ -28,6 +30,7 @@ const ALSO_DEAD: &str = "0b1c2d3e-0000-4000-8000-00000001dead:500000000000000000
 const JAVA: &str = "1b1c2d3e-0000-4000-8000-00000000cafe:47";
 
 const QUEUE: &str = "redisson_lock_queue:{f}";
+/// The time at which each entry of the queue expires.
 const ENDS: &str = "redisson_lock_timeout:{f}";
 
 fn client(redis: &SimulatedRedis) -> Client {
@@ -71,7 +74,7 @@ fn assert_no_queue(redis: &SimulatedRedis) {
     assert!(!redis.server().exists(ENDS));
 }
 
-/// Starts callers that each take one turn. They arrive in order, since those with the same time would all poll.
+/// Starts callers that each lock and unlock once. They start 1 ms apart, because callers of the same time all poll.
 async fn start_turns(mutex: &Mutex, count: usize) -> Vec<JoinHandle<Result<Unlocked, Error>>> {
     let turn = async |mutex: Mutex| mutex.lock().await?.unlock().await;
     let mut callers = Vec::new();
@@ -82,7 +85,8 @@ async fn start_turns(mutex: &Mutex, count: usize) -> Vec<JoinHandle<Result<Unloc
     callers
 }
 
-/// Asserts that dead waiters cost one grace each. It includes the pause until a poll finds the lock free.
+/// Asserts that `count` dead waiters cost one grace period each. That includes up to a second until a poll finds the
+/// lock free, so the wait can be a second shorter.
 fn assert_graces(took: Duration, count: u32) {
     let least = GRACE - secs(1);
     assert!(
@@ -124,7 +128,9 @@ async fn a_dead_process_costs_one_grace_however_many_waiters_it_had() {
     let (mutex, guard) = held(&redis).await;
     let mut live = Vec::new();
     for number in 1..=30 {
-        enqueue(&redis, &format!("{}{number:02}:10000", &DEAD[..DEAD.len() - 2]), HOUR);
+        // Dead and living waiters alternate. The dead ids differ only in their last digits, so they are of one process.
+        let dead_owner = format!("{}{number:02}:10000", &DEAD[..DEAD.len() - 2]);
+        enqueue(&redis, &dead_owner, HOUR);
         live.extend(start_turns(&mutex, 1).await);
         wait_for_queue(&redis, 2 * number).await;
     }
@@ -247,7 +253,7 @@ async fn nobody_polls_fast_in_any_state() {
     guard.unlock().await.unwrap();
     redis.network.clear_log();
     time_until_all_served(behind).await;
-    // These expire the frozen head. The others get the lock by hand-offs.
+    // The polls go on until the silent Redisson waiter is removed. Our waiters then get the lock by hand-offs.
     assert_eq!(far.traffic("f").acquires, 5);
 }
 
@@ -307,5 +313,6 @@ async fn a_long_lease_does_not_extend_a_dead_waiter() {
 
     guard.unlock().await.unwrap();
     let _next = soon("the next turn", next).await.unwrap().unwrap();
+    // Another caller's step gives a waiter of Lockkeeper a grace of five seconds, and not the hour of its own lease.
     assert_eq!(time_left(&redis, DEAD), secs(5) - ROUND_TRIP / 2);
 }

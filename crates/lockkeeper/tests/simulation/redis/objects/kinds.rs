@@ -1,4 +1,6 @@
 //! Different lock kinds and wait strategies on one name exclude each other, and none starves.
+//!
+//! A *yield* is a short time for which a contended lock is left free, so that a client outside its queue can take it.
 
 use std::time::Duration;
 
@@ -52,9 +54,11 @@ async fn a_release_wakes_waiters_of_every_kind(held: Kind) {
 
         // The release and its signal take one round trip. A waiter that gets no hand-off needs another.
         let most = match (wanted, held) {
+            // A spin mutex gets no signal, and finds the lock at its next poll.
             (Kind::Spinning, _) => ms(50),
             (_, Kind::Fair | Kind::Fenced) => ROUND_TRIP * 2,
-            // The other holders release natively, and only their second request wakes a fair waiter or hands off.
+            // The other holders release with plain commands. Only their second request wakes a fair waiter or hands
+            // off.
             (Kind::Fair | Kind::Several, _) => ROUND_TRIP * 3,
             _ => ROUND_TRIP * 2,
         };
@@ -112,6 +116,7 @@ async fn a_waiter_that_polls_has_its_turns_beside_a_queue() {
         }
     }
 
+    // A caller that only tries gets its turns too.
     let mutex = client.mutex(NAME);
     let trying = async {
         for _ in 0..5 {
@@ -146,6 +151,7 @@ async fn a_foreign_poller_gets_its_turn_and_may_release_in_silence() {
     for _ in 0..3 {
         wait_for_yield(&redis).await;
 
+        // Another library takes the lock during the yield, and releases it without a signal.
         server.occupy(NAME, Layout::Plain, Some(secs(60)));
         sleep(ms(20)).await;
         server.remove(NAME);
@@ -176,6 +182,7 @@ async fn pollers_get_their_turns_however_long_the_holds_are() {
                 let spinning = keeper.spin_mutex(NAME).layout(layout);
                 for _ in 0..3 {
                     sleep(hold * 2).await;
+                    // A generous bound: it only has to show that the poller does not starve.
                     let turn = spinning.clone().max_wait(secs(40) + hold * 200).lock().await;
                     assert!(
                         turn.is_ok(),

@@ -11,6 +11,12 @@ use crate::fixture::{ROUND_TRIP, SimulatedRedis, ms, secs, soon, spawn, timed};
 /// The channel of the latch "java".
 const CHANNEL: &str = "redisson_countdownlatch__channel__{java}";
 
+/// Redisson's message that the latch has opened.
+const OPENED: &str = "0";
+
+/// Redisson's message that the latch was set or removed.
+const SET_OR_REMOVED: &str = "1";
+
 fn waiting(latch: CountDownLatch) -> JoinHandle<Result<LatchEnd, Error>> {
     spawn(async move { latch.wait().await })
 }
@@ -55,7 +61,7 @@ async fn a_latch_that_expires_is_noticed_at_once() {
     redis.server().set_text("java", "1", Some(secs(2)));
 
     let (ended, took) = timed(redis.client().latch("java").wait()).await;
-    // The waiter allows one second for a last message.
+    // The latch expires after two seconds, and the waiter allows one more for a last message.
     assert_eq!(ended.unwrap(), LatchEnd::Vanished);
     assert_eq!(took, secs(3) + ROUND_TRIP * 2);
 }
@@ -69,11 +75,11 @@ async fn a_count_that_was_set_is_taken_for_no_removal() {
 
     // Deliver the "count set" message, so that the next check overtakes the opening message.
     redis.server().remove("java");
-    redis.server().publish(CHANNEL, "1");
+    redis.server().publish(CHANNEL, SET_OR_REMOVED);
     sleep(ms(900)).await;
     assert_eq!(redis.network.count(&operations("java")), 3);
 
-    redis.server().publish(CHANNEL, "0");
+    redis.server().publish(CHANNEL, OPENED);
     let (ended, took) = timed(waiting).await;
     assert_eq!(ended.unwrap().unwrap(), LatchEnd::Open);
     assert_eq!(took, ROUND_TRIP / 2);
@@ -87,8 +93,8 @@ async fn an_opening_is_not_covered_by_the_next_message() {
 
     // Both messages arrive before the reply that the latch is gone.
     redis.server().remove("java");
-    redis.server().publish(CHANNEL, "0");
-    redis.server().publish(CHANNEL, "1");
+    redis.server().publish(CHANNEL, OPENED);
+    redis.server().publish(CHANNEL, SET_OR_REMOVED);
 
     let (ended, took) = timed(waiting).await;
     assert_eq!(ended.unwrap().unwrap(), LatchEnd::Open);
@@ -107,7 +113,7 @@ async fn a_last_check_without_time_left_is_no_outage() {
     let held = redis.network.on(operations("java")).hold_replies();
     // Wake the waiter in time to send a check, but too late for the reply.
     sleep_until(began + timeout - ms(100)).await;
-    redis.server().publish(CHANNEL, "1");
+    redis.server().publish(CHANNEL, SET_OR_REMOVED);
 
     let ended = soon("the end", waiting).await.unwrap();
     assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");

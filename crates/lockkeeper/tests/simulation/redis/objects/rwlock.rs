@@ -63,6 +63,7 @@ async fn a_flush_while_held_is_reported() {
         assert_eq!(client.traffic("a").acquires, 2);
         assert_eq!(client.traffic("a").renewals, 2);
 
+        // A hold after the flushes is renewed as usual, here for three leases.
         let reader = lock.read().await.unwrap();
         for _ in 0..30 {
             sleep(LEASE / 10).await;
@@ -73,6 +74,7 @@ async fn a_flush_while_held_is_reported() {
     }
 }
 
+/// All readers share one hash, whose TTL is that of the longest lease.
 #[test(paused)]
 async fn a_writer_need_not_wait_for_a_hash_that_outlasts_its_crashed_readers() {
     let redis = new_redis();
@@ -83,6 +85,7 @@ async fn a_writer_need_not_wait_for_a_hash_that_outlasts_its_crashed_readers() {
         guards.push(lock.read().await.unwrap());
     }
 
+    // This reader leaves the hash with a TTL of ten minutes.
     let lock = redis.client().rwlock("a").lease(Lease::fixed(secs(600)));
     lock.read().await.unwrap().unlock().await.unwrap();
 
@@ -90,5 +93,6 @@ async fn a_writer_need_not_wait_for_a_hash_that_outlasts_its_crashed_readers() {
     let (guard, took) = timed(lock.write()).await;
 
     drop(guard.unwrap());
+    // The writer waits only for about the five seconds of the crashed readers' leases.
     assert!(ms(4_900) < took && took < ms(6_200), "{took:?}");
 }

@@ -44,7 +44,8 @@ async fn no_acquire_waits_out_its_timeout_while_permits_are_free() {
 
     let workers = (0..50).map(async |worker| {
         for round in 0..12 {
-            // A few names are hot, so that there is something to wait for.
+            // Two rounds in three use five hot names, so that there is something to wait for. The factors only scatter
+            // the workers over the names, and each worker alternates between the two kinds.
             let choices = if round % 3 == 0 { NAMES } else { 5 };
             let name = (worker * 7 + round * 13) % choices;
             if (worker + round) % 2 == 0 {
@@ -91,6 +92,7 @@ async fn a_late_message_still_wakes_the_waiter() {
         releasing
     );
 
+    // The signal arrives a round trip and the delay after the release. The acquire takes another round trip.
     let woken = ms(100) + delay + ROUND_TRIP * 2;
     drop(permit.unwrap());
     assert_eq!(leased_took, woken);
@@ -113,7 +115,7 @@ async fn a_zero_wait_succeeds_on_a_slow_network() {
 
     let busy = redis.client().semaphore("leased").max_wait(zero).acquire().await;
     assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
-    assert_eq!(slow.times_fired(), 4);
+    assert_eq!(slow.times_fired(), 4, "one request for each call");
     assert_eq!(permit.unlock().await.unwrap(), Unlocked::Freed);
 }
 
@@ -196,6 +198,8 @@ async fn permits_of_dead_holders_return_within_a_lease() {
     let clients = [(); 3].map(|()| redis.client());
 
     let began = Instant::now();
+
+    // Each holder is cut off right after its grant.
     let permits = join_all(clients.iter().map(async |client| {
         let permit = client.semaphore("leased").lease(Lease::renewed(lease)).acquire().await;
         client.link.partition();

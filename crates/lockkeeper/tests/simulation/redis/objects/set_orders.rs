@@ -1,4 +1,7 @@
 //! Tests sets of locks whose callers acquire the same locks in different orders, which could deadlock.
+//!
+//! A set sorts its members by name, and those with the same name by the addresses of their servers. While it waits for
+//! one member, it keeps the earlier ones only for a time, at first 50 to 100 ms. Then it *gives way* and releases them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +15,12 @@ use super::new_redis;
 use crate::fixture::{ROUND_TRIP, SimulatedRedis, ms, secs, spawn, timed, wait_until, within_an_hour};
 
 const WORK: Duration = ms(50);
+
+/// A generous bound on a wait, which only shows that no caller is deadlocked or starved.
+const NOT_STARVED: Duration = secs(15);
+
+/// The addresses by which a process knows server 0 and server 1.
+type Addresses = [&'static str; 2];
 
 /// Lets each caller work under its set five times, and returns the longest wait.
 async fn longest_wait(sets: impl Iterator<Item = MultiLock>) -> Duration {
@@ -37,8 +46,10 @@ async fn longest_wait(sets: impl Iterator<Item = MultiLock>) -> Duration {
     join_all(callers).await.into_iter().map(Result::unwrap).max().unwrap()
 }
 
-/// Sixteen processes lock one name on two servers. Half of them add the servers in the opposite order.
-async fn one_name_on_two_servers(addresses: [[&'static str; 2]; 2]) -> Duration {
+/// Sixteen processes lock one name on two servers. Returns the longest wait.
+///
+/// The even ones add server 0 first and the odd ones server 1. Each half has its own addresses for the servers.
+async fn one_name_on_two_servers([of_even, of_odd]: [Addresses; 2]) -> Duration {
     let servers = [new_redis(), new_redis()];
 
     let mutex = |redis: &SimulatedRedis, address| {
@@ -50,16 +61,26 @@ async fn one_name_on_two_servers(addresses: [[&'static str; 2]; 2]) -> Duration 
     };
 
     let set = |caller: usize| {
-        let [first, second] = [caller % 2, 1 - caller % 2].map(|at| mutex(&servers[at], addresses[caller % 2][at]));
+        let (order, addresses) = if caller.is_multiple_of(2) {
+            ([0, 1], of_even)
+        } else {
+            ([1, 0], of_odd)
+        };
+        let [first, second] = order.map(|server| mutex(&servers[server], addresses[server]));
         MultiLock::new().mutex(first).mutex(second)
     };
     longest_wait((0..16).map(set)).await
 }
 
+/// Both halves sort the servers alike. In the first row they use the same addresses. In the second, server 0 has the
+/// hosts `a` and `c`, which the halves list in different orders: taken as text, only one of these sorts before `b`.
 #[test(paused, model = [[["old", "new"], ["old", "new"]], [["a,c", "b"], ["c,a", "b"]]])]
-async fn one_name_on_two_servers_is_served_in_turn(addresses: [[&'static str; 2]; 2]) {
+async fn one_name_on_two_servers_is_served_in_turn(addresses: [Addresses; 2]) {
     let longest = one_name_on_two_servers(addresses).await;
-    assert!(longest <= (WORK + ROUND_TRIP * 8) * 16, "{longest:?}");
+
+    // A caller waits for at most one turn of each process. A turn is its work and a few requests.
+    let turn = WORK + ROUND_TRIP * 8;
+    assert!(longest <= turn * 16, "{longest:?}");
 }
 
 #[test(paused)]
@@ -69,14 +90,15 @@ async fn one_name_on_two_servers_has_two_tokens() {
 
     let guard = MultiLock::new().mutex(first).mutex(second).lock().await.unwrap();
     assert_eq!(guard.tokens().count(), 2);
-    assert_eq!(guard.token_of("order"), None);
+    assert_eq!(guard.token_of("order"), None, "the name is ambiguous");
 }
 
-/// The two halves sort the servers in opposite orders, and each fills the queue of its first one.
+/// The halves use different addresses: `a` sorts server 0 first, and `x` server 1. So they lock in opposite orders,
+/// and each fills the queue of its first server.
 #[test(paused)]
 async fn crowds_that_know_two_servers_by_other_names_are_served() {
     let longest = one_name_on_two_servers([["a", "b"], ["y", "x"]]).await;
-    assert!(longest <= secs(15), "{longest:?}");
+    assert!(longest <= NOT_STARVED, "{longest:?}");
 }
 
 #[test(paused)]
@@ -89,9 +111,11 @@ async fn a_set_gives_way_to_a_peer_that_waits_for_ever_in_the_opposite_order() {
     let waiting = spawn(async move { client.multi_lock(["a", "b"]).lock().await });
     wait_until("the first member", || redis.server().exists("a")).await;
 
+    // The set keeps "a" and waits for "b", while the peer does the opposite. The set gives way.
     let (inner, waited) = timed(peer.mutex("a").lock()).await;
     assert!((ms(50)..=ms(100) + ROUND_TRIP * 2).contains(&waited), "{waited:?}");
 
+    // The set has stayed in the queue of "b", so it only needs to acquire "a" again.
     inner.unwrap().unlock().await.unwrap();
     outer.unlock().await.unwrap();
     let (guard, waited) = timed(waiting).await;
@@ -115,7 +139,7 @@ async fn sets_are_served_beside_peers_that_keep_locking_in_the_opposite_order(co
     let peers: Vec<_> = (0..count).map(peer).collect();
 
     let longest = longest_wait((0..count).map(|_| redis.client().multi_lock(["a", "b"]))).await;
-    assert!(longest <= secs(15), "{longest:?}");
+    assert!(longest <= NOT_STARVED, "{longest:?}");
     assert!(peers.iter().all(|peer| !peer.is_finished()));
 }
 
@@ -162,5 +186,5 @@ async fn a_crowd_of_sets_is_about_as_fast_as_sorted_mutexes() {
     let by_hand = holds_of_a_crowd(Locking::SortedByHand).await;
 
     note!("{of_sets} holds of sets, {by_hand} by hand");
-    assert!(of_sets * 10 >= by_hand * 9);
+    assert!(of_sets * 10 >= by_hand * 9, "sets are more than a tenth slower");
 }

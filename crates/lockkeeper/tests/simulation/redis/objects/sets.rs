@@ -1,5 +1,8 @@
 //! Tests acquiring all of several locks, or any one of them: the leases, the number of requests, and the effect of a
 //! slow or frozen server.
+//!
+//! The locks of a set are its *members*. While the caller waits for one, it keeps the earlier ones only for its *hold
+//! time*, at first 50 to 100 ms. It *refreshes* a kept member whose fixed lease or `max_hold` is running down.
 
 use std::time::Duration;
 
@@ -33,6 +36,7 @@ async fn a_frozen_server_ends_the_wait_on_time_and_blocks_no_other_member() {
     assert_eq!(took, secs(1));
     healthy.assert_nothing_left().await;
 
+    // A longer wait releases the healthy member now and then, and gets both after the thaw.
     let waiting = spawn(async move { both.max_wait(LONG_WAIT).lock().await });
     wait_until("the first member", || healthy.server().exists("a")).await;
     wait_until("its release", || !healthy.server().exists("a")).await;
@@ -111,6 +115,8 @@ async fn a_slow_server_spends_nothing_of_the_fixed_lease_on_another(wait: Durati
     let far = new_redis();
     let short = near.client().mutex("a").lease(Lease::fixed(secs(1)));
     let slow = far.client();
+
+    // This is what a single lock has left at its grant.
     let whole = short.lock().await.unwrap().remaining();
 
     slow.link.set_latency(ms(150));
@@ -118,7 +124,7 @@ async fn a_slow_server_spends_nothing_of_the_fixed_lease_on_another(wait: Durati
     assert_eq!(soon("both", both.lock()).await.unwrap().remaining(), whole);
 }
 
-/// The far member is stale after each round trip, and the near one expires during its refresh.
+/// The far member needs a refresh after each of its round trips, and the near one's `max_hold` is shorter than that.
 #[test(paused)]
 async fn a_member_that_expires_during_a_refresh_fails_a_try_and_is_otherwise_acquired_last() {
     let servers = [new_redis(), new_redis()];
@@ -198,6 +204,7 @@ async fn a_cancelled_call_releases_every_member() {
 async fn of_two_callers_that_only_try_one_succeeds() {
     let servers = [new_redis(), new_redis()];
 
+    // One caller is far from the server of "a", and the other from that of "b".
     let tries = [0, 1].map(async |far| {
         let clients = servers.each_ref().map(SimulatedRedis::client);
         clients[far].link.set_latency(ms(10));
@@ -242,6 +249,8 @@ async fn the_requests_for_a_thousand_names_grow_only_with_their_number() {
     }
 
     assert_eq!(soon("all", waiting).await.unwrap().unwrap().tokens().count(), 1_000);
+
+    // A few requests for each name.
     let requests = client.link.count(&Matcher::kind(CallKind::Acquire));
     assert!(requests < 4_000, "{requests}");
 }
@@ -270,7 +279,8 @@ async fn a_wait_for_any_name_reports_a_frozen_server_and_outlasts_it() {
     assert_eq!(redis.server().channels(), [""; 0]);
 }
 
-/// A wait for any name has subscribed to the name, so that channel is confirmed before the one for hand-offs.
+/// A waiter subscribes to the name's channel and to its process's channel for hand-offs, and needs both to join the
+/// queue. Here a wait for any name has subscribed to the first already, so it is confirmed before the second.
 #[test(paused)]
 async fn a_waiter_beside_a_waiting_set_joins_the_queue() {
     let redis = new_redis();

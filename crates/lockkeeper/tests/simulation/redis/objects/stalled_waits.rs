@@ -26,6 +26,7 @@ async fn a_stall_costs_fair_waiters_neither_their_lease_nor_their_position(secon
     let third = locking(&redis.client().fair_mutex("f"));
     sleep(ms(20)).await;
 
+    // They are served in order. Drift and margin take just over a second of a whole lease.
     for waiter in [first, second, third] {
         guard.unlock().await.unwrap();
         (guard, _) = soon("the next turn", waiter).await.unwrap().unwrap();

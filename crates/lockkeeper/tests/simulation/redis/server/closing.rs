@@ -66,6 +66,8 @@ async fn a_waiter_that_is_closed_is_not_reported_as_freed() {
         let client = redis.client();
         let waiting = locking(&client.mutex("seat"));
         sleep(waited).await;
+
+        // After three round trips, the waiter has its entry in the server's queue.
         assert!(waited < ms(7) || redis.server().inspect("seat").waiting.len() == 1);
 
         assert_eq!(client.close().await, CloseReport::default(), "{waited:?}");
@@ -86,6 +88,7 @@ async fn a_release_that_the_server_refused_is_not_reported_as_freed() {
     assert!(redis.server().exists("seat"));
     assert_eq!(report.freed, [""; 0]);
     assert_eq!(report.unconfirmed, ["seat"]);
+    // `close` gives the holder its margin to stop working, and only then sends the release.
     assert_eq!(took, guard.view().margin() + CLOSE_POLL);
 }
 
@@ -134,6 +137,7 @@ async fn close_within_keeps_its_timeout_despite_a_queue_entry() {
     assert_eq!(report.freed.len(), 0);
     assert_eq!(took, ms(200));
 
+    // After the thaw, a second close removes the entry.
     redis.network.thaw(0);
     held.unlock().await.unwrap();
     assert!(!client.close_within(secs(10)).await.timed_out);

@@ -77,6 +77,6 @@ async fn a_clock_that_is_put_forward_costs_the_hold_and_reports_it(layout: Layou
     assert!(next.token() > guard.token());
 
     assert_eq!(guard.lost().await, LossReason::GoneOnServer);
-    assert_eq!(asked.elapsed(), secs(2) + ROUND_TRIP);
+    assert_eq!(asked.elapsed(), secs(2) + ROUND_TRIP, "at the first renewal");
     assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
 }

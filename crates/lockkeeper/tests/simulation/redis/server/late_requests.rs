@@ -1,11 +1,14 @@
-//! Requests that miss their use-by, as those of an overloaded client do. They count like timeouts.
+//! Tests requests that miss their *use-by*, as those of an overloaded client do.
+//!
+//! The use-by is the end of a request's timeout, after which the request is not run. A miss counts like a timeout: it
+//! shows an outage only if the server answers nothing else.
 
 use lockkeeper::Layout;
 use lockkeeper::simulation::{Fault, Matcher, Rule};
 use tokio::time::sleep;
 
 use super::{time_until_timeout, time_until_unreachable};
-use crate::fixture::{Client, SimulatedRedis, locking, ms, secs};
+use crate::fixture::{Client, SimulatedRedis, UNREACHABLE_AFTER, locking, ms, secs};
 
 /// One server, and a quorum.
 const NODES: [usize; 2] = [1, 3];
@@ -41,6 +44,7 @@ async fn other_replies_excuse_late_requests(nodes: usize) {
         secs(5)
     );
 
+    // A call without a timeout keeps retrying, here for twice the time after which silence would end it.
     let unlimited = locking(&mutex);
     sleep(secs(20)).await;
     late.remove();
@@ -58,7 +62,7 @@ async fn late_requests_are_no_sign_of_life(nodes: usize) {
         time_until_unreachable(mutex.clone().max_wait(secs(5)).lock()).await,
         secs(5)
     );
-    assert!(time_until_unreachable(mutex.lock()).await < secs(11));
+    assert!(time_until_unreachable(mutex.lock()).await < UNREACHABLE_AFTER + secs(1));
 }
 
 /// The third node grants each attempt, and confirms its release.
@@ -68,5 +72,5 @@ async fn the_replies_of_a_minority_are_no_sign_of_life() {
     let client = redis.client();
     let majority = Matcher::requests().when(|call| call.node < 2);
     let _late = client.link.on(majority).inject(Fault::MissUseBy);
-    assert!(time_until_unreachable(client.mutex("late").lock()).await < secs(11));
+    assert!(time_until_unreachable(client.mutex("late").lock()).await < UNREACHABLE_AFTER + secs(1));
 }

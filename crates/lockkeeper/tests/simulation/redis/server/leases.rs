@@ -31,6 +31,8 @@ async fn durations_that_are_no_lease_are_rejected_before_anything_is_sent(layout
     let client = redis.client();
     let other = redis.client();
     let mutex = client.mutex("lease");
+
+    // With the default margin, a lease must be between 45 ms and a day.
     let invalid_leases = [
         Duration::ZERO,
         Duration::from_nanos(1),

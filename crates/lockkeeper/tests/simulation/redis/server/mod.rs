@@ -16,10 +16,7 @@ use std::time::Duration;
 
 use lockkeeper::Error;
 
-use crate::fixture::{secs, timed};
-
-/// The default response timeout.
-const RESPONSE_TIMEOUT: Duration = secs(2);
+use crate::fixture::timed;
 
 /// Asserts that a call reports an unreachable server, and not contention. Returns how long it took.
 async fn time_until_unreachable<T: Debug>(call: impl Future<Output = Result<T, Error>>) -> Duration {

@@ -102,6 +102,8 @@ async fn polling_ends_on_time_on_a_slow_network(layout: Layout) {
     let mutex = waiter.mutex("polled").polling(polling).max_wait(ms(700));
 
     assert_eq!(time_until_timeout(mutex.lock()).await, ms(700));
+    // The pauses double from 10 ms, and each reply takes 52 ms. The seventh attempt would be due only after the
+    // timeout.
     assert_eq!(waiter.traffic("polled").acquires, 6);
 }
 
@@ -156,6 +158,7 @@ async fn each_outcome_has_an_error_of_its_own(layout: Layout) {
     let held = other.mutex("typed").lock().await.unwrap();
     let mutex = client.mutex("typed").max_wait(wait);
 
+    // With the server, a held lock is reported as busy, or as a timeout.
     let busy = mutex.try_lock().await;
     assert!(matches!(busy, Err(Error::Busy { time_left: Some(_), .. })), "{busy:?}");
     assert_eq!(time_until_timeout(mutex.lock()).await, wait);
@@ -189,6 +192,7 @@ async fn each_outcome_has_an_error_of_its_own(layout: Layout) {
     sleep(secs(2)).await;
     assert!(!redis.server().exists("abandoned"));
 
+    // After the outage, the same handle works again.
     held.unlock().await.unwrap();
     assert_eq!(mutex.lock().await.unwrap().unlock().await.unwrap(), Unlocked::Freed);
 }

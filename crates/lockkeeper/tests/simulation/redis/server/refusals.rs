@@ -44,6 +44,7 @@ async fn a_lasting_refusal_is_reported_at_once_and_never_retried(refusal: Refusa
         assert_eq!(took, ROUND_TRIP);
     }
 
+    // Nothing is retried in the background, and the other hold is still renewed every 300 ms.
     sleep(ms(1_600)).await;
     assert_eq!(client.traffic("denied"), Traffic::NONE.acquires(2));
     assert_eq!(held.state(), HoldState::Held);
@@ -60,6 +61,7 @@ async fn a_transient_refusal_is_waited_for(refusal: Refusal) {
     let client = redis.client();
     let held = client.mutex("held").lock().await.unwrap();
 
+    // A short wait ends with the refusal.
     let refusing = client.link.on(Matcher::requests()).refuse(refusal);
     let (outcome, took) = timed(client.mutex("short").max_wait(ms(400)).lock()).await;
     assert_refused(outcome, refusal);
@@ -70,6 +72,7 @@ async fn a_transient_refusal_is_waited_for(refusal: Refusal) {
     let most = if refusal == Refusal::Durability { 11 } else { 16 };
     assert!((3..=most).contains(&attempts), "no storm, but {attempts}");
 
+    // A call without a timeout and an extension both outlast the refusals.
     let waiting = locking(&client.mutex("patient"));
     let extending = spawn(async move { held.extend(secs(40)).await.map(|()| held) });
     sleep(secs(3)).await;

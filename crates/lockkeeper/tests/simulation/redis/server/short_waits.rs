@@ -1,4 +1,7 @@
-//! Tests a wait timeout that is too short for any reply to arrive. The call must time out, and not report an outage.
+//! Tests which error a call reports if its wait ends while a request is unanswered.
+//!
+//! A short silence is only a timeout, because a healthy server may be that slow. A longer one is an outage. If the
+//! server has not answered at all during the wait, a silence of 250 ms is enough for that.
 
 use std::time::Duration;
 
@@ -34,21 +37,25 @@ async fn a_wait_without_time_for_an_answer_is_no_outage(object: &'static str) {
     let redis = SimulatedRedis::new(Layout::Redisson);
     let client = redis.client();
 
+    // The server is healthy, but needs longer than the wait.
     let slow = client.link.on(Matcher::any()).delay_replies(ms(100));
     assert_eq!(time_until_timeout(acquire(object, &client, ms(10))).await, ms(10));
 
+    // The server is frozen. A wait of 10 ms cannot tell that, but must not claim that the free object is busy.
     slow.remove();
     redis.network.freeze(0);
     let error = acquire(object, &client, ms(10)).await.unwrap_err();
     assert!(!error.is_busy(), "{error:?}");
     assert!(error.is_retryable(), "{error:?}");
 
+    // A wait of 600 ms is long enough to report the outage.
     assert_eq!(time_until_unreachable(acquire(object, &client, ms(600))).await, ms(600));
 }
 
-/// A server that has answered during the wait is unreachable only after a response timeout of silence.
+/// A server that has answered during the wait is unreachable only after a response timeout of silence, which is two
+/// seconds. Here it freezes `silence_ms` before the wait ends.
 #[test(paused, model = [(400, false), (1_700, false), (2_100, true)])]
-async fn a_slow_last_reply_is_no_outage((silence, is_outage): (u64, bool)) {
+async fn a_slow_last_reply_is_no_outage((silence_ms, is_outage): (u64, bool)) {
     let redis = SimulatedRedis::new(Layout::Redisson);
     let wait = secs(5);
     let client = redis.client();
@@ -57,7 +64,7 @@ async fn a_slow_last_reply_is_no_outage((silence, is_outage): (u64, bool)) {
 
     let mutex = client.mutex("a").polling(Polling::every(ms(50))).max_wait(wait);
     let (ended, ()) = tokio::join!(mutex.lock(), async {
-        sleep(wait - ms(silence)).await;
+        sleep(wait - ms(silence_ms)).await;
         redis.network.freeze(0);
     });
 
@@ -66,7 +73,7 @@ async fn a_slow_last_reply_is_no_outage((silence, is_outage): (u64, bool)) {
     assert_eq!(error.is_busy(), !is_outage, "{error:?}");
 }
 
-/// The second caller sends nothing, and learns from the requests of the first.
+/// Two callers of one process want the same name. The second sends nothing, and learns from the requests of the first.
 #[test(paused)]
 async fn a_waiter_behind_another_caller_reports_what_that_meets() {
     let redis = SimulatedRedis::new(Layout::Redisson);
@@ -79,6 +86,7 @@ async fn a_waiter_behind_another_caller_reports_what_that_meets() {
         second_result.unwrap_err()
     };
 
+    // The server refuses the first caller's requests, and the second caller reports that.
     let refusing = client
         .link
         .on(Matcher::requests())
@@ -86,9 +94,9 @@ async fn a_waiter_behind_another_caller_reports_what_that_meets() {
     let error = error_of_second_caller("refused").await;
     assert!(matches!(error, Error::Refused { .. }), "{error:?}");
 
+    // The server is frozen. The first caller's request has not failed yet, so the second reports only a slow server.
     refusing.remove();
     redis.network.freeze(0);
-    // The first caller's request has not failed yet.
     let error = error_of_second_caller("frozen").await;
     assert!(
         matches!(

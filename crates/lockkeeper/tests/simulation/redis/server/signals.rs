@@ -33,7 +33,7 @@ async fn time_to_wake(guard: MutexGuard, waiting: Waiting) -> Duration {
 /// has missed. From redisson/redisson#1763.
 #[test(paused, model = LAYOUTS)]
 async fn releases_before_the_subscriptions_are_seen_at_once(layout: Layout) {
-    // A larger number would exceed the attempts that a keeper has in flight, and need another round trip.
+    // A keeper has at most 128 attempts in flight. A larger number would need another round trip.
     for count in [1, 128] {
         let redis = SimulatedRedis::new(layout);
         let holder = redis.client();
@@ -89,7 +89,8 @@ async fn a_failed_subscription_does_not_poison_the_name(layout: Layout) {
     redis.assert_nothing_left().await;
 }
 
-/// The name's channel alone must wake the waiter. It gets its queue entry once the other channel is confirmed.
+/// A waiter subscribes to the name's channel, and to its process's channel for hand-offs. The first alone must wake it.
+/// It gets its queue entry once the second is confirmed.
 #[test(paused)]
 async fn a_waiter_does_not_wait_for_the_channel_of_hand_offs() {
     let redis = SimulatedRedis::new(Layout::Redisson);
@@ -106,6 +107,7 @@ async fn a_waiter_does_not_wait_for_the_channel_of_hand_offs() {
     assert_eq!(waiter.traffic("a").acquires, 2);
     assert_eq!(time_to_wake(guard, waiting).await, ROUND_TRIP * 2);
 
+    // In a second wait, the channel for hand-offs is confirmed late.
     sleep(secs(1)).await;
     let guard = holder.mutex("a").lock().await.unwrap();
     let waiting = locking(&waiter.mutex("a"));
@@ -158,7 +160,7 @@ async fn a_waiter_that_gave_up_leaves_nothing(layout: Layout) {
     guard.unlock().await.unwrap();
     redis.assert_nothing_left().await;
 
-    // Without this record, the next release does not yield to other libraries.
+    // This record remembers the earlier waiter. With it, the next release would leave the lock free for a moment.
     redis.server().remove("lockkeeper_yield:{stale}");
     let guard = holder.mutex("stale").lock().await.unwrap();
     redis.network.clear_log();
@@ -181,7 +183,7 @@ async fn a_waiter_that_gave_up_leaves_nothing(layout: Layout) {
 async fn polling_makes_no_signal_traffic(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
     let polling = Polling::every(ms(5));
-    // The holder polls too. It would otherwise subscribe when the mutex yields.
+    // The holder polls too. It would otherwise subscribe whenever the lock is left free for the waiter.
     let [holder, waiter] = [redis.client(), redis.client()].map(|client| client.mutex("polled").polling(polling));
 
     for _ in 0..10 {
@@ -191,7 +193,10 @@ async fn polling_makes_no_signal_traffic(layout: Layout) {
         time_to_wake(guard, waiting).await;
     }
 
-    assert!(redis.network.count(&Matcher::kind(CallKind::Acquire)) >= 50);
+    assert!(
+        redis.network.count(&Matcher::kind(CallKind::Acquire)) >= 50,
+        "the waiter has polled"
+    );
     assert_eq!(redis.network.count(&subscriptions()), 0);
 }
 
@@ -226,6 +231,7 @@ async fn a_release_while_the_subscription_is_broken_is_found(layout: Layout) {
     let waiting = locking(&waiter.mutex("cut"));
     redis.wait_for_subscriber("cut").await;
 
+    // The new subscriptions take 20 ms, and the release comes in the middle of that time.
     waiter.link.on(subscriptions()).times(2).delay_requests(ms(20));
     redis.server().drop_subscribers();
     sleep(ms(10)).await;
@@ -263,6 +269,6 @@ async fn subscribers_killed_again_and_again_lose_no_wake_up(layout: Layout) {
         () = killing => panic!("a wake-up was lost"),
     }
 
-    assert!(killed > 30, "{killed}");
+    assert!(killed > 30, "too few subscriptions were cut: {killed}");
     redis.assert_nothing_left().await;
 }

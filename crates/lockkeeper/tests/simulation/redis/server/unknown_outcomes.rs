@@ -1,12 +1,14 @@
 //! Requests with an unknown outcome: lost, slow and late ones, cancelled callers and frozen servers.
+//!
+//! An acquire carries a *use-by* time, the end of its timeout, after which the server does not run it. Until then, the
+//! client keeps releasing an owner id whose request is unanswered. That is the *revocation* of the id.
 
 use lockkeeper::{Effect, HoldState, Layout, Lease, LossReason, Unlocked};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::RESPONSE_TIMEOUT;
 use crate::fixture::{
-    Client, LAYOUTS, ROUND_TRIP, SimulatedRedis, Traffic, acquires, locking, ms, releases, renewals, secs, timed,
-    wait_until,
+    Client, LAYOUTS, RESPONSE_TIMEOUT, ROUND_TRIP, SimulatedRedis, Traffic, acquires, locking, ms, releases, renewals,
+    secs, timed, wait_until,
 };
 
 const MINUTE: Lease = Lease::fixed(secs(60));
@@ -137,6 +139,7 @@ async fn an_acquire_that_arrives_after_its_own_release_is_undone(layout: Layout)
     let client = redis.client();
     let use_by = Instant::now() + RESPONSE_TIMEOUT;
 
+    // The network holds the first request back, and breaks its connection, so the client retries at once.
     let slow = client.link.on(acquires("fresh")).nth(1).hold_requests();
     client.link.on(acquires("fresh")).cut_after_request();
     let guard = client.mutex("fresh").lease(MINUTE).lock().await.unwrap();
@@ -184,6 +187,7 @@ async fn a_renewal_without_answer_is_retried_and_never_takes_again(layout: Layou
     let guard = mutex.lock().await.unwrap();
     let trusted = guard.remaining() + ROUND_TRIP;
 
+    // The reply to the first renewal, at 500 ms, is lost. The deadline then counts from its retry.
     client.link.on(renewals("renewed")).swallow_reply_then_reset();
     sleep_until(asked + ms(900)).await;
     assert_eq!(guard.state(), HoldState::Held);
