@@ -43,6 +43,7 @@ async fn lock_and_unlock(keeper: &Keeper) {
 
 /// The keeper of `url` keeps its lock while the addresses of `host` freeze one after the other.
 async fn assert_any_address_will_do(url: &str, host: &str, server: SocketAddr) {
+    // The first address is frozen from the start, and the keeper does try it.
     let [first, second, third, later] = [(); 4].map(|()| Relay::start(server));
     publish(host, &[&first, &second, &third]);
     first.hold();
@@ -50,9 +51,11 @@ async fn assert_any_address_will_do(url: &str, host: &str, server: SocketAddr) {
     let guard = keeper.mutex("held").max_wait(LONG_TIMEOUT).lock().await.unwrap();
     wait_until("an attempt", LONG_TIMEOUT, async || first.held_bytes() > 0).await;
 
+    // The second freezes too, which leaves the third.
     second.hold();
     lock_and_unlock(&keeper).await;
 
+    // When the third freezes, only a new lookup finds a working address.
     publish(host, &[&first, &later]);
     third.hold();
     lock_and_unlock(&keeper).await;
@@ -71,6 +74,7 @@ async fn assert_any_address_will_do_with_tls(scheme: &str, host: &str, server: S
     };
     assert_any_address_will_do(&url(host), host, server).await;
 
+    // Under another name, the certificate is rejected unless the URL states the expected name.
     let alias = format!("other.{host}");
     let relay = Relay::start(server);
     publish(&alias, &[&relay]);
@@ -88,6 +92,8 @@ async fn assert_any_address_will_do_with_tls(scheme: &str, host: &str, server: S
 
     let named = format!("{}&tls-server-name={host}", url(&alias));
     Keeper::connect(&named).await.unwrap();
+
+    // The library has not installed a crypto provider for the whole process.
     assert!(rustls::crypto::CryptoProvider::get_default().is_none());
 }
 
@@ -170,6 +176,7 @@ async fn a_silent_address_does_not_hide_the_refusal_of_another() {
     let addresses = [1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
     publish_addresses(&hosts[0].0, addresses.into());
 
+    // The address with the port 1 never answers, and the other refuses the login.
     let denied = StepError::none(Cause::Refused(crate::Refusal::Permission, String::new()));
     let search = super::HostSearch {
         timeout: Some(Duration::from_secs(1)),

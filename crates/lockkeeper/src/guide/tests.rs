@@ -1,4 +1,4 @@
-//! Checks the links between the chapters, and the tables of events and metrics against the code.
+//! Checks the guide's links and examples, and compares its tables of events and metrics with the code.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -35,6 +35,7 @@ fn metrics_in_code() -> BTreeSet<[String; 3]> {
         let call = format!("{kind}!(");
         for (at, _) in METERS.match_indices(&call) {
             let arguments = METERS[at + call.len()..].split_once(')').expect("a closed call").0;
+            // Every second part between quotes is a string literal: first the name, and then the labels.
             let mut words = arguments.split('"').skip(1).step_by(2);
             let name = words.next().expect("a name").to_owned();
             let labels: Vec<_> = words.collect();
@@ -103,6 +104,7 @@ fn events_in_code() -> BTreeSet<[String; 3]> {
         for level in ["error", "warn", "info", "debug", "trace"] {
             let call = format!("tracing::{level}!(");
             for (at, _) in text.match_indices(&call) {
+                // The message is the last string literal of the call, and the fields come before it.
                 let (fields, message) = arguments(&text[at + call.len()..]).rsplit_once("\"").map_or_else(
                     || panic!("an event without a message in {file:?}"),
                     |(before, _)| before.rsplit_once('"').expect("a whole message"),
@@ -165,6 +167,8 @@ fn anchors(chapter: &str) -> impl Iterator<Item = String> {
     titles.map(|title| title.trim_start_matches(['#', ' ']).to_lowercase().replace(' ', "-"))
 }
 
+/// A chapter defines each link as `[page#anchor]: page.md#anchor`, which works on a code host. For rustdoc,
+/// `rustdoc-links.txt` must define the same labels.
 #[test]
 fn links_between_chapters_work_on_a_code_host_and_in_rustdoc() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/guide");
@@ -205,6 +209,7 @@ fn links_between_chapters_work_on_a_code_host_and_in_rustdoc() {
 #[test]
 fn the_first_chapters_have_no_links_that_only_rustdoc_renders() {
     for chapter in [include_str!("tutorial.md"), include_str!("redisson.md")] {
+        // A link to a Rust item ends with a backtick and a bracket. Every second part is outside of the code blocks.
         for prose in chapter.split("```").step_by(2) {
             assert!(!prose.contains("`]"), "{prose}");
         }

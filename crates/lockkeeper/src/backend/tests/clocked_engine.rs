@@ -122,6 +122,7 @@ impl ClockedEngine {
         EPOCH + u64::try_from(self.clock.now().as_micros()).unwrap()
     }
 
+    /// Moves the clock forward.
     pub(crate) fn pass(&self, milliseconds: u64) {
         self.clock.advance(Duration::from_millis(milliseconds));
         if let Implementation::Redis(redis) = &self.engine {
@@ -250,6 +251,7 @@ impl ClockedEngine {
         }
     }
 
+    /// Asserts that a new owner finds the lock busy, and returns the milliseconds for which it stays so, if known.
     pub(crate) fn busy(&self, target: &Arc<Target>) -> Option<u64> {
         match self.acquire(target, &self.owner(), 1000, 1).unwrap() {
             Acquired::Busy(busy) => busy.time_left_ms,
@@ -281,6 +283,7 @@ pub(crate) fn target(layout: Layout, name: &str) -> Arc<Target> {
     Arc::new(Target::new(mutex_in(layout), Name::new(name).unwrap()))
 }
 
+/// A renewal that raises the TTL to `lease_ms`, and cuts a TTL above `longest_ms` down to that.
 pub(crate) fn renewal(target: &Arc<Target>, owner: &Owner, lease_ms: u64, longest_ms: u64) -> Renew {
     Renew {
         kind: RenewalKind::Scheduled,

@@ -1,4 +1,7 @@
 //! The queue of the fair mutex, step by step, on both engines.
+//!
+//! Callers are numbers (see [`owner`]), and times are milliseconds. Each waiter has a *timeout*, after which it counts
+//! as dead and loses its position. A request sets it to the lock's TTL plus the waiter's *grace*.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,6 +26,15 @@ use crate::engine::{
 const LEASE: u64 = 30_000;
 const GRACE: u64 = 5_000;
 const HANDOFF_TTL: u64 = 50_000;
+
+/// The timeout of a waiter behind a holder that has its whole lease left.
+const FULL_TIMEOUT: u64 = LEASE + GRACE;
+
+/// How often a waiter polls.
+const POLL_INTERVAL: u64 = 1_000;
+
+/// The grace of a Redisson waiter.
+const PEER_GRACE: u64 = 300_000;
 
 /// The rounding error of a time, in milliseconds.
 const ROUNDING: u64 = 2;
@@ -98,6 +110,7 @@ impl FairQueue {
         tokio::time::sleep(Duration::from_millis(ROUNDING)).await;
     }
 
+    /// Sends the request of a waiting caller, which joins the queue unless it gets the lock.
     async fn is_granted(&self, caller: u64) -> bool {
         matches!(self.acquire(caller, true).await, Acquired::Granted { .. })
     }
@@ -112,7 +125,7 @@ impl FairQueue {
         *self.perform(step).await
     }
 
-    /// Asserts the waiters, and the approximate milliseconds until their timeouts.
+    /// Asserts the queue: each caller in order, with the approximate milliseconds until its timeout.
     async fn assert_queue(&self, expected: &[(u64, u64)]) {
         let found = self.inspect().await.waiting;
         let owners: Vec<_> = found.iter().map(|waiter| waiter.owner.clone()).collect();
@@ -181,28 +194,32 @@ async fn the_queue_has_redissons_layout(side: Side) {
             granted => panic!("{granted:?}"),
         }
     }
-    queue.assert_queue(&[(2, 35_000), (3, 35_000), (4, 35_000)]).await;
+    queue
+        .assert_queue(&[(2, FULL_TIMEOUT), (3, FULL_TIMEOUT), (4, FULL_TIMEOUT)])
+        .await;
 
     assert!(!queue.is_granted(3).await, "a retry keeps the position");
-    queue.assert_queue(&[(2, 35_000), (3, 35_000), (4, 35_000)]).await;
+    queue
+        .assert_queue(&[(2, FULL_TIMEOUT), (3, FULL_TIMEOUT), (4, FULL_TIMEOUT)])
+        .await;
 
     assert_eq!(queue.release(3).await, Released::NotThere, "it gives up");
-    queue.assert_queue(&[(2, 35_000), (4, 35_000)]).await;
+    queue.assert_queue(&[(2, FULL_TIMEOUT), (4, FULL_TIMEOUT)]).await;
 
     let next = queue.listen(2).await;
     let seen = next.channel().count();
     assert_eq!(queue.release(1).await, Released::Freed { receivers: 1 });
     assert_heard(&next, seen).await;
-    queue.assert_queue(&[(2, 35_000), (4, 35_000)]).await;
+    queue.assert_queue(&[(2, FULL_TIMEOUT), (4, FULL_TIMEOUT)]).await;
 
     assert!(
         matches!(queue.acquire(5, false).await, Acquired::Busy(_)),
         "a single attempt does not overtake"
     );
-    queue.assert_queue(&[(2, 35_000), (4, 35_000)]).await;
+    queue.assert_queue(&[(2, FULL_TIMEOUT), (4, FULL_TIMEOUT)]).await;
 
     assert!(queue.is_granted(2).await);
-    queue.assert_queue(&[(4, 35_000)]).await;
+    queue.assert_queue(&[(4, FULL_TIMEOUT)]).await;
 
     let last = queue.listen(4).await;
     let seen = last.channel().count();
@@ -215,7 +232,7 @@ async fn the_queue_has_redissons_layout(side: Side) {
     assert_heard(&last, seen).await;
 }
 
-/// Rule 9 of the layout: a head that leaves while the lock is free wakes the next waiter in the same step.
+/// A head that leaves while the lock is free wakes the next waiter in the same step.
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 async fn a_head_that_gives_up_a_free_lock_wakes_the_next(side: Side) {
     let (engine, _server) = side.start().await;
@@ -235,7 +252,7 @@ async fn a_head_that_gives_up_a_free_lock_wakes_the_next(side: Side) {
     drop(head);
 }
 
-/// A waiter that finds the lock free wakes the head, and limits its timeout to one grace.
+/// A waiter that finds the lock free wakes the head, and cuts its timeout to one grace less a poll interval.
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 async fn a_head_that_does_not_come_is_hurried_once(side: Side) {
     let (engine, _server) = side.start().await;
@@ -252,10 +269,15 @@ async fn a_head_that_does_not_come_is_hurried_once(side: Side) {
     };
     assert!(busy.time_left_ms.unwrap() <= GRACE, "{busy:?}");
     assert_heard(&head, seen).await;
-    queue.assert_queue(&[(2, GRACE - 1_000), (3, 35_000)]).await;
+    queue
+        .assert_queue(&[(2, GRACE - POLL_INTERVAL), (3, FULL_TIMEOUT)])
+        .await;
 
+    // A further request does not start that time anew.
     assert!(!queue.is_granted(3).await);
-    queue.assert_queue(&[(2, GRACE - 1_000), (3, 35_000)]).await;
+    queue
+        .assert_queue(&[(2, GRACE - POLL_INTERVAL), (3, FULL_TIMEOUT)])
+        .await;
     assert!(queue.is_granted(2).await);
 }
 
@@ -287,7 +309,9 @@ async fn a_release_hands_off_to_the_head_alone(side: Side) {
     };
     assert_eq!(to, owner(100));
     assert_eq!(whole_milliseconds(grant.life), HANDOFF_TTL);
-    queue.assert_queue(&[(200, HANDOFF_TTL + GRACE), (300, 35_000)]).await;
+    queue
+        .assert_queue(&[(200, HANDOFF_TTL + GRACE), (300, FULL_TIMEOUT)])
+        .await;
     assert_eq!(waiters[1].channel().messages(), 0);
 
     // If the message is lost, a request gets the same grant.
@@ -301,7 +325,7 @@ async fn a_disconnected_head_gets_no_handoff(side: Side) {
     assert!(queue.is_granted(1).await);
     assert!(!queue.is_granted(100).await);
     queue.release(1).await;
-    queue.assert_queue(&[(100, 35_000)]).await;
+    queue.assert_queue(&[(100, FULL_TIMEOUT)]).await;
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
@@ -322,17 +346,22 @@ async fn a_silent_process_loses_all_entries_after_one_grace(side: Side) {
     let queue = FairQueue::on(engine);
     let waiters = queue.held_with([100, 200, 101, 201, 102, 103, 202]).await;
 
+    // Caller 100 gets a hand-off that it never picks up. A forced release stands in for its expiry.
     queue.release(1).await;
     assert!(queue.perform(ForceRelease(Arc::clone(&queue.target))).await);
     assert!(queue.is_granted(200).await);
+
+    // The same process gets no second hand-off, although its caller 101 is now the head.
     queue.release(200).await;
     assert!(!queue.inspect().await.is_held(), "a second hand-off");
 
+    // Once the process has missed its grace, the next release drops its callers 102 and 103 too, and wakes them.
     queue.overtake_silent_head(201).await;
-    let seen = waiters[5].channel().count();
+    let of_103 = &waiters[5];
+    let seen = of_103.channel().count();
     queue.release(201).await;
-    queue.assert_queue(&[(202, 35_000)]).await;
-    assert_heard(&waiters[5], seen).await;
+    queue.assert_queue(&[(202, FULL_TIMEOUT)]).await;
+    assert_heard(of_103, seen).await;
 
     // The process resumes, and is served again.
     queue.poll(103, GRACE).await;
@@ -341,6 +370,7 @@ async fn a_silent_process_loses_all_entries_after_one_grace(side: Side) {
     assert_eq!(queue.inspect().await.holders[0].owner, owner(103).as_str());
 }
 
+/// Callers 2 and 3 share a process. Caller 2 misses its grace, but a request of caller 3 shows that the process lives.
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 async fn a_process_that_polls_keeps_its_other_entries(side: Side) {
     let (engine, _server) = side.start().await;
@@ -351,7 +381,7 @@ async fn a_process_that_polls_keeps_its_other_entries(side: Side) {
     assert!(!queue.is_granted(3).await);
     assert!(!queue.is_granted(101).await);
     queue.release(100).await;
-    queue.assert_queue(&[(3, 35_000), (101, 35_000)]).await;
+    queue.assert_queue(&[(3, FULL_TIMEOUT), (101, FULL_TIMEOUT)]).await;
 }
 
 /// Each grant to a Redisson waiter subtracts five minutes from all timeouts, and may come before the next poll.
@@ -360,10 +390,16 @@ async fn a_waiter_behind_peers_is_extended_before_their_grants(side: Side) {
     let (engine, _server) = side.start().await;
     let queue = FairQueue::on(engine);
     let _waiters = queue.held_with([100, 101, 90, 91, 102]).await;
+
+    // Caller 100 gets the lock, and then hands it off to 101.
     queue.release(1).await;
     queue.release(100).await;
-    let extended = HANDOFF_TTL + GRACE + 600_000;
-    queue.assert_queue(&[(90, 35_000), (91, 40_000), (102, extended)]).await;
+
+    // A new Redisson waiter's timeout is one grace after that of the waiter ahead.
+    let extended = HANDOFF_TTL + GRACE + 2 * PEER_GRACE;
+    queue
+        .assert_queue(&[(90, FULL_TIMEOUT), (91, FULL_TIMEOUT + GRACE), (102, extended)])
+        .await;
 }
 
 impl Side {
@@ -390,6 +426,7 @@ async fn a_turn_takes_few_commands_however_many_wait() {
 
     let scripts = calls_of(&FAIR_MUTEX).scripts();
     let in_scripts: Vec<_> = scripts.iter().flat_map(|script| script.commands()).collect();
+    // Returns how many scripts the server has run so far, and how many commands of the kinds that they use.
     let counts = async || {
         let mut stats = server.command_stats().await;
         let requests = stats["evalsha"].calls;
@@ -401,6 +438,7 @@ async fn a_turn_takes_few_commands_however_many_wait() {
         assert!(after.1 - before.1 <= commands, "{before:?} {after:?}");
     };
 
+    // A release with a hand-off, and a new waiter. Both bounds are far below one command for each of the 99 waiters.
     let before = counts().await;
     queue.release(100).await;
     assert!(!queue.is_granted(199).await);

@@ -8,9 +8,12 @@ use redis::{Cmd, FromRedisValue, RedisResult, cmd};
 
 use crate::backend::embedded::tests::Foreign;
 
+/// Replaces a key. The arguments are its TTL or "" for none, the command that writes it, and that command's arguments.
 const WRITE: &str = "redis.call('DEL', KEYS[1])
 redis.call(ARGV[2], KEYS[1], unpack(ARGV, 3))
 if ARGV[1] ~= '' then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end";
+
+/// Returns each key with its `PTTL`.
 const TTLS: &str = "local reply = {}
 for _, key in ipairs(redis.call('KEYS', '*')) do
     reply[#reply + 1] = {key, redis.call('PTTL', key)}

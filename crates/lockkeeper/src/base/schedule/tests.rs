@@ -6,6 +6,8 @@ fn utc(text: &str) -> SystemTime {
     humantime::parse_rfc3339_weak(text).unwrap()
 }
 
+/// A call counts for the next time if it is early by at most a second, and by at most a tenth of the gap between times.
+/// The expressions are in Berlin's time, and the other columns in UTC, which in winter is one hour behind.
 #[test]
 fn a_call_belongs_to_the_latest_time_unless_it_is_slightly_early() {
     for (expression, now, due) in [
@@ -32,6 +34,7 @@ fn a_call_belongs_to_the_latest_time_unless_it_is_slightly_early() {
 
 #[test]
 fn six_fields_need_weekdays_that_every_dialect_reads_alike() {
+    // Dialects number the weekdays differently, so a weekday as a number is rejected, as is a step without an end.
     for weekdays in [
         "2-6", "1", "0", "6#3", "6L", "MON,3", "MON-5", "FRI#3,2", "2/2", "+2", "MON/2", "*/2",
     ] {
@@ -40,7 +43,7 @@ fn six_fields_need_weekdays_that_every_dialect_reads_alike() {
     }
 }
 
-/// In Spring this is the first Monday of a month. By the rule of a crontab, it would be ten or eleven days.
+/// In Spring's dialect this is the first Monday of a month. In a crontab, it is the first seven days and every Monday.
 #[test]
 fn six_fields_must_say_how_a_day_and_a_weekday_combine() {
     let error = Schedule::cron("0 0 9 1-7 * MON", "UTC").unwrap_err();
@@ -88,6 +91,7 @@ fn the_gaps_fit_together_when_the_clocks_change() {
             let schedule = Schedule::cron(expression, zone).unwrap();
             let first = utc(&format!("{day_before} 12:00:00"));
 
+            // A gap lies between two scheduled times. Each step of five minutes must find the same gap or the next.
             let mut gap = schedule.gap_at(first).unwrap();
             for time in (0..24 * 12).map(|step| first + Duration::from_secs(300 * step)) {
                 let found = schedule.gap_at(time).unwrap();

@@ -47,6 +47,8 @@ async fn a_handoff_with_extra_tokens_or_after_a_long_sleep_or_a_failed_request_m
     holder.run_in_turn(&core, RequestClass::Waiter, retry_deadline).await;
     waiter.run_in_turn(&core, RequestClass::Waiter, retry_deadline).await;
 
+    // The lock is handed off at the server time of the waiter's busy reply, in microseconds, which is also the token.
+    // Its lease of 10 s ends at a time in milliseconds. `None` from `handed_off` means that a request must confirm it.
     let busy_at = waiter.replied_at().unwrap();
     let message = remote_grant(busy_at, 1, busy_at / 1_000 + 10_000, Duration::from_secs(10));
     assert!(waiter.handed_off(message, core.now()).is_some());
@@ -54,7 +56,7 @@ async fn a_handoff_with_extra_tokens_or_after_a_long_sleep_or_a_failed_request_m
     let more_tokens_than_asked_for = RemoteGrant { block: 2, ..message };
     assert!(waiter.handed_off(more_tokens_than_asked_for, core.now()).is_none());
 
-    // The possible clock drift of ten minutes would take six seconds from the lease.
+    // The same hand-off ten minutes later. A clock drift of 1% would take six seconds from the lease.
     let late = RemoteGrant {
         first_token: busy_at + 600_000_000,
         ends: message.ends + 600_000,
@@ -63,6 +65,7 @@ async fn a_handoff_with_extra_tokens_or_after_a_long_sleep_or_a_failed_request_m
     let grant = waiter.handed_off(late, core.now().plus(Duration::from_secs(600)));
     assert_eq!(grant.map(|grant| grant.trusted), None);
 
+    // A key of another type makes the waiter's next request fail.
     server.put_foreign("seat", Foreign::List, None);
     waiter.run_in_turn(&core, RequestClass::Waiter, retry_deadline).await;
     assert!(waiter.handed_off(message, core.now()).is_none());

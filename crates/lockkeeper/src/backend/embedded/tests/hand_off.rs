@@ -1,4 +1,14 @@
 //! The remote hand-off of a mutex, and its yields to outside waiters.
+//!
+//! A release usually grants the lock to the head of the server's queue. Sometimes it *yields* instead: it leaves the
+//! lock free for a moment, so that clients outside the queue get a turn, and tells the head to retry after that time.
+//! The expected times, all in milliseconds, follow from these rules of `recipes/turns/yielding.rs`:
+//!
+//! - The first release under contention does not yield. It writes the *yield record*, and counts as the last yield.
+//! - A yield lasts 1/64 of the time since the last one, or 1/8 while an outside waiter is known to poll.
+//! - If an outside waiter has only subscribed, it lasts 1/4 of the head's wait, between those two and at least 5 ms.
+//! - A yield of less than 5 ms is skipped, and none is longer than 100 ms.
+//! - The queue yields once in a *round*: only if its head has arrived after the last yield.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,9 +22,11 @@ use crate::engine::{
 };
 
 const LEASE: u64 = 30_000;
-const LIFE: u64 = 2_000;
 
-/// Longer than waiters outside of the queue have to wait for their turn.
+/// The grace of a queue entry. A lock that is handed off has this TTL until its new holder reacts.
+const HANDOFF_TTL: u64 = 2_000;
+
+/// The shortest hold that can earn a yield: an eighth of it is 5 ms.
 const LONG_TURN: u64 = 40;
 
 /// A mutex, and processes that want it.
@@ -26,6 +38,7 @@ struct ContendedMutex {
 /// A process, subscribed to its process channel and the lock's, unless it is dead.
 struct WaitingProcess {
     owner: Owner,
+    /// To the process channel first, and to the lock's channel second.
     subscriptions: Vec<Subscription>,
 }
 
@@ -63,10 +76,11 @@ impl ContendedMutex {
         }
     }
 
+    /// The acquire of a waiter, which joins the queue if the lock is busy. It asks for a block of 7 tokens.
     fn ask(&self, process: &WaitingProcess) -> Acquire {
         Acquire {
             if_busy: IfBusy {
-                entry: Some(EntryRequest { grace_ms: LIFE }),
+                entry: Some(EntryRequest { grace_ms: HANDOFF_TTL }),
                 yields: true,
                 ..IfBusy::GIVE_UP
             },
@@ -79,6 +93,7 @@ impl ContendedMutex {
         self.engine.reply(acquire).unwrap()
     }
 
+    /// Sends the acquire of a waiter, which gets the lock if it is free.
     fn wait(&self, process: &WaitingProcess) -> Acquired {
         self.acquire(self.ask(process))
     }
@@ -107,15 +122,21 @@ impl ContendedMutex {
         })
     }
 
-    fn release(&self, process: &WaitingProcess, waits: bool) -> Released {
+    fn release(&self, process: &WaitingProcess) -> Released {
+        self.engine.release(&self.target, &process.owner).unwrap()
+    }
+
+    /// Sends the release with which a waiter removes its queue entry.
+    fn leave_queue(&self, process: &WaitingProcess) -> Released {
         let step = Release {
-            queue_entry: self.ask(process).queue_entry().filter(|_| waits),
+            queue_entry: self.ask(process).queue_entry(),
             ..Release::new(&self.target, &process.owner)
         };
         self.engine.reply(step).unwrap().outcome
     }
 
-    fn left(&self) -> Option<u64> {
+    /// The TTL of the lock, which must be held.
+    fn time_left(&self) -> Option<u64> {
         self.engine.busy(&self.target)
     }
 }
@@ -133,7 +154,7 @@ fn a_release_hands_off_to_the_head_and_schedules_the_next_waiter() {
     mutex.enqueue(&second);
     // A waiter that asks again keeps its entry.
     mutex.enqueue(&first);
-    assert_eq!(mutex.release(&holder, false), Released::Freed { receivers: 0 });
+    assert_eq!(mutex.release(&holder), Released::Freed { receivers: 0 });
 
     let messages = first.messages();
     let [Notice::Granted(owner, reported)] = &*messages else {
@@ -142,11 +163,11 @@ fn a_release_hands_off_to_the_head_and_schedules_the_next_waiter() {
     assert_eq!(owner, &first.owner);
     assert!(reported.first_token > token, "{reported:?}");
     assert_eq!(reported.block, 7, "{reported:?}");
-    assert_eq!(reported.life, Duration::from_millis(LIFE));
-    assert_eq!(second.messages(), [retry_after(LIFE)]);
+    assert_eq!(reported.life, Duration::from_millis(HANDOFF_TTL));
+    assert_eq!(second.messages(), [retry_after(HANDOFF_TTL)]);
 
     // This TTL applies until the new holder reacts. It then has the whole lease and the same tokens.
-    assert_eq!(mutex.left(), Some(LIFE));
+    assert_eq!(mutex.time_left(), Some(HANDOFF_TTL));
     assert_eq!(
         mutex.wait(&first),
         Acquired::Granted {
@@ -154,7 +175,7 @@ fn a_release_hands_off_to_the_head_and_schedules_the_next_waiter() {
             block: reported.block
         }
     );
-    assert_eq!(mutex.left(), Some(LEASE));
+    assert_eq!(mutex.time_left(), Some(LEASE));
 }
 
 #[test]
@@ -166,8 +187,8 @@ fn an_unresponsive_waiter_costs_only_the_handoff_ttl() {
     mutex.engine.pass(1);
     mutex.enqueue(&second);
 
-    mutex.release(&holder, false);
-    mutex.engine.pass(LIFE);
+    mutex.release(&holder);
+    mutex.engine.pass(HANDOFF_TTL);
     assert!(matches!(mutex.wait(&second), Acquired::Granted { .. }));
 }
 
@@ -182,10 +203,10 @@ fn a_disconnected_or_departed_process_is_skipped() {
     }
 
     dead.subscriptions.clear();
-    assert_eq!(mutex.release(&gone, true), Released::NotThere);
+    assert_eq!(mutex.leave_queue(&gone), Released::NotThere);
     gone.subscriptions.clear();
 
-    mutex.release(&holder, false);
+    mutex.release(&holder);
     assert!(alive.has_the_lock());
 }
 
@@ -197,12 +218,12 @@ fn the_lock_is_free_where_nobody_listens() {
     mutex.wait(&holder);
     mutex.enqueue(&dead);
     dead.subscriptions.clear();
-    mutex.release(&holder, false);
+    mutex.release(&holder);
     mutex.engine.granted(&mutex.target, &mutex.engine.owner(), LEASE, 1);
 }
 
-/// Lets two processes alternate in holds of `LONG_TURN`. Returns the holds after which the queue yielded.
-fn turns_of_others(mutex: &ContendedMutex, turns: usize) -> Vec<usize> {
+/// Lets two processes alternate in holds of `LONG_TURN`. Returns the holds after which the queue yielded, from 0.
+fn holds_with_a_yield(mutex: &ContendedMutex, turns: usize) -> Vec<usize> {
     let [mut holder, mut waiting] = [(); 2].map(|()| mutex.process());
     mutex.wait(&holder);
     mutex.enqueue(&waiting);
@@ -210,7 +231,7 @@ fn turns_of_others(mutex: &ContendedMutex, turns: usize) -> Vec<usize> {
     let mut free = Vec::new();
     for turn in 0..turns {
         mutex.engine.pass(LONG_TURN);
-        mutex.release(&holder, false);
+        mutex.release(&holder);
         let left = mutex.enqueue(&holder).time_left_ms;
         if !waiting.has_the_lock() {
             free.push(turn);
@@ -222,11 +243,12 @@ fn turns_of_others(mutex: &ContendedMutex, turns: usize) -> Vec<usize> {
     free
 }
 
+/// A round of two processes has two holds, so at most every second release yields.
 #[test]
 fn outside_subscribers_get_a_turn_however_long_the_holds_are() {
     let mutex = ContendedMutex::new();
     let java = mutex.engine.listen(mutex.target.channel());
-    let free = turns_of_others(&mutex, 12);
+    let free = holds_with_a_yield(&mutex, 12);
     assert!(
         free.len() >= 4 && free.len() <= 6,
         "a third to a half of the turns: {free:?}"
@@ -234,31 +256,35 @@ fn outside_subscribers_get_a_turn_however_long_the_holds_are() {
     assert!(java.channel().messages() >= free.len() as u64);
 }
 
+/// It takes eight holds of 40 ms until 1/64 of their time is the shortest yield of 5 ms.
 #[test]
 fn waiters_that_leave_no_trace_get_a_turn() {
-    assert_eq!(turns_of_others(&ContendedMutex::new(), 25), [8, 16, 24]);
+    assert_eq!(holds_with_a_yield(&ContendedMutex::new(), 25), [8, 16, 24]);
 }
 
 /// A process that is about to join the queue looks like an outside subscriber for a moment.
 #[test]
 fn a_new_subscriber_does_not_make_up_for_the_yields_before_it() {
+    // 300 ms have passed since the first release. A quarter of the head's wait is 0.25, 10 and 50 ms, but the yield
+    // lasts at least 5 ms, and at most an eighth of the 300 ms.
     for (waited, expected) in [(1, 5), (40, 10), (200, 38)] {
         let mutex = ContendedMutex::new();
         let [first, second] = [(); 2].map(|()| mutex.process());
         mutex.wait(&first);
         mutex.enqueue(&second);
-        mutex.release(&first, false);
+        mutex.release(&first);
 
         mutex.engine.pass(300 - waited);
         mutex.enqueue(&first);
         mutex.engine.pass(waited);
 
         let _newcomer = mutex.process();
-        mutex.release(&second, false);
+        mutex.release(&second);
         assert_eq!(first.messages(), [retry_after(expected)]);
     }
 }
 
+/// A try that finds the lock busy notes in the yield record that an outside waiter exists.
 #[test]
 fn tries_are_recorded_only_beside_a_queue_and_once_a_second() {
     let mutex = ContendedMutex::new();
@@ -287,21 +313,25 @@ fn the_queue_yields_once_in_a_round() {
         mutex.engine.pass(1);
     }
 
+    // These releases do not yield, because each head was already queued at the first of them.
     for pair in processes.windows(2) {
         mutex.engine.pass(1_000);
-        mutex.release(&pair[0], false);
+        mutex.release(&pair[0]);
         assert!(pair[1].has_the_lock());
         mutex.engine.pass(1);
         mutex.enqueue(&pair[0]);
     }
 
-    mutex.release(&processes[3], false);
+    // Process 0 has arrived again after the first release, which was two holds and three pauses of 1 ms ago.
+    let since_first_release: u64 = 2 * 1_000 + 3;
+    mutex.release(&processes[3]);
     assert_eq!(
         processes[0].messages().last(),
-        Some(&retry_after(2_003_u64.div_ceil(64)))
+        Some(&retry_after(since_first_release.div_ceil(64)))
     );
 }
 
+/// The record has a TTL of ten minutes, and this round takes twelve. That earns the longest yield.
 #[test]
 fn a_round_that_outlasts_the_yield_record_still_ends_with_a_yield() {
     let mutex = ContendedMutex::new();
@@ -315,12 +345,12 @@ fn a_round_that_outlasts_the_yield_record_still_ends_with_a_yield() {
         // Extends the lease of the hand-off.
         assert!(matches!(mutex.wait(&pair[0]), Acquired::Granted { .. }));
         mutex.engine.pass(25_000);
-        mutex.release(&pair[0], false);
+        mutex.release(&pair[0]);
         mutex.engine.pass(1);
         mutex.enqueue(&pair[0]);
     }
 
-    mutex.release(&processes[29], false);
+    mutex.release(&processes[29]);
     assert_eq!(processes[0].messages().last(), Some(&retry_after(100)));
 }
 
@@ -330,15 +360,16 @@ fn the_time_for_which_the_lock_was_free_earns_no_yield() {
     let [first, second, third] = [(); 3].map(|()| mutex.process());
     mutex.wait(&first);
     mutex.enqueue(&second);
-    mutex.release(&first, false);
-    mutex.release(&second, false);
+    mutex.release(&first);
+    mutex.release(&second);
 
+    // The queue was empty at the last release. If the next minute counted, it would earn a yield.
     mutex.engine.pass(60_000);
     mutex.wait(&first);
     mutex.enqueue(&third);
     mutex.engine.pass(1);
 
-    mutex.release(&first, false);
+    mutex.release(&first);
     assert!(third.has_the_lock());
 }
 
@@ -347,7 +378,7 @@ fn a_fair_waiter_gets_a_turn_and_is_woken() {
     let mutex = ContendedMutex::new();
     let fair = Arc::new(Target::new(&FAIR_MUTEX, mutex.target.name.clone()));
     let waiter = mutex.process();
-    let ear = mutex.engine.listen(&fair.waiter_channel(waiter.owner.as_str()));
+    let fair_subscription = mutex.engine.listen(&fair.waiter_channel(waiter.owner.as_str()));
     let [holder, queued] = [(); 2].map(|()| mutex.process());
     mutex.wait(&holder);
 
@@ -359,9 +390,9 @@ fn a_fair_waiter_gets_a_turn_and_is_woken() {
     };
 
     assert!(matches!(wait(), Acquired::Busy(_)));
-    assert!(matches!(mutex.release(&holder, false), Released::Freed { receivers } if receivers > 0));
+    assert!(matches!(mutex.release(&holder), Released::Freed { receivers } if receivers > 0));
     assert_eq!(
-        ear.channel().messages(),
+        fair_subscription.channel().messages(),
         1,
         "the lock is free, and there is no other queue"
     );
@@ -369,13 +400,14 @@ fn a_fair_waiter_gets_a_turn_and_is_woken() {
     // The fair waiter also gets a turn when the mutex has a queue.
     mutex.wait(&holder);
     mutex.enqueue(&queued);
-    mutex.release(&holder, false);
+    mutex.release(&holder);
     assert!(queued.has_the_lock());
 
+    // The next release comes late enough to yield, which wakes the fair waiter a second time.
     mutex.engine.pass(LONG_TURN);
     mutex.enqueue(&holder);
-    mutex.release(&queued, false);
-    assert_eq!(ear.channel().messages(), 2);
+    mutex.release(&queued);
+    assert_eq!(fair_subscription.channel().messages(), 2);
     assert!(matches!(wait(), Acquired::Granted { .. }));
 }
 
@@ -390,7 +422,7 @@ fn a_lone_holder_yields_for_as_long_as_another_client_polls() {
 
         let hold_and_return = |milliseconds| {
             mutex.engine.pass(milliseconds);
-            mutex.release(&holder, false);
+            mutex.release(&holder);
             mutex.acquire(Acquire {
                 if_busy: IfBusy {
                     yields: true,
@@ -405,10 +437,15 @@ fn a_lone_holder_yields_for_as_long_as_another_client_polls() {
         mutex.wait(&holder);
         mutex.poll(300);
 
+        // The first release writes the record. At the second, an eighth of 39 ms is too short for a yield.
         assert!(matches!(hold_and_return(1), Acquired::Granted { .. }));
         assert!(matches!(hold_and_return(39), Acquired::Granted { .. }));
+
+        // An eighth of 39 + 41 ms is a yield of 10 ms, after which the holder gets the lock again.
         assert_eq!(hold_and_return(41), Acquired::Busy(Busy::until(Some(10))));
         assert!(matches!(hold_and_return(10), Acquired::Granted { .. }));
+
+        // The other client's 300 ms of polling have ended, and the record with them.
         assert!(matches!(hold_and_return(210), Acquired::Granted { .. }));
         assert_eq!(mutex.engine.text(mutex.target.yield_key()), None);
     }
@@ -420,7 +457,7 @@ fn a_clock_that_steps_back_starves_nobody() {
     let [holder, first, second] = [(); 3].map(|()| mutex.process());
     mutex.wait(&holder);
 
-    // Records written while the clock was an hour ahead.
+    // A record written while the clock was an hour ahead. It has the ends of the last yield and of the polling.
     let now = mutex
         .engine
         .embedded()
@@ -430,29 +467,30 @@ fn a_clock_that_steps_back_starves_nobody() {
     mutex.engine.put_foreign(mutex.target.yield_key(), record, None);
 
     mutex.enqueue(&first);
-    mutex.release(&holder, false);
+    mutex.release(&holder);
     assert!(first.has_the_lock(), "the record of the future does not count");
 
+    // Yields work as usual afterwards: an outside subscriber gets the signal of one.
     mutex.engine.pass(LONG_TURN);
     mutex.enqueue(&second);
     let java = mutex.engine.listen(mutex.target.channel());
-    mutex.release(&first, false);
+    mutex.release(&first);
     assert_eq!(java.channel().messages(), 1);
 }
 
-/// Sets up a yield. Returns the head of the queue, and the process that has just released.
-fn turn_of_others(mutex: &ContendedMutex) -> (WaitingProcess, WaitingProcess) {
+/// Starts a yield of 5 ms. Returns the process that has just released, and the head of the queue.
+fn start_yield(mutex: &ContendedMutex) -> (WaitingProcess, WaitingProcess) {
     let [released, first] = [(); 2].map(|()| mutex.process());
     mutex.wait(&first);
     mutex.enqueue(&released);
-    mutex.release(&first, false);
+    mutex.release(&first);
     assert!(released.has_the_lock());
 
     mutex.engine.pass(5 * 64);
     mutex.enqueue(&first);
     let seen = first.subscriptions[1].channel().seen(Audience::Queue);
 
-    mutex.release(&released, false);
+    mutex.release(&released);
     assert_eq!(first.messages(), [retry_after(5)], "the turn of others");
     assert!(
         first.subscriptions[1].channel().is_unchanged(seen),
@@ -465,7 +503,7 @@ fn turn_of_others(mutex: &ContendedMutex) -> (WaitingProcess, WaitingProcess) {
 #[test]
 fn a_queueing_client_cannot_take_the_turn_of_outside_waiters() {
     let mutex = ContendedMutex::new();
-    let (released, _first) = turn_of_others(&mutex);
+    let (released, _first) = start_yield(&mutex);
 
     // The first attempt of a caller has no entry yet.
     let again = Acquire {
@@ -486,16 +524,16 @@ fn a_queueing_client_cannot_take_the_turn_of_outside_waiters() {
 #[test]
 fn leaving_the_queue_of_a_free_lock_wakes_the_next_waiter() {
     let mutex = ContendedMutex::new();
-    let (released, first) = turn_of_others(&mutex);
+    let (released, first) = start_yield(&mutex);
     let left = mutex.enqueue(&released).time_left_ms.expect("the rest of the turn");
     assert_eq!(released.messages(), []);
 
-    assert_eq!(mutex.release(&first, true), Released::NotThere);
+    assert_eq!(mutex.leave_queue(&first), Released::NotThere);
     assert_eq!(released.messages(), [retry_after(left)]);
 
     // While the lock is held, the waiters are woken by its release.
     assert!(matches!(mutex.try_once(), Acquired::Granted { .. }));
     mutex.enqueue(&first);
-    assert_eq!(mutex.release(&released, true), Released::NotThere);
+    assert_eq!(mutex.leave_queue(&released), Released::NotThere);
     assert_eq!(first.messages(), []);
 }

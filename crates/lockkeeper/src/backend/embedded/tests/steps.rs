@@ -12,14 +12,20 @@ fn tokens_rise_when_the_clock_steps_back_into_an_old_block() {
     let engine = ClockedEngine::on(Side::Embedded);
     let target = target(Layout::Redisson, "a");
     let (first, size) = engine.granted(&target, &engine.owner(), 1000, 1500);
+
+    // A day passes, and the clock steps back to 1 ms after the grant. Tokens are microseconds, so that time lies
+    // within the block of 1,500 tokens.
     engine.pass(86_400_000);
     engine.embedded().step_back(Duration::from_millis(86_399_999));
+
     assert_eq!(
         engine.granted(&target, &engine.owner(), 1000, 1).0,
         first + u64::from(size)
     );
 }
 
+/// Tokens follow the server time in microseconds. Each millisecond, one name asks for three blocks of 1,500 tokens, and
+/// a new name for one. The server shrinks a block that starts ahead of the clock, though not below 16 tokens.
 #[test]
 fn blocks_neither_outrun_the_clock_nor_pile_up() {
     let engine = ClockedEngine::on(Side::Embedded);
@@ -31,11 +37,13 @@ fn blocks_neither_outrun_the_clock_nor_pile_up() {
             let (first, size) = engine.granted(target, &owner, 1000, 1500);
             engine.release(target, &owner).unwrap();
             assert!(size >= 16);
+            // A block ends at most its 1,500 tokens ahead of the clock, plus a few of the smallest blocks.
             assert!(first + u64::from(size) < EPOCH + round * 1000 + 1600);
         }
         engine.pass(1);
     }
 
+    // The clock key keeps the high-water mark and the names that are still above it: "hot" and the last two.
     assert_eq!(engine.embedded().scores(hot.clock_key()).unwrap().len(), 4);
 }
 
@@ -44,26 +52,27 @@ fn a_release_signals_only_its_subscribers() {
     let engine = ClockedEngine::on(Side::Embedded);
     let target = target(Layout::Redisson, "a");
     let owner = engine.owner();
-    let subscriptions = [0, 1].map(|_| engine.listen(target.channel()));
+    let subscriptions = [(); 2].map(|()| engine.listen(target.channel()));
     let other = engine.listen(self::target(Layout::Plain, "a").channel());
     let count = || subscriptions[0].channel().count();
     assert!(subscriptions[0].channel().is_live());
-    let before = (count(), other.channel().count());
+    let before = count();
+    let other_before = other.channel().count();
 
     engine.granted(&target, &owner, 1000, 1);
     assert_eq!(engine.release(&target, &engine.owner()), Ok(Released::NotThere));
-    assert_eq!(count(), before.0, "nothing was freed yet");
+    assert_eq!(count(), before, "nothing was freed yet");
 
     assert_eq!(engine.release(&target, &owner), Ok(Released::Freed { receivers: 2 }));
-    assert_eq!(count(), before.0 + 1);
+    assert_eq!(count(), before + 1);
 
     engine.granted(&target, &owner, 1000, 1);
     assert_eq!(engine.force_release(&target), Ok(true));
-    assert_eq!(count(), before.0 + 2);
+    assert_eq!(count(), before + 2);
 
     assert_eq!(engine.force_release(&target), Ok(false));
-    assert_eq!(count(), before.0 + 2);
-    assert_eq!(other.channel().count(), before.1);
+    assert_eq!(count(), before + 2);
+    assert_eq!(other.channel().count(), other_before);
 
     drop(subscriptions);
     engine.granted(&target, &owner, 1000, 1);

@@ -1,4 +1,7 @@
-//! Expiry and renewal under a clock that is moved by hand: nothing here sleeps.
+//! Expiry and scheduled work, such as renewals, under a clock that is moved by hand.
+//!
+//! The embedded engine has no thread or timer. Each call first catches up: it runs all work that has become due, in
+//! order, and each piece as of the time at which it was due.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
@@ -26,7 +29,7 @@ async fn is_free(engine: &EmbeddedEngine, target: &Arc<Target>) -> bool {
     engine.perform_now(Inspect::of(name)).unwrap().reply.holders.is_empty()
 }
 
-/// A hold that is renewed every period. It records the time and result of each renewal.
+/// A hold that is renewed every period, with a lease of three periods. It records the time and result of each renewal.
 #[derive(Debug)]
 struct Renewing {
     target: Arc<Target>,
@@ -123,11 +126,12 @@ async fn time_moved_by_hand_keeps_a_renewed_hold_however_far_it_jumps() {
     let engine = EmbeddedEngine::new();
     let target = target("a");
     let renewing = Renewing::start(&engine, &target, 10 * SECOND).await;
+
     tokio::time::advance(3600 * SECOND).await;
     assert!(!is_free(&engine, &target).await);
     let renewals = renewing.renewals();
-    assert_eq!(renewals.len(), 360);
-    assert_eq!(renewals[359], (3600 * SECOND, Renewed::Held));
+    assert_eq!(renewals.len(), 3600 / 10);
+    assert_eq!(renewals.last(), Some(&(3600 * SECOND, Renewed::Held)));
 
     renewing.stop();
     tokio::time::advance(30 * SECOND - Duration::from_millis(1)).await;
@@ -143,6 +147,8 @@ async fn a_renewal_due_before_an_expiry_counts_and_one_after_it_does_not() {
     let too_late = target("too late");
     let kept = Renewing::start(&engine, &in_time, 10 * SECOND).await;
     let lost = Renewing::start(&engine, &too_late, 10 * SECOND).await;
+
+    // Both leases end at 30 s.
     *lost.due.lock().unwrap() = Some(lost.began.plus(31 * SECOND));
     *kept.due.lock().unwrap() = Some(kept.began.plus(29 * SECOND));
 
@@ -189,7 +195,7 @@ async fn scheduled_work_runs_in_due_order() {
     tokio::time::advance(105 * SECOND).await;
     engine.run_due_work();
     let seen = order.lock().unwrap().clone();
-    assert_eq!(seen.len(), 35 + 21 + 15);
+    assert_eq!(seen.len(), 105 / 3 + 105 / 5 + 105 / 7);
     assert!(seen.is_sorted());
 
     drop(participants);
@@ -216,6 +222,7 @@ async fn what_becomes_due_earlier_is_not_overlooked() {
     assert_eq!(renewing.renewals(), [(2 * SECOND, Renewed::Held)]);
 }
 
+/// The engine remembers when the next work is due, and does not call `next_due` again before then.
 #[test(paused)]
 async fn nothing_due_means_nobody_is_asked() {
     #[derive(Debug)]
@@ -249,39 +256,49 @@ async fn nothing_due_means_nobody_is_asked() {
         asked.push(counting.asked.load(Ordering::Relaxed));
     }
 
+    // Two values remain: the count after the enrolment, and the count from 500 s on.
     asked.dedup();
-    assert_eq!(asked.len(), 2, "asked once, when its time had come: {asked:?}");
+    assert_eq!(asked.len(), 2, "the count rises only when the work is due: {asked:?}");
 }
 
 #[test(paused)]
 async fn work_without_progress_blocks_no_other_work() {
+    /// Work that stays due however often it runs. The engine skips it after a limited number of runs.
     #[derive(Debug)]
-    struct Stuck(Moment, AtomicUsize);
+    struct Stuck {
+        due: Moment,
+        runs: AtomicUsize,
+    }
 
     impl ScheduledWork for Stuck {
         fn next_due(&self) -> Option<Moment> {
-            Some(self.0)
+            Some(self.due)
         }
 
         fn run_due(&self, _: Moment, engine: &EmbeddedEngine) {
             // A re-entrant call neither recurses nor waits.
-            assert_eq!(engine.run_due_work(), self.0);
-            self.1.fetch_add(1, Ordering::Relaxed);
+            assert_eq!(engine.run_due_work(), self.due);
+            self.runs.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     let began = std::time::Instant::now();
     let engine = EmbeddedEngine::new();
     let target = target("a");
-    let stuck = Arc::new(Stuck(Moment::of(&**engine.clock()), AtomicUsize::new(0)));
+    let stuck = Arc::new(Stuck {
+        due: Moment::of(&**engine.clock()),
+        runs: AtomicUsize::new(0),
+    });
     engine.enroll(Arc::downgrade(&(stuck.clone() as Arc<dyn ScheduledWork>)));
     let renewing = Renewing::start(&engine, &target, 10 * SECOND).await;
 
     tokio::time::advance(60 * SECOND).await;
     engine.run_due_work();
+
+    // The bound is generous. If each re-entrant call waited, the test would take far longer.
     assert_in_time!(began.elapsed() < 10 * SECOND, "{:?}", began.elapsed());
-    assert_eq!(renewing.renewals().len(), 6);
-    assert!(stuck.1.load(Ordering::Relaxed) >= 1);
+    assert_eq!(renewing.renewals().len(), 60 / 10);
+    assert!(stuck.runs.load(Ordering::Relaxed) >= 1);
 }
 
 #[test(paused)]
@@ -322,69 +339,78 @@ async fn a_jump_of_a_month_is_quick_and_exact() {
     let renewing = Renewing::start(&engine, &target, 10 * SECOND).await;
     tokio::time::advance(30 * 24 * 3600 * SECOND).await;
     assert!(!is_free(&engine, &target).await);
-    assert_eq!(renewing.renewals().len(), 30 * 24 * 360);
+    assert_eq!(renewing.renewals().len(), 30 * 24 * 3600 / 10);
 }
 
-/// Blocks in its first run until the test releases it.
+/// Renewals whose run can be blocked.
+///
+/// Each run reports on `started`, and then waits for `resume`. Once the receiver of `started` is dropped, runs no
+/// longer wait.
 #[derive(Debug)]
-struct Slow {
+struct BlockedRenewal {
     renewing: Arc<Renewing>,
-    entered: mpsc::Sender<()>,
-    go_on: Mutex<mpsc::Receiver<()>>,
+    started: mpsc::Sender<()>,
+    resume: Mutex<mpsc::Receiver<()>>,
 }
 
-impl ScheduledWork for Slow {
+impl ScheduledWork for BlockedRenewal {
     fn next_due(&self) -> Option<Moment> {
         self.renewing.next_due()
     }
 
     fn run_due(&self, at: Moment, engine: &EmbeddedEngine) {
-        if self.entered.send(()).is_ok() {
-            self.go_on.lock().unwrap().recv().ok();
+        if self.started.send(()).is_ok() {
+            self.resume.lock().unwrap().recv().ok();
         }
         self.renewing.run_due(at, engine);
     }
 }
 
+/// The clock jumps to 60 s, and one thread catches up but blocks in the renewal that was due at 10 s. A step on another
+/// thread must not run as of 60 s meanwhile, because the hold's lease of 30 s would look expired.
 #[test(paused)]
 async fn a_step_never_overtakes_due_work_on_another_thread() {
     let engine = Arc::new(EmbeddedEngine::new());
     let target = target("a");
     let renewing = Arc::new(Renewing::of(&engine, &target, 10 * SECOND).await);
 
-    let (entered, was_entered) = mpsc::channel();
-    let (tell, go_on) = mpsc::channel();
-    let slow: Arc<dyn ScheduledWork> = Arc::new(Slow {
+    let (report_start, renewal_started) = mpsc::channel();
+    let (resume_renewal, resume) = mpsc::channel();
+    let blocked: Arc<dyn ScheduledWork> = Arc::new(BlockedRenewal {
         renewing: Arc::clone(&renewing),
-        entered,
-        go_on: Mutex::new(go_on),
+        started: report_start,
+        resume: Mutex::new(resume),
     });
-    engine.enroll(Arc::downgrade(&slow));
+    engine.enroll(Arc::downgrade(&blocked));
 
-    tokio::time::advance(60 * SECOND).await;
+    // Returns the time as of which the inspection ran, and the number of holders.
     let inspect = |engine: &EmbeddedEngine| {
         let name = target.name.clone();
         let answer = engine.perform_now(Inspect::of(name)).unwrap();
         (answer.sent.since(renewing.began), answer.reply.holders.len())
     };
 
+    tokio::time::advance(60 * SECOND).await;
     std::thread::scope(|scope| {
-        let behind = scope.spawn(|| engine.run_due_work());
-        was_entered.recv().unwrap();
-        drop(was_entered);
+        // The first renewal blocks. Dropping the receiver lets the later ones run through.
+        let catching_up = scope.spawn(|| engine.run_due_work());
+        renewal_started.recv().unwrap();
+        drop(renewal_started);
 
-        let meanwhile = inspect(&engine);
-        let waiting = scope.spawn(|| inspect(&engine));
-        tell.send(()).unwrap();
-        behind.join().unwrap();
+        // This step waits `MAX_ADVANCE_WAIT` of real time for that thread, and then runs as of the blocked renewal.
+        let while_blocked = inspect(&engine);
 
-        // The first renewal was not made yet: at 60 s the hold would have looked expired.
-        assert_eq!(meanwhile, (10 * SECOND, 1));
-        let (moment, holders) = waiting.join().unwrap();
+        // This step races with the remaining renewals, so it may run as of any of them.
+        let racing = scope.spawn(|| inspect(&engine));
+        resume_renewal.send(()).unwrap();
+        catching_up.join().unwrap();
+
+        assert_eq!(while_blocked, (10 * SECOND, 1));
+        let (moment, holders) = racing.join().unwrap();
         assert_eq!(holders, 1, "{moment:?}");
         assert!(moment >= 10 * SECOND, "{moment:?}");
     });
 
     assert_eq!(inspect(&engine), (60 * SECOND, 1));
-    assert_eq!(renewing.renewals().len(), 6);
+    assert_eq!(renewing.renewals().len(), 60 / 10);
 }

@@ -67,9 +67,11 @@ fn an_invalid_url_gets_advice_and_is_not_quoted() {
         let checked = KubernetesConfig::from_url_in(url, None).and_then(|config| config.check());
         let message = checked.unwrap_err().to_string();
         assert!(message.contains(advice), "{url}, {message}");
+        // Without its first letter, this covers "Hunter2" too.
         assert!(!message.contains("unter2"), "{url}, {message}");
     }
 
+    // A pod whose service account is not mounted.
     let (pod, folder) = pod("10.0.0.1", 443, "shop");
     drop(folder);
     let message = KubernetesConfig::from_url_in("kubernetes://", pod).unwrap_err();
@@ -112,6 +114,7 @@ async fn a_pod_follows_its_rotating_token_over_ipv6() {
         other => panic!("{other:?}"),
     }
 
+    // The keeper reads the token file again, so a new valid token lets it release.
     rotate(&cluster.token_of(&namespace, "app", "get", "").await);
     leadership.unlock().await.unwrap();
 }

@@ -94,13 +94,14 @@ async fn a_write_succeeds_only_on_the_current_version(server: Server) {
     let subject = Subject::start(server).await;
     let (status, missing) = subject.get("/jobs").await;
     assert_eq!(status, 404);
-    assert_eq!(&missing["details"]["kind"], &json!("leases"));
+    assert_eq!(missing["details"]["kind"], json!("leases"));
 
     let (status, created) = subject.create("jobs").await;
     assert_eq!(status, 201);
     assert_eq!(subject.create("jobs").await.0, 409);
     assert_eq!(subject.get("/jobs").await, (200, created.clone()));
 
+    // Eight writes on the same version race. One wins, and the others get 409 Conflict.
     let racers: Vec<_> = (0..8)
         .map(|number| held_by(&created, &format!("racer-{number}")))
         .collect();
@@ -111,16 +112,19 @@ async fn a_write_succeeds_only_on_the_current_version(server: Server) {
     let won = &replies[0].1;
     assert!(version(won) > version(&created));
 
+    // The winner's content fails too if it names the old version.
     let repeat = with(won, "metadata", "resourceVersion", version(&created).to_string().into());
     assert_eq!(subject.put(&repeat).await.0, 409);
     assert_eq!(subject.put(won).await, (200, won.clone()), "no change, no new version");
 
+    // A change of the metadata alone makes a new version.
     let (_, touched) = subject
         .put(&with(won, "metadata", "annotations", json!({ "a": "b" })))
         .await;
     assert!(version(&touched) > version(won));
     assert_eq!(touched["spec"], won["spec"]);
 
+    // A write replaces the whole Lease, so annotations that it leaves out are removed.
     let (_, stripped) = subject
         .put(&with(&touched, "metadata", "annotations", Value::Null))
         .await;
@@ -147,6 +151,7 @@ async fn times_and_durations_are_validated(server: Server) {
     let subject = Subject::start(server).await;
     let (_, lease) = subject.create("jobs").await;
 
+    // A time needs exactly six decimals, and a duration must be positive. Only the last write is valid.
     for (field, value, status) in [
         ("renewTime", json!("2030-01-01T00:00:00Z"), 400),
         ("acquireTime", json!("2030-01-01T00:00:00.000000000Z"), 400),
@@ -184,9 +189,11 @@ async fn a_watch_sends_the_current_state_and_each_change_of_its_lease(server: Se
     // The real server may send its headers before it has read the current state.
     std::pin::Pin::new(&mut chunks).peek().await;
 
+    // The watch must report only the second of these changes.
     subject.create("other").await;
     subject.put(&held_by(&lease, "one")).await;
 
+    // A listing, in contrast, has both Leases.
     let (status, list) = subject.get("?limit=200&continue=").await;
     let items = list["items"].as_array().unwrap();
     let names: Vec<_> = items.iter().map(|item| &item["metadata"]["name"]).collect();

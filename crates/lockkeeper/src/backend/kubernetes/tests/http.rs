@@ -15,8 +15,8 @@ use crate::backend::kubernetes::transport::{ApiRequest, ApiTraffic, ApiTransport
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SMALL_BODY: usize = 2;
 
-/// Starts a server that replies with this status, but never to the path `/silent`. Also returns its count of
-/// connections.
+/// Starts a server that replies with this status and `Retry-After: 7`, but never to the path `/silent`. Returns a
+/// transport to it, and its count of accepted connections.
 async fn transport_to(status: u16, body_bytes: usize) -> (HttpTransport, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("kubernetes+http://{}/default", listener.local_addr().unwrap());
@@ -51,6 +51,7 @@ fn get(path: &str) -> ApiRequest {
     ApiRequest::Get(path.to_owned())
 }
 
+/// Each row has a status, and the number of connections that three requests with this reply take.
 #[test(model = [(200_u16, 1_usize), (409, 1), (403, 3), (429, 3), (503, 3)])]
 async fn a_connection_is_kept_unless_its_server_refuses((status, expected): (u16, usize)) {
     let (transport, connections) = transport_to(status, SMALL_BODY).await;
@@ -71,9 +72,12 @@ async fn a_renewal_does_not_wait_behind_other_requests() {
         _ = others => panic!("the server has replied"),
         renewal = transport.send(get("/"), ApiTraffic::Leader, TIMEOUT) => assert_eq!(renewal.unwrap().status, 200),
     }
-    assert!(connections.load(Ordering::SeqCst) <= 17);
+
+    // At most 16 requests of one kind of traffic are in flight, and the renewal has a connection of its own.
+    assert!(connections.load(Ordering::SeqCst) <= 16 + 1);
 }
 
+/// The limit is 1,024 KiB.
 #[test(model = [(512_usize, true), (1_025, false)])]
 async fn a_huge_reply_is_rejected((kibibytes, is_accepted): (usize, bool)) {
     let (transport, _) = transport_to(200, kibibytes << 10).await;

@@ -36,6 +36,7 @@ fn only_a_dns_subdomain_is_a_valid_name() {
 
 #[test]
 fn a_malformed_lease_is_an_error() {
+    // Replaces one part of a valid Lease and parses it. `Ok` says whether the Lease has a holder.
     let parse_with = |pointer: &str, value: Value| {
         let mut lease = json!({
             "kind": "Lease",
@@ -63,6 +64,7 @@ fn a_malformed_lease_is_an_error() {
         assert_eq!(parse_with(pointer, value), Err(UnusableLease::Malformed), "{pointer}");
     }
 
+    // The version must be a number above 0 and below 2^53.
     for version in ["0", "abc", "9007199254740992", "99999999999999999999999"] {
         let parsed = parse_with("/metadata/resourceVersion", version.into());
         assert_eq!(parsed, Err(UnusableLease::Version), "{version}");

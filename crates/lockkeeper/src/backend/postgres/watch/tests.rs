@@ -1,10 +1,18 @@
+//! When a keeper polls PostgreSQL for the names that it watches. The tests supply the server's replies themselves.
+
 use futures_util::FutureExt;
 
 use super::*;
 use crate::backend::postgres::rows::{EntryRow, SnapshotRow};
 use crate::base::name::Name;
 
-/// The watch of the entry `id` of the session 7, which waits behind a holder.
+/// The session of all entries that [`entry`] makes.
+const SESSION: i64 = 7;
+
+/// The number of the keeper's notification channel.
+const CHANNEL: i64 = 7;
+
+/// The watch of the entry `id`, which waits behind the entry 1 and has seen the revision 1 of the name.
 fn waiter(
     watches: &Arc<PolledWatches>,
     name: &str,
@@ -13,34 +21,43 @@ fn waiter(
     Arc::clone(watches).watch(name.to_owned(), 1, vec![entry(name, 1), entry(name, id)])
 }
 
+/// An entry of a mutex, whose position and token equal its id.
 fn entry(name: &str, id: i64) -> Entry {
-    let row = json!([7, id, "owner", "mutex", id, id, 1, null, null, null]);
+    // The fields of `EntryRow`: session, id, owner, role, position, token, number of tokens, and optional ones.
+    let row = json!([SESSION, id, "owner", "mutex", id, id, 1, null, null, null]);
     serde_json::from_value::<EntryRow>(row).unwrap().into_entry(name)
 }
 
 #[test(paused)]
 async fn a_notification_that_overtakes_its_watch_starts_a_poll() {
-    let watches = Arc::new(PolledWatches::new(7));
+    let watches = Arc::new(PolledWatches::new(CHANNEL));
+
+    // A notification is a revision and a name. Only the first has a revision that the waiters have not seen.
     watches.deliver("2 newer");
     watches.deliver("1 seen");
+
     let mut waiters = ["newer", "seen"].map(|name| Box::pin(waiter(&watches, name, 2)));
     assert!(waiters.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
+
     assert_eq!(watches.take_due().0, [PolledKey::Waiters("newer".to_owned())]);
 }
 
+/// The waiter is next if the holder is the entry 1. In a queue that stands still, it then polls every 100 ms, unless
+/// notifications arrive. Otherwise it polls once a second.
 #[test(paused)]
 async fn only_the_next_waiter_of_a_quiet_queue_polls_often_and_only_without_notifications() {
     for (is_listening, holder, expected_ms) in [(true, 1, 1_000), (false, 1, 100), (false, 9, 1_000)] {
-        let watches = Arc::new(PolledWatches::new(7));
+        let watches = Arc::new(PolledWatches::new(CHANNEL));
         let keys = [PolledKey::Waiters("a".to_owned())];
         watches.set_listening(is_listening);
         let mut watch = Box::pin(waiter(&watches, "a", 2));
         assert!((&mut watch).now_or_never().is_none());
 
+        // A poll reports the revision 1, the holder, and no entries that are gone. The queue then stands still.
         watches.apply(
             &keys,
             &[],
-            &Ok(serde_json::from_value(json!([[[1, [7, holder]]], []])).unwrap()),
+            &Ok(serde_json::from_value(json!([[[1, [SESSION, holder]]], []])).unwrap()),
         );
         sleep(Duration::from_secs(25)).await;
 
@@ -51,9 +68,10 @@ async fn only_the_next_waiter_of_a_quiet_queue_polls_often_and_only_without_noti
     }
 }
 
+/// The waiters alone have more rows than one poll takes.
 #[test(paused)]
 async fn a_holder_is_polled_however_many_callers_wait() {
-    let watches = Arc::new(PolledWatches::new(7));
+    let watches = Arc::new(PolledWatches::new(CHANNEL));
     let mut holder = Box::pin(Arc::clone(&watches).watch("held".to_owned(), 1, vec![entry("held", 1)]));
     let mut waiters: Vec<_> = (0..ROWS_PER_POLL)
         .map(|name| Box::pin(waiter(&watches, &name.to_string(), 2)))
@@ -65,8 +83,11 @@ async fn a_holder_is_polled_however_many_callers_wait() {
     assert!(watches.take_due().0.iter().any(|key| key.name() == "held"));
 }
 
+/// A waiter reads the semaphore again when the session ahead of it may have expired, here after 3 s. But it waits at
+/// least 100 ms for each waiter ahead of it beyond the first `SHORT_QUEUE`.
 #[test]
 fn the_waiters_of_a_semaphore_read_it_less_often_the_further_back_they_are() {
+    // 500 waiters, each with a session of its own that has 3,000 ms left. See `EntryRow` and `SnapshotRow`.
     let applicant = |id| json!([id, id, "owner", "applicant", id, null, null, "1", 3_000, null]);
     let row = json!([1, null, (1..=500).map(applicant).collect::<Vec<_>>(), 0]);
     let seen = (serde_json::from_value::<SnapshotRow>(row).unwrap()).into_snapshot(&Name::new("a").unwrap());
@@ -77,6 +98,8 @@ fn the_waiters_of_a_semaphore_read_it_less_often_the_further_back_they_are() {
         .map(|pair| watch_timeout(&seen, pair).unwrap())
         .collect();
     assert_eq!(timeouts[..SHORT_QUEUE], [Duration::from_secs(3); SHORT_QUEUE]);
+
+    // With 3 s for all of them, they would make 166 reads a second.
     let reads_per_second: f64 = timeouts.iter().map(|timeout| timeout.as_secs_f64().recip()).sum();
     assert!(reads_per_second < 50.0, "{reads_per_second}");
 }

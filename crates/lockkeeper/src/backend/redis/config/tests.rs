@@ -166,6 +166,7 @@ fn an_unknown_parameter_is_named_unless_it_may_be_part_of_a_password() {
         "\"time_out\"",
     );
 
+    // Here "secret" may belong to a password. A semicolon directly after "parameter" shows that no name is quoted.
     for url in [
         "redis://u:p?secret=x@host",
         "redis://u:p?secret=x&y=z@host",
@@ -290,6 +291,7 @@ fn the_nodes_of_a_quorum_may_have_urls_of_their_own() {
         expected.map(|(server, durable, tls)| (server.to_owned(), durable, tls))
     );
 
+    // All nodes get the longest quarantine that any of them states.
     let longest = Some(Duration::from_secs(120));
     assert!(nodes.iter().all(|node| node.quorum_quarantine == longest));
 }
@@ -342,6 +344,7 @@ fn a_remote_server_without_credentials_is_rejected_only_on_request() {
         assert!(!lax.is_local(), "{url}");
         assert!(!lax.options.has_credentials(), "{url}");
 
+        // Without `require-auth` the URL is accepted. With it, credentials from the builder suffice too.
         let check = |builder: crate::KeeperBuilder, url: &str| builder.redis_deployment(Deployment::from_url(url)?);
         check(Keeper::builder(), url).unwrap();
         assert_rejected(&strict, "no credentials");

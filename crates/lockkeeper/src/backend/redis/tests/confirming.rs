@@ -62,6 +62,7 @@ async fn a_retry_on_another_connection_is_no_confirmation() {
         let target = target(layout, "repeated");
         let acquire = asking(&target, &owner());
 
+        // The only replica, node 1, no longer receives the master's writes.
         redis.group.cut_link(1);
         for _ in 0..3 {
             // Two at a time, so that connections change.
@@ -69,8 +70,11 @@ async fn a_retry_on_another_connection_is_no_confirmation() {
             assert!(is_unconfirmed(&one), "{one:?} {other:?}");
             assert!(is_unconfirmed(&other), "{one:?} {other:?}");
         }
-        assert!(acquire.requests.is_open(), "it is to be undone");
-        assert_eq!(acquire.requests.open_until(), None, "nothing more can come of it");
+        assert!(
+            acquire.requests.is_open(),
+            "the master has the grant, so it needs a release"
+        );
+        assert_eq!(acquire.requests.open_until(), None, "every request was answered");
 
         redis.group.restore_link(1).await;
         // On a busy machine the replica may confirm too late.

@@ -102,13 +102,13 @@ async fn a_server_with_too_many_clients_reports_it() {
     let keeper = Keeper::start();
 
     // Set the limit from the one allowed connection. Connections that have just closed may still count.
-    let mut full = server.connection().await;
-    let mut timeout = redis::cmd("CONFIG");
-    let () = timeout
+    let mut only_client = server.connection().await;
+    let mut config = redis::cmd("CONFIG");
+    let () = config
         .arg("SET")
         .arg("maxclients")
         .arg(1)
-        .query_async(&mut full)
+        .query_async(&mut only_client)
         .await
         .unwrap();
 
@@ -132,6 +132,7 @@ async fn every_way_to_the_server_works() {
     let keeper = Keeper::start();
     for url in [server.url(), server.unix_url(), server.url_for_db(3)] {
         let engine = connecting(&url, &keeper).await.unwrap();
+        // Only the engine is used below. The keeper and the server just complete the fixture.
         let redis = EngineOnRedis {
             engine,
             keeper: Keeper::start(),

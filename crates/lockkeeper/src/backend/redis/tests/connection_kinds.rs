@@ -1,4 +1,7 @@
 //! Tests which connection a call uses. That depends on the kind of connection and on the caller's runtime.
+//!
+//! The keeper's runtime has the background connection. Each other runtime gets a foreground connection with its first
+//! call.
 
 use lockkeeper_testkit::wait_until;
 use std::sync::mpsc;
@@ -38,18 +41,21 @@ async fn a_pair_is_two_requests_on_one_connection_of_the_callers_runtime() {
     // The keeper's own.
     wait_for_our_connections(&redis, 1).await;
 
+    // The test's runtime opens one connection for all of its calls.
     for _ in 0..2 {
         redis.granted(&asking(&target, &owner)).await;
         redis.release(&target, &owner).await.unwrap();
     }
     wait_for_our_connections(&redis, 2).await;
 
+    // An acquire and its release then need no further request.
     let cycle = async {
         redis.granted(&asking(&target, &owner)).await;
         redis.release(&target, &owner).await.unwrap();
     };
     assert_eq!(redis.counting(cycle).await.1, 2);
 
+    // A background step uses the keeper's connection.
     redis
         .engine
         .perform(StepOrigin::Background, step("b"), LIMIT)
@@ -70,6 +76,8 @@ async fn on_the_keepers_runtime_there_is_one_connection() {
 #[test(wire)]
 async fn runtimes_that_ended_leave_nothing_behind() {
     let redis = EngineOnRedis::new().await;
+
+    // Each runtime makes one call and ends. The engine forgets its connection when the next runtime calls.
     for number in 0..6 {
         let engine = Arc::clone(&redis.engine);
         let work = move || {
@@ -86,6 +94,7 @@ async fn runtimes_that_ended_leave_nothing_behind() {
         );
     }
 
+    // On the server, only the keeper's connection is left.
     wait_for_our_connections(&redis, 1).await;
     redis.granted(&asking(&target(Layout::Redisson, "a"), &owner())).await;
 }

@@ -1,4 +1,7 @@
 //! Requests that arrive outside their time window, and wrong estimates of the server's clock.
+//!
+//! A request carries a *use-by*, which is a server time in microseconds. A script replies `LATE` and does nothing if
+//! the use-by has passed, or if it is more than twice the request's timeout ahead.
 
 use std::sync::atomic::AtomicU64 as Nanos;
 
@@ -11,6 +14,8 @@ use crate::backend::recipes::script::status;
 use crate::backend::redis::reply::ScriptReply;
 use crate::base::clock::Clock;
 use crate::engine::{Cause, ForceRelease, Inspect, Release};
+
+const HOUR_IN_NANOS: u64 = 3_600_000_000_000;
 
 /// A clock that the test can advance.
 #[derive(Debug, Default)]
@@ -42,6 +47,8 @@ async fn a_request_outside_of_its_window_does_nothing() {
         let target = target(layout, &format!("{layout:?}"));
         let owner = owner();
         let now = server_time(&redis).await;
+
+        // Acquires whose use-by has passed, is too far ahead, and is valid. Only the last may write anything.
         for (use_by, status) in [
             (now - 1, status::LATE),
             (now + 10 * timeout, status::LATE),
@@ -55,11 +62,12 @@ async fn a_request_outside_of_its_window_does_nothing() {
             assert!(told.server_time >= now);
 
             let exists: bool = redis.ask(&["EXISTS", target.name.as_str()]).await;
-            let record: bool = redis.ask(&["DEL", target.clock_key()]).await;
+            let has_clock_key: bool = redis.ask(&["DEL", target.clock_key()]).await;
             assert_eq!(exists, status == status::DONE);
-            assert_eq!(record, status == status::DONE);
+            assert_eq!(has_clock_key, status == status::DONE);
         }
 
+        // The same for renewals. Only the last may raise the TTL again from 5 s.
         redis.ask::<u64>(&["PEXPIRE", target.name.as_str(), "5000"]).await;
         for (use_by, status) in [
             (now - 1, status::LATE),
@@ -94,17 +102,17 @@ async fn one_late_reply_corrects_a_wrong_estimate() {
     ask().await.unwrap();
 
     // Only the client's clock advances.
-    clock.0.fetch_add(3_600_000_000_000, Ordering::Relaxed);
+    clock.0.fetch_add(HOUR_IN_NANOS, Ordering::Relaxed);
     let late = asking(&target, &owner);
     assert_eq!(
         redis.acquire_on(StepOrigin::Background, late.clone()).await,
         Err(StepError::none(Cause::Late))
     );
-    assert_eq!(late.requests.open_until(), None, "a refused copy can do nothing more");
+    assert_eq!(late.requests.open_until(), None, "the late request was answered");
     ask().await.unwrap();
 
     // A renewal corrects the estimate and retries by itself.
-    clock.0.fetch_add(3_600_000_000_000, Ordering::Relaxed);
+    clock.0.fetch_add(HOUR_IN_NANOS, Ordering::Relaxed);
     let renewal = renewing(&target, &owner);
     let answer = redis.perform_on(StepOrigin::Background, renewal, LIMIT).await.unwrap();
     assert_eq!(answer.reply, Renewed::Held);

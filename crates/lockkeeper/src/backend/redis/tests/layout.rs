@@ -10,6 +10,7 @@ async fn ttl(redis: &EngineOnRedis, key: &str) -> i64 {
     redis.ask(&["PTTL", key]).await
 }
 
+/// Whether a TTL in milliseconds is `wanted`, or up to 2 s less.
 fn is_about(ttl: i64, wanted: i64) -> bool {
     (wanted - 2000..=wanted).contains(&ttl)
 }
@@ -21,6 +22,8 @@ async fn redissons_lock_is_a_hash_of_its_owner_and_its_grant_record() {
     let owner = owner();
     let (token, _) = redis.granted(&asking(&target, &owner)).await;
 
+    // The owner's field counts its holds. The grant record has the first token, the number of tokens, and the time of
+    // the grant, which here is the token too.
     let fields: BTreeMap<String, String> = redis.ask(&["HGETALL", "x"]).await;
     let record = (format!("{}:token", owner.as_str()), format!("{token} 1 {token}"));
     assert_eq!(
@@ -35,6 +38,7 @@ async fn redissons_lock_is_a_hash_of_its_owner_and_its_grant_record() {
             .is_some_and(|left| is_about(left.cast_signed(), 30_000))
     );
 
+    // A release leaves only the clock key, which all names share.
     assert_eq!(
         redis.release(&target, &owner).await,
         Ok(Released::Freed { receivers: 0 })
@@ -55,6 +59,7 @@ async fn the_plain_lock_is_a_string_that_peers_understand() {
     assert_eq!(redis.ask::<String>(&["GET", "x"]).await, owner.as_str());
     assert!(is_about(ttl(&redis, "x").await, 30_000));
 
+    // A peer's `SET NX` fails while we hold the lock. After our release it succeeds, and keeps us out.
     let peer: Option<String> = redis.ask(&["SET", "x", "peer", "NX", "PX", "10000"]).await;
     assert_eq!(peer, None);
 
@@ -84,6 +89,7 @@ async fn only_a_release_publishes_zero_on_the_lock_channel() {
         let target = target(layout, name);
         let owner = owner();
         for forced in [false, true] {
+            // A grant, its retry, a renewal and a stranger's release publish nothing.
             redis.granted(&asking(&target, &owner)).await;
             redis.granted(&asking(&target, &owner)).await;
             redis.renew(vec![renewing(&target, &owner)]).await.unwrap();
@@ -110,6 +116,7 @@ async fn only_a_release_publishes_zero_on_the_lock_channel() {
         }
     }
 
+    // No further message has followed the last release.
     redis.ask::<u64>(&["PUBLISH", "end", "end"]).await;
     let message = tokio::time::timeout(LONG_TIMEOUT, messages.next())
         .await

@@ -10,7 +10,7 @@ use crate::backend::redis::optimistic::Changes;
 use crate::base::kind::ObjectKind;
 use crate::error::{Effect, Refusal};
 
-/// A blocking connection, for use inside the synchronous decision closure.
+/// The blocking connection of another client, which changes keys from inside the synchronous decision closure.
 fn meddler(redis: &EngineOnRedis) -> Connection {
     redis::Client::open(redis.server.url())
         .unwrap()
@@ -42,6 +42,7 @@ async fn values_are_shown_and_changes_are_made_together() {
         .await;
     assert_eq!(outcome.unwrap(), "done");
 
+    // `set` keeps a key's TTL, and gives a new key none. The ranges allow 5 s for the test itself.
     let kept: i64 = redis.ask(&["PTTL", "a"]).await;
     let short: i64 = redis.ask(&["PTTL", "short"]).await;
     assert!((45_000..=50_000).contains(&kept));
@@ -74,6 +75,7 @@ async fn a_change_in_between_is_seen_and_decided_anew() {
     let mut meddler = meddler(&redis);
     let mut shown = Vec::new();
 
+    // The update adds 1. During its first two attempts, another client adds 10.
     let outcome = redis
         .engine
         .updates()
@@ -121,14 +123,17 @@ async fn a_conflict_every_time_is_reported_and_nothing_is_written() {
 
 #[test(wire)]
 async fn no_update_is_lost_among_many() {
+    const WORKERS: u64 = 6;
+    const UPDATES_PER_WORKER: u64 = 20;
+
     let redis = EngineOnRedis::new().await;
     let updates = redis.engine.updates().clone().attempts(1000);
 
-    let workers: Vec<_> = (0..6)
+    let workers: Vec<_> = (0..WORKERS)
         .map(|_| {
             let updates = updates.clone();
             tokio::spawn(async move {
-                for _ in 0..20 {
+                for _ in 0..UPDATES_PER_WORKER {
                     updates
                         .update(&["stock"], |values, changes| {
                             let next = number(values[0].as_ref()) + 1;
@@ -144,8 +149,9 @@ async fn no_update_is_lost_among_many() {
     for worker in workers {
         worker.await.unwrap();
     }
-    assert_eq!(redis.ask::<u64>(&["GET", "stock"]).await, 120);
+    assert_eq!(redis.ask::<u64>(&["GET", "stock"]).await, WORKERS * UPDATES_PER_WORKER);
 
+    // Each running update had a connection of its own. The pool keeps at most four of them for later updates.
     wait_until(
         "one connection for the keeper, and four kept",
         LONG_TIMEOUT,
@@ -161,6 +167,7 @@ async fn no_update_is_lost_among_many() {
     .await;
 }
 
+/// The key's name has a newline, which the error must escape so that it cannot forge a log line.
 #[test(wire)]
 async fn another_kind_of_key_is_reported() {
     let redis = EngineOnRedis::new().await;
@@ -214,28 +221,28 @@ async fn a_dropped_update_leaves_nothing_watched() {
     let write = |_: &[_], changes: &mut Changes| changes.set("mine", "1");
     updates.update(&["mine"], write).await.unwrap();
 
-    let watching = Arc::new(AtomicUsize::new(0));
     for _ in 0..5 {
-        let seen = Arc::clone(&watching);
+        let attempts = &AtomicUsize::new(0);
         let mut meddler = meddler(&redis);
         let update = updates.update(&["watched"], move |_, changes| {
-            seen.fetch_add(1, Ordering::Relaxed);
-            // Force a conflict. The update is dropped during the pause before its retry.
+            attempts.fetch_add(1, Ordering::Relaxed);
+            // Force a conflict, so that the update keeps retrying.
             let _: () = meddler.incr("watched", 1).unwrap();
             changes.set("watched", "x");
         });
 
-        let before = watching.load(Ordering::Relaxed);
+        // The update is dropped at its third attempt, long before its limit of 16.
+        let third_attempt = async {
+            while attempts.load(Ordering::Relaxed) < 3 {
+                tokio::task::yield_now().await;
+            }
+        };
         tokio::select! {
             outcome = update => panic!("{outcome:?}"),
-            () = async {
-                while watching.load(Ordering::Relaxed) < before + 3 {
-                    tokio::task::yield_now().await;
-                }
-            } => {}
+            () = third_attempt => {}
         }
 
-        // This would fail if the old `WATCH` were still active.
+        // An old `WATCH` would make this write a conflict for the next update, which has only one attempt.
         redis.ask::<u64>(&["INCR", "watched"]).await;
         let once = updates.clone().attempts(1);
         once.update(&["mine"], write).await.unwrap();
@@ -248,9 +255,11 @@ async fn a_kept_connection_that_was_cut_is_replaced() {
     let write = |_: &[_], changes: &mut Changes| changes.set("a", "1");
     redis.engine.updates().update(&["a"], write).await.unwrap();
 
+    // The server closes the connection that the pool has kept. The next update opens a new one.
     redis.ask::<u64>(&["CLIENT", "KILL", "TYPE", "normal"]).await;
     redis.engine.updates().update(&["a"], write).await.unwrap();
 
+    // If no new one can be opened, the update fails before it writes anything.
     redis.server.kill();
     let outcome = redis.engine.updates().update(&["a"], write).await;
     assert!(

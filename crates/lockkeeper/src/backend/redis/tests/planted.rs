@@ -1,4 +1,4 @@
-//! No script runs long, even on a key that an attacker planted to keep the server busy.
+//! No script runs long, even on a key that an attacker planted to keep the server busy, or on a very long queue.
 
 use redis::Value;
 use redis::aio::MultiplexedConnection;
@@ -15,7 +15,11 @@ use crate::engine::{Busy, EntryRequest, FAIR_MUTEX, IfBusy, ObjectSpec, SEMAPHOR
 /// Reading one of the values below in full takes more than twice as long.
 const MOST_WORK: Duration = Duration::from_millis(250);
 
-/// The prelude of the scripts below, which builds a large value unless it exists.
+/// The prelude of the scripts below, which build a large value unless it exists.
+///
+/// - `is_smaller` measures the key with `command`. If the value is too small, it deletes the key and returns true.
+/// - `huge` repeats a text up to 128 MB.
+/// - `fill` adds `count` members with `command`, a thousand at a time.
 const MAKING: &str = "
 local key, asker = KEYS[1], ARGV[1]
 local function is_smaller(size, command, ...)
@@ -201,6 +205,7 @@ async fn no_planted_key_makes_a_script_run_long() {
         let () = redis.ask(&["CONFIG", "SET", setting, value]).await;
     }
 
+    // Plant each value under each key that an object uses, and measure each of the object's steps on it.
     let mut found = Vec::new();
     for planted in PLANTED {
         let mut last: Option<String> = None;
@@ -245,18 +250,20 @@ async fn no_planted_key_makes_a_script_run_long() {
     assert!(found.is_empty(), "{} runs:\n{}", found.len(), found.join("\n"));
 }
 
-/// In a queue stored in two keys, each request removes one batch of dead entries.
+/// In a queue stored in two keys, each request removes one batch of 1,000 dead entries.
 #[test(wire)]
 async fn a_queue_of_dead_waiters_is_dropped_in_batches() {
     let redis = EngineOnRedis::new().await;
     let mut connection = redis.server.connection().await;
     let target = Arc::new(Target::new(&FAIR_MUTEX, Name::new("line").unwrap()));
 
+    // 2,500 waiters whose timeouts ended in 1970.
     let dead = "fill(2500, 'RPUSH', function(i) return 'dead:' .. i end)";
     plant(&mut connection, dead, target.fair_queue_key(), &FAIR_MUTEX).await;
     let ends = "fill(2500, 'ZADD', function(i) return '1', 'dead:' .. i end)";
     plant(&mut connection, ends, &target.timeout_key(), &FAIR_MUTEX).await;
 
+    // While dead entries remain, the caller is told to retry at once. The third request removes the last ones.
     for left in [1_500, 500] {
         let tried = redis.acquire(&asking(&target, &owner())).await;
         assert_eq!(tried, Ok(Acquired::Busy(Busy::until(Some(0)))));
@@ -266,7 +273,7 @@ async fn a_queue_of_dead_waiters_is_dropped_in_batches() {
     redis.granted(&asking(&target, &owner())).await;
 }
 
-/// When the queue is full, a new caller gets no entry and retries.
+/// When the queue has its maximum of 10,000 entries, a new caller gets none, and retries after the usual second.
 #[test(wire)]
 async fn the_queue_length_is_limited() {
     let redis = EngineOnRedis::new().await;

@@ -31,6 +31,7 @@ async fn a_full_server_grants_nothing_but_renews_and_releases() {
         let first = redis.granted(&asking(&held, &owner)).await;
         redis.ask::<()>(&["CONFIG", "SET", "maxmemory", "1"]).await;
 
+        // A new grant is refused.
         let free = target(layout, &format!("free{layout:?}"));
         let refused = asking(&free, &super::owner());
         let error = redis.acquire(&refused).await.unwrap_err();
@@ -46,6 +47,7 @@ async fn a_full_server_grants_nothing_but_renews_and_releases() {
         );
         assert!(!redis.ask::<bool>(&["EXISTS", free.name.as_str()]).await);
 
+        // A renewal raises the TTL from 5 s to its lease of 30 s again.
         redis.ask::<u64>(&["PEXPIRE", held.name.as_str(), "5000"]).await;
         let entry = renewing(&held, &owner);
         assert_eq!(redis.renew(vec![entry]).await.unwrap(), [Ok(Renewed::Held)]);
@@ -58,6 +60,7 @@ async fn a_full_server_grants_nothing_but_renews_and_releases() {
         );
         assert_eq!(redis.release(&held, &owner).await, Ok(Released::Freed { receivers: 0 }));
 
+        // With memory again, the refused name can be locked.
         redis.ask::<()>(&["CONFIG", "SET", "maxmemory", "0"]).await;
         redis.granted(&asking(&free, &super::owner())).await;
         assert_eq!(redis.force_release(&free).await, Ok(true));
@@ -81,6 +84,7 @@ async fn a_set_is_reported_and_left_alone() {
     assert_eq!(redis.ask::<Vec<u8>>(&["DUMP", "a"]).await, before);
     assert_eq!(redis.server.keys().await, ["a"]);
 
+    // An inspection reports the type, and still finds Redisson's token of the name.
     redis.ask::<()>(&["SET", target.peer_token_key(), "77"]).await;
     let found = redis.inspect(&target).await;
     assert_eq!(found.kind, Some(ObjectKind::Other("set")));
@@ -203,6 +207,7 @@ async fn a_missing_permission_is_reported_and_nothing_is_written() {
             .unwrap();
     };
 
+    // An acquire without `ZADD` is refused, and the error shows no credentials.
     as_user(&mut redis, "noset").await;
     let (class, _, text) = refusal(&redis, "a").await;
     assert_eq!(class, Refusal::Permission, "{text}");
@@ -233,12 +238,14 @@ async fn a_missing_permission_is_reported_and_nothing_is_written() {
     let released = redis.perform(release).await.unwrap().reply;
     assert_eq!(released.outcome, Released::Freed { receivers: 0 });
 
+    // A user who may not load scripts fails on a server that lacks them.
     redis.ask::<()>(&["SCRIPT", "FLUSH"]).await;
     as_user(&mut redis, "noload").await;
     let (class, effect, _) = refusal(&redis, "a").await;
     assert_eq!(class, Refusal::ScriptMissing);
     assert_eq!(effect, Effect::None);
 
+    // Once another user has loaded them, that user works too.
     redis.engine = whole;
     redis
         .granted(&asking(&target(Layout::Redisson, "a"), &super::owner()))

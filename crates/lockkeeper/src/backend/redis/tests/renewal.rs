@@ -1,4 +1,4 @@
-//! Renewal in batches.
+//! Renewal in batches. One script call renews up to 100 holds of the same layout and lease.
 
 use super::*;
 use crate::engine::WRITER;
@@ -8,10 +8,13 @@ use crate::engine::WRITER;
 async fn a_big_batch_is_split_and_its_results_are_in_order() {
     let _stopped = stop_timers();
     let redis = EngineOnRedis::new().await;
+
+    // The layouts alternate. Every seventh hold is never acquired, so its renewal finds it gone.
     let holds: Vec<_> = (0..450)
         .map(|number| {
             let layout = BOTH[number % 2];
-            (target(layout, &format!("lock{number}")), owner(), number % 7 == 3)
+            let gone = number % 7 == 3;
+            (target(layout, &format!("lock{number}")), owner(), gone)
         })
         .collect();
     for (target, owner, gone) in &holds {
@@ -20,6 +23,7 @@ async fn a_big_batch_is_split_and_its_results_are_in_order() {
         }
     }
 
+    // The lease changes between short and long after every hundred holds.
     let entries: Vec<_> = holds
         .iter()
         .enumerate()
@@ -36,13 +40,14 @@ async fn a_big_batch_is_split_and_its_results_are_in_order() {
         assert_eq!(*result, Ok(wanted), "{}", target.name);
     }
 
-    // Each layout needs three calls, for 125 short and 100 long leases. A lost hold is asked for again, unless it leads
-    // its batch.
+    // Each of the two layouts needs three calls: two for its 125 short leases, and one for its 100 long ones. A lost
+    // hold is asked for again alone, in case a proxy has misrouted it, unless it is the first of its batch.
     let lost = holds.iter().filter(|(.., gone)| *gone).count() as u64;
     let (renewed, requests) = redis.counting(redis.renew(entries.clone())).await;
     assert_eq!(renewed.unwrap(), results);
     assert!((lost..=lost + 6).contains(&requests), "{requests}");
 
+    // Without the lost holds, at most those six calls remain.
     let held = entries.iter().zip(&holds).filter(|(_, (.., gone))| !gone);
     let held = held.map(|(entry, _)| entry.clone()).collect();
     assert!(redis.counting(redis.renew(held)).await.1 <= 6);
@@ -61,6 +66,8 @@ async fn a_thousand_holds_take_ten_scripts() {
     for entry in &entries {
         redis.granted(&asking(&entry.target, &entry.owner)).await;
     }
+
+    // The first renewal loads the script, so that the second can be counted.
     redis.renew(entries.clone()).await.unwrap();
 
     let before = redis.server.calls("evalsha").await;

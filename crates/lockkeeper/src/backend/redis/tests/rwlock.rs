@@ -1,6 +1,9 @@
 //! The read-write lock against test vectors of Redisson's layout, with Redisson's re-entry written by hand.
 //!
-//! Also covers cluster slots, out-of-memory servers and late requests.
+//! The lock is a hash with the field `mode` and a count of holds for each owner. Each read hold also has a key with its
+//! own TTL, and the hash lasts as long as the longest. A reader's grant has the token 0.
+//!
+//! Also covers messages, cluster slots, out-of-memory servers, and the cost of renewals and of many readers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,6 +28,7 @@ fn for_seconds(target: &Arc<Target>, owner: &Owner, seconds: u64) -> Acquire {
 const FREED: Result<Released, StepError> = Ok(Released::Freed { receivers: 0 });
 
 impl EngineOnRedis {
+    /// Asserts a TTL of `seconds`, or up to 3 s less.
     async fn assert_time_left_about(&self, key: &str, seconds: i64) {
         let left: i64 = self.ask(&["PTTL", key]).await;
         assert!(
@@ -37,7 +41,7 @@ impl EngineOnRedis {
         self.ask(&["HGETALL", key]).await
     }
 
-    /// Writes a re-entrant read hold as Redisson does: a higher count and one more key.
+    /// Writes an owner's read hold with this `number` as Redisson does: a higher count and one more key.
     async fn read_again(&self, name: &str, owner: &Owner, number: u32, seconds: u64) {
         let holds: u32 = self.ask(&["HINCRBY", name, owner.as_str(), "1"]).await;
         assert_eq!(holds, number);
@@ -71,6 +75,7 @@ async fn the_vectors_of_reading() {
     redis.assert_time_left_about(&key(&a, 1), 10).await;
     redis.assert_time_left_about("rw", 10).await;
 
+    // `a` re-enters for 5 s, and `b` reads for 20 s. The hash has the longest TTL, for which a writer must wait.
     redis.read_again("rw", &a, 2, 5).await;
     redis.granted(&for_seconds(&read, &b, 20)).await;
     redis.assert_time_left_about("rw", 20).await;
@@ -99,8 +104,9 @@ async fn the_vectors_of_writing() {
     let (first, block) = redis.granted(&for_seconds(&write, &a.writing(), 30)).await;
     assert!(first > 0);
     assert_eq!(block, 1);
-    let ow = format!("{}:write", a.as_str());
-    let wanted = [("mode", "write"), (ow.as_str(), "1")].map(|(field, value)| (field.to_owned(), value.to_owned()));
+    let write_field = format!("{}:write", a.as_str());
+    let wanted =
+        [("mode", "write"), (write_field.as_str(), "1")].map(|(field, value)| (field.to_owned(), value.to_owned()));
     assert_eq!(redis.fields("rw").await, BTreeMap::from(wanted));
     redis.assert_time_left_about("rw", 30).await;
     redis.assert_busy_for_about(&asking(&read, &b), 30).await;
@@ -128,6 +134,7 @@ async fn the_vectors_of_writing() {
     assert_eq!(redis.ask::<String>(&["HGET", "rw", "mode"]).await, "read");
     redis.assert_time_left_about("rw", 20).await;
 
+    // A shorter reader does not change the TTL until the longer one has left.
     redis.granted(&for_seconds(&read, &b, 10)).await;
     redis.assert_time_left_about("rw", 20).await;
     assert_eq!(redis.release(&read, &a).await, FREED);
@@ -162,7 +169,7 @@ async fn messages_are_redissons_and_no_others() {
         let (read, write) = sides(name);
         let one = owner();
         let two = owner();
-        let said = async |received: &mut _, message: &str| {
+        let assert_published = async |received: &mut _, message: &str| {
             let reported: (String, String) = next_of(received).await;
             assert_eq!(reported, (channel.to_owned(), message.to_owned()));
         };
@@ -172,7 +179,7 @@ async fn messages_are_redissons_and_no_others() {
         redis.renew(vec![renewing(&read, &one)]).await.unwrap();
         assert_eq!(redis.release(&read, &one).await, FREED, "others read");
         assert_eq!(redis.release(&read, &two).await, Ok(Released::Freed { receivers: 1 }));
-        said(&mut received, "0").await;
+        assert_published(&mut received, "0").await;
 
         redis.granted(&asking(&write, &one.writing())).await;
         assert_eq!(redis.release(&read, &one).await, Ok(Released::NotThere));
@@ -180,16 +187,16 @@ async fn messages_are_redissons_and_no_others() {
             redis.release(&write, &one.writing()).await,
             Ok(Released::Freed { receivers: 1 })
         );
-        said(&mut received, "1").await;
+        assert_published(&mut received, "1").await;
 
         redis.granted(&asking(&read, &one)).await;
         assert_eq!(redis.force_release(&write).await, Ok(false));
         assert_eq!(redis.force_release(&read).await, Ok(true));
-        said(&mut received, "0").await;
+        assert_published(&mut received, "0").await;
 
         redis.granted(&asking(&write, &one.writing())).await;
         assert_eq!(redis.convert(&read, &one.writing()).await, Ok(READING));
-        said(&mut received, "1").await;
+        assert_published(&mut received, "1").await;
 
         redis.ask::<()>(&["FLUSHALL"]).await;
     }
@@ -225,6 +232,7 @@ async fn every_key_has_a_ttl_and_one_slot() {
         let one = owner();
         redis.granted(&asking(&write, &one.writing())).await;
 
+        // A reader and a writer wait, so that the keys of the ticket queue exist too.
         for target in [&read, &write] {
             let asking = Acquire {
                 ticket_role: TicketRole::Joins(samples::ticket(&owner())),
@@ -245,6 +253,8 @@ async fn every_key_has_a_ttl_and_one_slot() {
                 seen.insert(key);
             }
         }
+
+        // The lock, the grant record, the read hold, and the tickets of the writers and of the readers.
         assert_eq!(seen.len(), 5, "{seen:?}");
 
         redis.ask::<()>(&["FLUSHALL"]).await;
@@ -298,6 +308,7 @@ async fn a_full_server_renews_and_frees() {
         assert_eq!(redis.release(&read, owner).await, FREED);
     }
 
+    // A downgrade works without memory too.
     redis.ask::<()>(&["CONFIG", "SET", "maxmemory", "0"]).await;
     redis.granted(&asking(&write, &one.writing())).await;
     redis.ask::<()>(&["CONFIG", "SET", "maxmemory", "1"]).await;
@@ -310,17 +321,22 @@ async fn a_full_server_renews_and_frees() {
 #[test(wire)]
 async fn a_batch_renews_readers_by_their_own_keys() {
     let redis = EngineOnRedis::new().await;
+
+    // Of 40 names, the first 30 get three readers each, and the others one writer. Every seventh hold is then deleted.
+    let is_deleted = |number: usize| number % 7 == 3;
     let mut entries = Vec::new();
-    for number in 0..120 {
-        let (read, write) = sides(&format!("lock{}", number % 40));
-        let (target, owner) = match number % 40 {
+    for number in 0..3 * 40 {
+        let name = number % 40;
+        let is_first_holder = number < 40;
+        let (read, write) = sides(&format!("lock{name}"));
+        let (target, owner) = match name {
             0..30 => (read, owner()),
-            _ if number < 40 => (write, owner().writing()),
+            _ if is_first_holder => (write, owner().writing()),
             _ => continue,
         };
         redis.granted(&for_seconds(&target, &owner, 10)).await;
 
-        if number % 7 == 3 {
+        if is_deleted(number) {
             let key = if target.spec == &READER {
                 target.hold_key(&owner)
             } else {
@@ -335,11 +351,16 @@ async fn a_batch_renews_readers_by_their_own_keys() {
     let asked = entries.iter().map(|(_, entry)| entry.clone()).collect();
     let answers = redis.renew(asked).await.unwrap();
     for ((number, entry), answer) in entries.iter().zip(answers) {
-        let wanted = if number % 7 == 3 { Renewed::Gone } else { Renewed::Held };
+        let wanted = if is_deleted(*number) {
+            Renewed::Gone
+        } else {
+            Renewed::Held
+        };
         assert_eq!(answer, Ok(wanted), "{number} {}", entry.target.name);
     }
 }
 
+/// One script call renews up to 100 holds.
 #[test(wire)]
 async fn two_hundred_readers_of_many_names_take_two_scripts() {
     let redis = EngineOnRedis::new().await;
@@ -350,6 +371,8 @@ async fn two_hundred_readers_of_many_names_take_two_scripts() {
         redis.granted(&asking(&read, &entry.owner)).await;
         entries.push(entry);
     }
+
+    // The first renewal loads the script, so that the second can be counted.
     redis.renew(entries.clone()).await.unwrap();
 
     let before = redis.server.calls("evalsha").await;
@@ -378,5 +401,6 @@ async fn neither_a_release_nor_a_writer_examines_a_crowd_of_readers() {
     let commands = redis.server.total_commands().await - before;
 
     assert!(matches!(reply, Ok(Acquired::Busy(_))));
+    // The bound is generous. Examining each reader would take about 800 commands.
     assert!(commands < 100, "{commands}");
 }

@@ -24,9 +24,11 @@ async fn a_server_that_forgot_the_scripts_is_given_them_unseen() {
         forget().await;
         let acquire = asking(&target, &owner);
         let (first, requests) = redis.counting(redis.granted(&acquire)).await;
+        // The call that fails, `SCRIPT LOAD`, and the call again.
         assert_eq!(requests, 3 + redis.connections_made(layout));
         assert_eq!(acquire.requests.open_until(), None);
 
+        // The other steps recover too, starting with a retry of the acquire.
         forget().await;
         assert_eq!(redis.granted(&asking(&target, &owner)).await, first);
 

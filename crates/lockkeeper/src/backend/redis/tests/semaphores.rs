@@ -1,4 +1,8 @@
 //! Latch and semaphores in Redisson's layout, step by step, and on an out-of-memory server.
+//!
+//! Each is a number under its name: the count, or the available permits. A semaphore with leases also has the sorted
+//! set `{name}:timeout`, with the id and expiry of each held permit. An operation that sets or removes such an object
+//! replies 1 if it did so, and 0 otherwise. A count-down replies with the new count.
 
 use std::collections::BTreeSet;
 
@@ -57,6 +61,7 @@ fn ids(count: u32) -> Owner {
     crate::base::owner::OwnerSource::new().next_permits(count)
 }
 
+/// The owner's permit ids as Redis stores them: 16 bytes each, instead of 32 hex digits.
 fn bytes(owner: &Owner) -> BTreeSet<Vec<u8>> {
     let byte = |id: &str, place: usize| u8::from_str_radix(&id[place..place + 2], 16).unwrap();
     owner
@@ -100,6 +105,7 @@ async fn a_latch_publishes_zero_only_when_it_reaches_zero() {
         assert_eq!(operate(&redis, &target, Action::SetCount(2)).await, Outcome::Number(1));
         assert_eq!(messages_seen.received(&redis).await, [published(channel, "1")]);
 
+        // A latch that is set cannot be set again. A count-down that leaves it closed publishes nothing.
         assert_eq!(operate(&redis, &target, Action::SetCount(9)).await, Outcome::Number(0));
         assert_eq!(operate(&redis, &target, Action::CountDown).await, Outcome::Number(1));
         assert_eq!(redis.ask::<String>(&["GET", name]).await, "1");
@@ -115,11 +121,13 @@ async fn a_latch_publishes_zero_only_when_it_reaches_zero() {
         assert_eq!(messages_seen.received(&redis).await, [published(channel, "0")]);
         assert!(!redis.ask::<bool>(&["EXISTS", name]).await);
 
+        // An open latch is neither counted down nor removed.
         assert_eq!(operate(&redis, &target, Action::CountDown).await, Outcome::Number(0));
         assert_eq!(operate(&redis, &target, Action::RemoveLatch).await, Outcome::Number(0));
         assert_eq!(messages_seen.received(&redis).await, []);
         assert!(!redis.ask::<bool>(&["EXISTS", name]).await, "no key below zero");
 
+        // Setting and removing each publish 1.
         operate(&redis, &target, Action::SetCount(3)).await;
         assert_eq!(operate(&redis, &target, Action::RemoveLatch).await, Outcome::Number(1));
         assert_eq!(
@@ -159,6 +167,7 @@ async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
         );
     }
 
+    // An addition and its retry add one permit.
     let idempotency_key = owner();
     for _ in 0..2 {
         operate_as(&redis, &target, add(1), idempotency_key.clone()).await;
@@ -194,6 +203,7 @@ async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
     assert_eq!(redis.acquire(&late).await, Ok(Acquired::Busy(Busy::until(None))));
     assert_eq!(redis.ask::<String>(&["GET", "x"]).await, "1");
 
+    // A semaphore with a TTL of 60 s.
     let life_ms = Some(60_000);
     assert_eq!(
         operate(
@@ -241,6 +251,7 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
     let left = redis.busy_as(&target, &ids(1)).await;
     assert!(left.is_some_and(|left| (1..=1_000).contains(&left)), "{left:?}");
 
+    // The next acquire succeeds once the short permit has expired.
     let next = ids(1);
     let granted = wait_until("the end of the short one", LONG_TIMEOUT, async || {
         matches!(
@@ -273,6 +284,7 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
     let left = redis.busy_as(&target, &ids(1)).await;
     assert!(left.is_some_and(|left| left > 25_000 && left <= 30_000), "{left:?}");
 
+    // Only the release of a permit that is still held returns one.
     assert_eq!(redis.release(&target, &short).await, Ok(Released::NotThere));
     assert!(matches!(
         redis.release(&target, &next).await,
@@ -282,6 +294,7 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
     assert_eq!(value().await, "1".to_owned());
     assert_eq!(messages_seen.received(&redis).await, vec![published(channel, "1")]);
 
+    // Take the free permit, and delete it from the set. Only Redisson's two have a higher score, `NEVER`.
     redis.granted(&leased(&target, &ids(1), 30_000)).await;
     let _: i64 = redis
         .ask(&["ZREMRANGEBYSCORE", "{s}:timeout", "0", "900000000000000"])
@@ -315,6 +328,7 @@ async fn any_next_step_reclaims_expired_permits() {
     redis.granted(&leased(&target, &kept, 30_000)).await;
     redis.granted(&leased(&target, &ended, 1)).await;
 
+    // The count includes the three expired permits, while the stored number is still 10 - 3 - 3.
     wait_until("three have ended", LONG_TIMEOUT, async || {
         operate(&redis, &target, Action::CountPermits).await
             == Outcome::Permits {
@@ -325,6 +339,7 @@ async fn any_next_step_reclaims_expired_permits() {
     .await;
     assert_eq!(redis.ask::<String>(&["GET", "s"]).await, "4", "a read changes nothing");
 
+    // A release returns its own three permits, and the three expired ones.
     let mut messages_seen = Subscriber::new(&redis).await;
     assert_eq!(
         redis.release(&target, &kept).await,

@@ -92,15 +92,19 @@ async fn each_shard_gets_its_own_names(restriction: Restriction) {
 async fn a_renewal_finds_each_hold_without_a_probe(restriction: Restriction) {
     let redis = ManagedRedis::start(restriction).await;
     let mut holds = Client::of(redis.url()).burst(1_500).await;
+
+    // One renewal is for an owner that does not hold its name.
     holds[7].owner = owner();
     let mut expected = vec![Ok(Renewed::Held); holds.len()];
     expected[7] = Ok(Renewed::Gone);
 
+    // A new client, which has made no probe.
     let client = Client::of(redis.url());
     for _ in 0..2 {
         assert_eq!(client.ask(holds.clone()).await.unwrap(), expected);
     }
 
+    // The renewals alone have revealed a proxy, unless the server refuses keys of different slots.
     let is_spread = client.engine.server.is_spread();
     assert_eq!(is_spread, restriction != Restriction::ChecksSlots);
 }
@@ -142,6 +146,7 @@ async fn replicas_are_rejected_behind_a_proxy_after_a_failed_probe() {
     let redis = ManagedRedis::start(Restriction::RoutesByFirstKey).await;
     let client = Client::of(&format!("{}?replicas=1", redis.url()));
 
+    // At first `min-replicas-to-write` makes the servers refuse the probe. Then the probe finds the proxy.
     for (replicas, expected) in [(1, Refusal::Durability), (0, Refusal::Unsupported)] {
         for server in redis.servers() {
             let setting = ("SET", "min-replicas-to-write", replicas);

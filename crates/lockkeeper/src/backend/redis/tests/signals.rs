@@ -1,4 +1,7 @@
-//! The signal connection.
+//! The signal connection, which carries the subscriptions.
+//!
+//! A channel is *live* while the server has confirmed its subscription. Its count rises with each message, and also
+//! when the connection is lost.
 
 use std::time::Instant;
 
@@ -10,7 +13,7 @@ use crate::backend::recipes::script::PubSubKind;
 use crate::base::timeouts::PING_INTERVAL;
 use crate::engine::{Channel, Subscription};
 
-async fn live(channel: &Channel) {
+async fn wait_until_live(channel: &Channel) {
     real_time::timeout(LONG_TIMEOUT, channel.becomes_live())
         .await
         .expect("the channel to be live");
@@ -18,21 +21,21 @@ async fn live(channel: &Channel) {
 
 async fn subscribed(redis: &EngineOnRedis, name: &str) -> Subscription {
     let subscription = redis.engine.listen(name);
-    live(subscription.channel()).await;
+    wait_until_live(subscription.channel()).await;
     subscription
 }
 
-async fn changed(channel: &Channel, seen: u64) {
+async fn wait_for_signal(channel: &Channel, seen: u64) {
     real_time::timeout(LONG_TIMEOUT, channel.changed(seen))
         .await
         .expect("a signal");
 }
 
 /// Publishes on a subscribed channel and waits for the signal.
-async fn is_delivered(redis: &EngineOnRedis, channel: &Channel) {
+async fn assert_delivered(redis: &EngineOnRedis, channel: &Channel) {
     let seen = channel.count();
     redis.ask::<u64>(&["PUBLISH", channel.name(), "0"]).await;
-    changed(channel, seen).await;
+    wait_for_signal(channel, seen).await;
 }
 
 async fn wait_for_channels(redis: &EngineOnRedis, wanted: &[&str]) {
@@ -54,15 +57,15 @@ async fn messages_reach_their_channel_and_nothing_stays_subscribed() {
     wait_for_channels(&redis, &["a", "b"]).await;
 
     let quiet = b.channel().count();
-    is_delivered(&redis, a.channel()).await;
+    assert_delivered(&redis, a.channel()).await;
     assert_eq!(b.channel().count(), quiet);
 
     drop(a);
-    is_delivered(&redis, again.channel()).await;
+    assert_delivered(&redis, again.channel()).await;
 
     drop(again);
     wait_for_channels(&redis, &["b"]).await;
-    is_delivered(&redis, b.channel()).await;
+    assert_delivered(&redis, b.channel()).await;
 
     drop(b);
     wait_for_channels(&redis, &[]).await;
@@ -82,7 +85,7 @@ async fn a_lock_that_is_freed_wakes_its_waiters() {
             redis.release(&target, &owner).await,
             Ok(Released::Freed { receivers: 1 })
         );
-        changed(subscription.channel(), seen).await;
+        wait_for_signal(subscription.channel(), seen).await;
     }
 }
 
@@ -96,7 +99,7 @@ async fn probes_are_sent_only_while_a_caller_waits() {
     .await;
 
     // A probe that takes longer than a heartbeat replaces the connection.
-    live(subscription.channel()).await;
+    wait_until_live(subscription.channel()).await;
     drop(subscription);
     wait_for_channels(&redis, &[]).await;
 
@@ -106,7 +109,7 @@ async fn probes_are_sent_only_while_a_caller_waits() {
     assert_eq!(redis.server.calls("ping").await, before);
 
     let subscription = subscribed(&redis, "b").await;
-    is_delivered(&redis, subscription.channel()).await;
+    assert_delivered(&redis, subscription.channel()).await;
 }
 
 /// The connection is half-open: it discards all traffic and is never closed.
@@ -117,20 +120,20 @@ async fn a_half_dead_link_is_noticed_and_replaced() {
     let redis = EngineOnRedis::through(server, &proxy.url(), |config| config).await;
     let subscription = subscribed(&redis, "a").await;
     let channel = subscription.channel();
-    is_delivered(&redis, channel).await;
+    assert_delivered(&redis, channel).await;
 
     let hole = proxy.on(Matcher::subscribers()).black_hole();
     let seen = channel.count();
     let began = Instant::now();
     hole.fired().await;
-    changed(channel, seen).await;
+    wait_for_signal(channel, seen).await;
     wait_until("the channel to be doubted", LONG_TIMEOUT, async || !channel.is_live()).await;
     // The first interval has had traffic, the second ends with a ping, and the third without its reply.
     assert_in_time!(began.elapsed() < PING_INTERVAL * 5, "{:?}", began.elapsed());
 
     hole.remove();
-    live(channel).await;
-    is_delivered(&redis, channel).await;
+    wait_until_live(channel).await;
+    assert_delivered(&redis, channel).await;
 }
 
 #[test(wire)]
@@ -144,9 +147,10 @@ async fn a_cut_connection_is_reported_and_every_channel_is_resubscribed() {
         subscriptions.push(redis.engine.listen(&format!("channel{number}")));
     }
     for subscription in &subscriptions {
-        live(subscription.channel()).await;
+        wait_until_live(subscription.channel()).await;
     }
 
+    // Cut the one signal connection three times. Each channel reports that, and becomes live again.
     for _ in 0..3 {
         let counts: Vec<_> = subscriptions
             .iter()
@@ -154,12 +158,13 @@ async fn a_cut_connection_is_reported_and_every_channel_is_resubscribed() {
             .collect();
         assert_eq!(proxy.reset(&Matcher::subscribers()), 1);
         for (subscription, seen) in subscriptions.iter().zip(counts) {
-            changed(subscription.channel(), seen).await;
-            live(subscription.channel()).await;
+            wait_for_signal(subscription.channel(), seen).await;
+            wait_until_live(subscription.channel()).await;
         }
     }
 
-    is_delivered(&redis, subscriptions[123].channel()).await;
+    let any_channel = subscriptions[123].channel();
+    assert_delivered(&redis, any_channel).await;
     subscriptions.truncate(1);
     wait_for_channels(&redis, &["channel0"]).await;
 }
@@ -171,15 +176,15 @@ async fn a_server_that_was_away_is_listened_to_again() {
     let seen = subscription.channel().count();
 
     redis.server.kill();
-    changed(subscription.channel(), seen).await;
+    wait_for_signal(subscription.channel(), seen).await;
     assert!(!subscription.channel().is_live());
 
     // Subscribe while the server is down.
     let later = redis.engine.listen("b");
     redis.server.restart_empty();
     for subscription in [&subscription, &later] {
-        live(subscription.channel()).await;
-        is_delivered(&redis, subscription.channel()).await;
+        wait_until_live(subscription.channel()).await;
+        assert_delivered(&redis, subscription.channel()).await;
     }
 }
 
@@ -195,16 +200,16 @@ async fn a_refused_subscription_does_not_spoil_the_next() {
 
     let refused = redis.engine.listen("forbidden");
     let allowed = subscribed(&redis, "allowed").await;
-    is_delivered(&redis, allowed.channel()).await;
+    assert_delivered(&redis, allowed.channel()).await;
 
     let next = subscribed(&redis, "allowed2").await;
-    is_delivered(&redis, next.channel()).await;
+    assert_delivered(&redis, next.channel()).await;
     assert!(!refused.channel().is_live());
 
     // The subscription is retried. Changing a user's channels disconnects its subscribers, so this also reconnects.
     redis.ask::<()>(&["ACL", "SETUSER", "bob", "&forbidden"]).await;
-    live(refused.channel()).await;
-    is_delivered(&redis, refused.channel()).await;
+    wait_until_live(refused.channel()).await;
+    assert_delivered(&redis, refused.channel()).await;
 }
 
 /// After rapid subscribes and unsubscribes, the last one decides the channel's state.
@@ -213,11 +218,12 @@ async fn channels_that_come_and_go_quickly_end_as_wanted() {
     let redis = EngineOnRedis::new().await;
     let other = subscribed(&redis, "other").await;
 
+    // Each round subscribes and unsubscribes. Some wait for the subscription or let other tasks run in between.
     for round in 0..200 {
         let subscription = redis.engine.listen("a");
         if round % 3 == 0 {
-            live(subscription.channel()).await;
-            is_delivered(&redis, subscription.channel()).await;
+            wait_until_live(subscription.channel()).await;
+            assert_delivered(&redis, subscription.channel()).await;
         }
         if round % 5 == 0 {
             tokio::task::yield_now().await;
@@ -225,11 +231,11 @@ async fn channels_that_come_and_go_quickly_end_as_wanted() {
     }
 
     let last = subscribed(&redis, "a").await;
-    is_delivered(&redis, last.channel()).await;
+    assert_delivered(&redis, last.channel()).await;
 
     drop(last);
     wait_for_channels(&redis, &["other"]).await;
-    is_delivered(&redis, other.channel()).await;
+    assert_delivered(&redis, other.channel()).await;
 }
 
 /// The subscriber task shares the test's thread, so it finds all changes of a round at once.
@@ -248,10 +254,11 @@ async fn batches_that_subscribe_and_unsubscribe_keep_the_connection() {
         let listen = |number| engine.listen(&format!("{round}:{number}"));
         let subscriptions: Vec<_> = (0..1_000).map(listen).collect();
         for subscription in &subscriptions {
-            live(subscription.channel()).await;
+            wait_until_live(subscription.channel()).await;
         }
     }
 
+    // Each of the 3 * 1,000 channels is subscribed once. A reconnect would subscribe some again.
     wait_until("all unsubscribes", LONG_TIMEOUT, async || {
         server.calls("sunsubscribe").await == 3_000
     })
@@ -267,7 +274,7 @@ async fn an_engine_that_is_gone_leaves_no_connection() {
 
     let EngineOnRedis { engine, keeper, server } = redis;
     drop(engine);
-    is_delivered_on(&server, subscription.channel()).await;
+    assert_delivered_on(&server, subscription.channel()).await;
 
     drop(subscription);
     wait_until("the connections to be closed", LONG_TIMEOUT, async || {
@@ -285,10 +292,10 @@ async fn an_engine_that_is_gone_leaves_no_connection() {
     drop(keeper);
 }
 
-async fn is_delivered_on(server: &RedisServer, channel: &Channel) {
+async fn assert_delivered_on(server: &RedisServer, channel: &Channel) {
     let seen = channel.count();
     server
         .query::<u64>(redis::cmd("PUBLISH").arg(&**channel.name()).arg("0"))
         .await;
-    changed(channel, seen).await;
+    wait_for_signal(channel, seen).await;
 }

@@ -1,4 +1,7 @@
 //! Fencing tokens that a quorum writes back, and tokens on a running clock. See also `backend/tests/steps/`.
+//!
+//! Tokens follow the server time in microseconds. A quorum chooses one token for a hold, and *writes it back* to each
+//! node with `RaiseToken`, so that the node's later tokens are higher. `recipes/store/token.rs` has the rules.
 
 use super::*;
 use crate::backend::recipes::store::token::MAX_NAMES_AHEAD;
@@ -17,6 +20,7 @@ async fn only_the_holder_writes_a_token_back() {
             redis.perform(Operation::new(&target, Action::RaiseToken { token, granted_at_us }, by))
         };
 
+        // A token that leads the clock by 90 s.
         let other = owner();
         let lead = 90_000_000;
         assert_eq!(raise(&other, 2 * lead).await.unwrap_err().cause, Cause::NotHeld);
@@ -26,12 +30,14 @@ async fn only_the_holder_writes_a_token_back() {
         redis.release(&target, &holder).await.unwrap();
         assert_eq!(redis.granted(&asking(&target, &other)).await.0, first + lead + 1);
 
+        // A token that is so far ahead affects only its own name.
         let elsewhere = super::target(layout, &format!("other{layout:?}"));
         assert!(redis.granted(&asking(&elsewhere, &other)).await.0 < first + lead);
     }
 }
 
-/// The tokens come from a server whose high-water mark leads its clock, so each name would get an entry.
+/// Each token that is written back far ahead gets an entry for its name in the clock key. To bound that key, the
+/// high-water mark, which all new tokens exceed, rises once there are `MAX_NAMES_AHEAD` such entries.
 #[test(wire)]
 async fn the_high_water_mark_follows_once_many_names_are_written_back_far_ahead() {
     let redis = EngineOnRedis::new().await;
@@ -46,6 +52,7 @@ async fn the_high_water_mark_follows_once_many_names_are_written_back_far_ahead(
         redis.perform(raise).await.unwrap();
     }
 
+    // Only the last grant came after that rise. The one further entry is the high-water mark itself.
     let ahead = granted.iter().position(|token| *token > 1 << 52);
     assert_eq!(ahead, Some(MAX_NAMES_AHEAD));
     let entries: usize = redis.ask(&["ZCARD", target(Layout::Plain, "a").clock_key()]).await;

@@ -1,4 +1,8 @@
 //! The cheap requests for a mutex that nobody else wants, and what makes them give way to the general scripts.
+//!
+//! An acquire first tries a *small script*, which grants only a free lock without waiters, with the server time as its
+//! token. In any other case it *declines*, and the general script follows. A release in the plain layout works alike.
+//! In Redisson's layout it is *native*: `HDEL`, `PUBLISH` and `EXISTS` in one request, without a script.
 
 use lockkeeper_testkit::wait_until;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -12,6 +16,9 @@ use crate::engine::{Cause, EntryRequest, FAIR_MUTEX, IfBusy, Notice};
 use crate::error::{Effect, Refusal};
 
 const FREED: Result<Released, StepError> = Ok(Released::Freed { receivers: 0 });
+
+/// The member of the clock key whose score is the high-water mark. Every new token must exceed that score.
+const HIGH_WATER_MARK: &str = "";
 
 /// An engine with its connection open and its scripts loaded.
 async fn warm_engine() -> EngineOnRedis {
@@ -31,6 +38,7 @@ async fn unlock(redis: &EngineOnRedis, hold: &Acquire) -> Result<Released, StepE
     Ok(redis.perform(step).await?.reply.outcome)
 }
 
+/// An acquire that joins the server's queue if the lock is busy.
 fn waiting(target: &Arc<Target>, owner: &str) -> Acquire {
     Acquire {
         if_busy: IfBusy {
@@ -52,14 +60,19 @@ async fn of_other_process(redis: &EngineOnRedis, step: Acquire) -> Acquired {
         .reply
 }
 
-/// Most pairs are uncontended, so each further command slows down most users.
+/// Most pairs of acquire and release are uncontended, so each further command slows down most users.
 #[test(wire, paused)]
 async fn a_pair_takes_two_requests_and_few_commands() {
     let _stopped = stop_timers();
     let redis = warm_engine().await;
 
-    // The scripts themselves count as commands.
-    for (layout, scripts, commands) in [(Layout::Redisson, 1, 11), (Layout::Plain, 2, 12)] {
+    // Each script counts as a command, as do those that it runs. Its header gives their number.
+    for (layout, scripts, commands) in [
+        // A script with 7 commands, and the 3 of the native release.
+        (Layout::Redisson, 1, 1 + 7 + 3),
+        // Two scripts, with 6 and with 4 commands.
+        (Layout::Plain, 2, 2 + 6 + 4),
+    ] {
         let step = asking(&target(layout, &format!("{layout:?}")), &owner());
         redis.ask::<()>(&["CONFIG", "RESETSTAT"]).await;
 
@@ -85,6 +98,8 @@ async fn a_retry_of_a_small_grant_gets_the_same_token() {
     for layout in BOTH {
         let step = asking(&target(layout, &format!("{layout:?}")), &owner());
         let granted = redis.granted(&step).await;
+
+        // The lock has the lease of 30 s as its TTL. So has the grant record, where it is a key of its own.
         for key in [Some(step.target.key()), step.target.grant_key_if_used()]
             .into_iter()
             .flatten()
@@ -103,7 +118,11 @@ async fn the_retry_of_an_unanswered_acquire_takes_one_request() {
     let redis = warm_engine().await;
     let step = asking(&target(Layout::Redisson, "a"), &owner());
     let granted = redis.granted(&step).await;
-    drop(step.requests.sending(redis.engine.server.now()));
+
+    // Record a request of this owner id that never gets its reply.
+    let unanswered = step.requests.sending(redis.engine.server.now());
+    drop(unanswered);
+
     assert_eq!(redis.counting(redis.granted(&step)).await, (granted, 1));
 }
 
@@ -113,29 +132,36 @@ async fn the_general_script_decides_what_is_unusual() {
         let redis = warm_engine().await;
         let acquire = async |name| redis.acquire(&asking(&target(layout, name), &owner())).await;
 
+        // An acquire reports a key of another type.
         redis.ask::<()>(&["RPUSH", "list", "x"]).await;
         let list = StepError::none(Cause::WrongKind(ObjectKind::Other("list")));
         assert_eq!(acquire("list").await, Err(list.clone()));
 
+        // So does a release. It tries its cheap request only once the engine no longer takes the name for contended.
         redis.engine.forget_contention();
         assert_eq!(
             unlock(&redis, &asking(&target(layout, "list"), &owner())).await,
             Err(list)
         );
 
+        // The name's last token is far ahead of the server time, so the next one must follow that token.
         redis.ask::<()>(&["ZADD", CLOCK_KEY, "5000000000000000", "ahead"]).await;
         assert_eq!(acquire("ahead").await, Ok(Acquired::granted(5_000_000_000_000_001, 1)));
 
+        // The same for the token of Redisson's fenced lock.
         let peer_token = ["SET", "redisson_lock_token:{fenced}", "6000000000000000"];
         redis.ask::<()>(&peer_token).await;
         assert_eq!(acquire("fenced").await, Ok(Acquired::granted(6_000_000_000_000_001, 1)));
 
-        redis.ask::<()>(&["ZADD", CLOCK_KEY, "7000000000000000", ""]).await;
+        // The same for the high-water mark, which applies to all names.
+        redis
+            .ask::<()>(&["ZADD", CLOCK_KEY, "7000000000000000", HIGH_WATER_MARK])
+            .await;
         assert_eq!(acquire("free").await, Ok(Acquired::granted(7_000_000_000_000_001, 1)));
     }
 }
 
-/// The engine's clock stands still here, so its knowledge lasts.
+/// After a decline or a busy reply, the engine skips the small script for a second. Its clock here moves only by hand.
 #[test(wire, paused)]
 async fn only_the_first_attempt_pays_for_a_declined_script() {
     let _stopped = stop_timers();
@@ -153,19 +179,24 @@ async fn only_the_first_attempt_pays_for_a_declined_script() {
         engine.round_trips() - before
     };
 
+    // The small script grants the free lock. It then declines the held one, and the general script follows.
     assert_eq!(requests_for("busy").await, 1);
     assert_eq!(requests_for("busy").await, 2);
 
+    // Only the general script runs now, and each of its busy replies starts the second anew.
     for _ in 0..3 {
         clock.advance(Duration::from_millis(900));
         assert_eq!(requests_for("busy").await, 1);
     }
 
+    // After a whole second, the engine tries the small script again.
     clock.advance(Duration::from_secs(1));
     assert_eq!(requests_for("busy").await, 2);
 
-    // A high-water mark ahead of the clock concerns all names.
-    redis.ask::<()>(&["ZADD", CLOCK_KEY, "7000000000000000", ""]).await;
+    // A high-water mark ahead of the clock concerns all names. After the decline for "a", "b" skips the small script.
+    redis
+        .ask::<()>(&["ZADD", CLOCK_KEY, "7000000000000000", HIGH_WATER_MARK])
+        .await;
     assert_eq!(requests_for("a").await, 2);
     assert_eq!(requests_for("b").await, 1);
 }
@@ -208,10 +239,12 @@ async fn a_fair_waiter_unknown_to_the_holder_is_woken() {
     subscription.channel().becomes_live().await;
     of_other_process(&redis, waiting(&fair, "waiter:1")).await;
 
-    // The holder yields to any client that has received a message.
+    // The one receiver of a message is the fair waiter.
     assert_eq!(unlock(&redis, &hold).await, Ok(Released::Freed { receivers: 1 }));
 }
 
+/// A *yield* leaves the lock free for a client that polls. Its length depends on the time since the last yield, so the
+/// first release that meets a poller must store its time.
 #[test(wire)]
 async fn a_poller_unknown_to_the_holder_starts_the_count_for_a_yield() {
     for layout in BOTH {
@@ -227,11 +260,14 @@ async fn a_poller_unknown_to_the_holder_starts_the_count_for_a_yield() {
             ..asking(&hold.target, &owner())
         };
         of_other_process(&redis, polling).await;
+
+        // The first field of the yield record is the time from which the next yield counts, or 0 if there is none yet.
         let yield_record = async || redis.ask::<String>(&["GET", hold.target.yield_key()]).await;
-        assert!(yield_record().await.starts_with("0 "));
+        let is_counting = async || !yield_record().await.starts_with("0 ");
+        assert!(!is_counting().await);
 
         assert_eq!(unlock(&redis, &hold).await, FREED);
-        assert!(!yield_record().await.starts_with("0 "));
+        assert!(is_counting().await);
     }
 }
 
@@ -290,6 +326,7 @@ async fn an_unknown_error_for_hdel_is_not_taken_for_a_lost_hold() {
             tokio::spawn(async move {
                 let mut lines = BufReader::new(from_server).lines();
                 while let Ok(Some(line)) = lines.next_line().await {
+                    // `HDEL` replies 2, for the owner's field and the grant record.
                     let line = if line == ":2" {
                         "-ERR the backend is gone"
                     } else {

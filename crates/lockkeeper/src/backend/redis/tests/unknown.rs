@@ -1,4 +1,7 @@
 //! Requests with an unknown outcome, and the recovery from them.
+//!
+//! A request's *use-by* is the server time after which it has no effect. `requests.open_until()` is the use-by of an
+//! owner's unanswered requests, if it has any. An acquire of the name "warm" opens the connection and loads the script.
 
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
@@ -56,6 +59,7 @@ async fn a_request_that_a_frozen_server_runs_late_does_nothing() {
         .await;
         redis.server.thaw();
 
+        // The resumed server runs the request, which writes nothing.
         wait_until("the request to run", LONG_TIMEOUT, async || {
             match redis.server.calls("evalsha").await - calls {
                 1 => Ok(()),
@@ -65,10 +69,9 @@ async fn a_request_that_a_frozen_server_runs_late_does_nothing() {
         .await;
         assert_eq!(redis.server.keys().await, keys);
 
-        assert!(matches!(
-            redis.granted(&asking(&target(layout, "a"), &owner())).await,
-            (_, 1)
-        ));
+        // So the lock is free for another owner.
+        let (_, block) = redis.granted(&asking(&target(layout, "a"), &owner())).await;
+        assert_eq!(block, 1);
         assert_eq!(redis.force_release(&target(layout, "a")).await, Ok(true));
     }
 }
@@ -172,6 +175,7 @@ async fn many_callers_share_one_attempt_to_connect() {
         .granted(&asking(&target(Layout::Redisson, "warm"), &owner()))
         .await;
 
+    // Cut the foreground and the background connection.
     let before = proxy.connections();
     assert_eq!(proxy.reset_all(), 2);
 
@@ -243,6 +247,7 @@ async fn dropped_calls_do_not_disturb_the_others() {
     let target = target(Layout::Redisson, "a");
     redis.granted(&asking(&target, &owner())).await;
 
+    // The timeouts range from 0 to 600 microseconds, so that calls are dropped at different points.
     for round in 0..200_u64 {
         let impatient = asking(&self::target(Layout::Redisson, &format!("dropped{round}")), &owner());
         let call = redis
@@ -259,6 +264,7 @@ async fn dropped_calls_do_not_disturb_the_others() {
         let held = redis.inspect(&mine).await;
         assert_eq!(held.holders[0].owner, owner.as_str());
 
+        // A dropped call that was already sent counts as unanswered.
         if dropped && impatient.requests.first_sent().is_some() {
             assert!(impatient.requests.open_until().is_some());
         }
@@ -275,10 +281,12 @@ async fn a_broken_connection_is_reported_but_a_failed_handshake_is_not() {
     let engine = RedisEngine::new(config, Arc::new(SystemClock), keeper.handle().clone());
     let disconnections = engine.disconnections().unwrap();
 
+    // The first handshake breaks at its `TIME`.
     let cut = proxy.on(Matcher::command("TIME")).swallow_reply_then_reset();
     engine.reach().await.unwrap_err();
     cut.remove();
 
+    // A later connection succeeds. Only its loss is reported.
     let _pooled = Pool::new(&engine.server, keeper.handle(), 1).open().await.unwrap();
     assert_eq!(disconnections.notified().now_or_never(), None);
 

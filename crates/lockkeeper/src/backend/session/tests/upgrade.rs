@@ -41,6 +41,7 @@ async fn holders_and_waiters_outlive_an_upgrade_until_their_version_is_retired()
         wait_until("the upgrade", LONG_TIMEOUT, async || client.try_sql(&statement).await).await;
     };
 
+    // A holder and a waiter of version 1.
     let holder = Keeper::connect(&url).await.unwrap();
     let other = Keeper::connect(&url).await.unwrap();
     let guard = mutex(&holder).lock().await.unwrap();
@@ -50,20 +51,23 @@ async fn holders_and_waiters_outlive_an_upgrade_until_their_version_is_retired()
         .wait_for_rows(&format!("SELECT state FROM {name}.holders"), &["holding", "waiting"])
         .await;
 
-    // Its reply comes after that for the waiter's entry.
+    // A later request of the waiter's keeper shows that the reply for its entry has arrived.
     other.mutex("b").lock().await.unwrap().unlock().await.unwrap();
     let queue = format!("SELECT state, token FROM {name}.holders");
     let before = server.sql(&queue).await;
 
+    // Both keepers go on working after the upgrade to version 2.
     upgrade(&[MIGRATIONS[0], &[VERSION_2]]).await;
     // An older script undoes nothing.
     upgrade(&MIGRATIONS).await;
     guard.extend(HOUR).await.unwrap();
     other.mutex("b").lock().await.unwrap().unlock().await.unwrap();
 
+    // They can also reconnect.
     relay.cut();
     wait_until("a new connection", LONG_TIMEOUT, async || guard.extend(HOUR).await).await;
 
+    // A new client of version 1 can connect. The holder and the waiter are as before.
     let newcomer = Keeper::connect(&url).await.unwrap();
     assert!(
         matches!(mutex(&newcomer).try_lock().await, Err(Error::Busy { .. })),
@@ -72,11 +76,14 @@ async fn holders_and_waiters_outlive_an_upgrade_until_their_version_is_retired()
     assert!((&mut waiter).now_or_never().is_none(), "two holders");
     assert_eq!(server.sql(&queue).await, before);
     assert_eq!(guard.state(), HoldState::Held);
+
+    // The old procedures have called the changed function.
     assert_eq!(server.sql(&format!("SELECT is_called FROM {name}.calls")).await, ["t"]);
 
     guard.unlock().await.unwrap();
     waiter.await.unwrap().unwrap().unlock().await.unwrap();
 
+    // Version 3 refuses them all.
     upgrade(&[MIGRATIONS[0], &[VERSION_2], &[VERSION_3]]).await;
     for error in [
         mutex(&holder).lock().await.unwrap_err(),
@@ -99,6 +106,8 @@ async fn holders_and_waiters_outlive_an_upgrade_until_their_version_is_retired()
 async fn any_login_of_the_owner_upgrades_unless_it_is_a_superuser() {
     let server = PostgresServer::shared().await;
     let name = PostgresServer::fresh_schema();
+
+    // The owner installs the schema. The deployer is a member of the owner's role.
     let setup = format!(
         "CREATE ROLE {name} CREATEROLE; CREATE ROLE {name}_app; CREATE ROLE {name}_deployer NOINHERIT IN ROLE {name};
         CREATE SCHEMA AUTHORIZATION {name}; SET SESSION AUTHORIZATION {name}; {}
@@ -107,6 +116,7 @@ async fn any_login_of_the_owner_upgrades_unless_it_is_a_superuser() {
     );
     server.sql(&setup).await;
 
+    // Each login tries the upgrade as the owner, and rolls it back. `LK003` is the error for an untrusted schema.
     let upgrade = script(&name, &[MIGRATIONS[0], &[VERSION_2]]).unwrap();
     for (login, expected) in [
         (name.clone(), Ok(())),

@@ -25,6 +25,7 @@ use crate::engine::{
 /// This many walks run at the same time, each on its own server.
 const WALKS: u64 = 4;
 
+/// How many rounds of walks may run until each kind of reply was seen often enough.
 const MAX_ROUNDS: u64 = 3;
 
 /// The server time at which walks begin, in microseconds since 1970.

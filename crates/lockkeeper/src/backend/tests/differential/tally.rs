@@ -130,6 +130,7 @@ impl Tally {
     /// The replies that were compared too seldom for a run of `steps` moves.
     pub(super) fn too_rare(&self, steps: u64) -> Vec<&'static str> {
         let mut rare = Vec::new();
+        // A reply must be seen at least once in `one_in` moves.
         let mut expect = |reply, one_in: u64| {
             if self.seen(reply) * one_in < steps {
                 rare.push(reply);

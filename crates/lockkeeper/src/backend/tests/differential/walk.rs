@@ -19,7 +19,12 @@ use crate::engine::{
 /// Only replies are compared, however long a busy machine takes for them.
 pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How many of the latest moves a disagreement reports.
 const HISTORY: usize = 40;
+
+// The indices in a pair that has one value for each engine.
+const REDIS: usize = 0;
+const EMBEDDED: usize = 1;
 
 /// Where the two engines differ.
 pub(super) struct Disagreement {
@@ -40,7 +45,9 @@ pub(super) struct Walk<'a> {
     altered: Alteration,
     history: VecDeque<String>,
     tally: Tally,
-    heard: Vec<[Subscription; 2]>,
+    /// The subscriptions of both engines to each channel.
+    subscriptions: Vec<[Subscription; 2]>,
+    /// Their counts of signals at the start.
     counts: Vec<[u64; 2]>,
     /// The hand-off messages of the embedded engine on each channel.
     handoffs: Vec<Vec<Notice>>,
@@ -49,31 +56,41 @@ pub(super) struct Walk<'a> {
 impl<'a> Walk<'a> {
     pub(super) async fn begin(server: &'a RedisServer, now: u64, targets: &[Arc<Target>], altered: Alteration) -> Self {
         let sides = Sides::begin(server, now).await;
-        let mut heard = Vec::new();
+        let mut subscriptions = Vec::new();
 
         // Some channels have a listener and some have none.
         let (fair, targets) = targets.split_last().expect("the last target is for fair waiters");
         let waiters = fair_waiters().map(|waiter| fair.waiter_channel(waiter.as_str()));
         let channels: BTreeSet<_> = targets.iter().map(|target| target.channel().to_owned()).collect();
         let queued = || targets.iter().filter(|target| target.hands_off_remotely());
-        let ears: BTreeSet<_> = queued().map(|target| target.process_channel(PROCESS)).collect();
+        let process_channels: BTreeSet<_> = queued().map(|target| target.process_channel(PROCESS)).collect();
 
-        for channel in &channels
+        // Every second lock channel, the process channels of all `QUEUE_NAMES` ("line") and of every second other name,
+        // and the channels of all fair waiters but two.
+        let of_queue_name = |channel: &&String| channel.contains("line");
+        let subscribed: Vec<_> = channels
             .into_iter()
             .step_by(2)
-            .chain(ears.iter().filter(|ear| ear.contains("line")).cloned())
-            .chain(ears.iter().filter(|ear| !ear.contains("line")).step_by(2).cloned())
+            .chain(process_channels.iter().filter(of_queue_name).cloned())
+            .chain(
+                process_channels
+                    .iter()
+                    .filter(|channel| !of_queue_name(channel))
+                    .step_by(2)
+                    .cloned(),
+            )
             .chain(waiters.into_iter().skip(2))
-            .collect::<Vec<_>>()
-        {
+            .collect();
+
+        for channel in &subscribed {
             let pair = [sides.redis.listen(channel), sides.embedded.listen(channel)];
             for subscription in &pair {
                 subscription.channel().becomes_live().await;
             }
-            heard.push(pair);
+            subscriptions.push(pair);
         }
 
-        let counts = heard
+        let counts = subscriptions
             .iter()
             .map(|pair| pair.each_ref().map(|one| one.channel().count()))
             .collect();
@@ -82,8 +99,8 @@ impl<'a> Walk<'a> {
             altered,
             history: VecDeque::new(),
             tally: Tally::default(),
-            handoffs: vec![Vec::new(); heard.len()],
-            heard,
+            handoffs: vec![Vec::new(); subscriptions.len()],
+            subscriptions,
             counts,
         }
     }
@@ -135,8 +152,8 @@ impl<'a> Walk<'a> {
         (self.altered)(&mut expected_step);
         let expected = self.sides.expected(expected_step);
 
-        for (pair, handoffs) in self.heard.iter().zip(&mut self.handoffs) {
-            while let Some(message) = pair[1].channel().next_notice() {
+        for (pair, handoffs) in self.subscriptions.iter().zip(&mut self.handoffs) {
+            while let Some(message) = pair[EMBEDDED].channel().next_notice() {
                 self.tally.count_handoff(&message);
                 handoffs.push(message);
             }
@@ -161,6 +178,7 @@ impl<'a> Walk<'a> {
     async fn compare_all(&mut self, moves: &mut Moves) -> Result<(), Disagreement> {
         let mut reported = self.sides.on_redis.ttls().await;
         let mut expected = self.sides.embedded.ttls();
+        // Remove the TTLs that are equal from both maps.
         reported.retain(|key, ttl| expected.get(key) != Some(ttl) || expected.remove(key).is_none());
         self.compare("the TTLs that differ", &reported, &expected)?;
 
@@ -183,17 +201,17 @@ impl<'a> Walk<'a> {
     pub(super) async fn end(self) -> Result<Tally, Disagreement> {
         self.sides.wait_for_signals().await;
 
-        for ((pair, counts), handoffs) in self.heard.iter().zip(&self.counts).zip(&self.handoffs) {
+        for ((pair, counts), handoffs) in self.subscriptions.iter().zip(&self.counts).zip(&self.handoffs) {
             let since = |side: usize| pair[side].channel().count().saturating_sub(counts[side]);
-            let expected = since(1);
-            let what = format!("{expected} signals on {}", pair[1].channel().name());
+            let expected = since(EMBEDDED);
+            let what = format!("{expected} signals on {}", pair[EMBEDDED].channel().name());
 
-            if since(0) != expected {
-                return Err(self.disagree(format!("redis sent {} instead of {what}", since(0))));
+            if since(REDIS) != expected {
+                return Err(self.disagree(format!("redis sent {} instead of {what}", since(REDIS))));
             }
 
-            // Only the last ones are kept.
-            let reported: Vec<_> = std::iter::from_fn(|| pair[0].channel().next_notice()).collect();
+            // A channel keeps only its latest hand-off messages, and those of Redis are read only now.
+            let reported: Vec<_> = std::iter::from_fn(|| pair[REDIS].channel().next_notice()).collect();
             if !handoffs.ends_with(&reported) || reported.is_empty() != handoffs.is_empty() {
                 return Err(self.disagree(format!("redis    {reported:?}\nembedded {handoffs:?}")));
             }

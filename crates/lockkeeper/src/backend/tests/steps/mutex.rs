@@ -1,4 +1,7 @@
 //! The mutex, in both layouts where a rule is the same for both.
+//!
+//! Times are milliseconds. `granted` and `acquire` end with the lease and the number of tokens. `renewal` ends with the
+//! lease, to which it raises the TTL, and the longest lease, to which it cuts a higher one.
 
 use crate::backend::embedded::tests::Foreign;
 use crate::backend::recipes::store::wrong_kind;
@@ -72,6 +75,7 @@ fn another_kind_is_reported_and_left_alone(side: Side) {
     let text = Foreign::Text("a peer".to_owned());
     let readers = Foreign::hash(&[("mode", "read"), ("u:1", "1")]);
     let scores = Foreign::Scores(vec![("x".to_owned(), 1)]);
+    // The layout, the value under the lock's name, and the kind that the error reports.
     let cases = [
         (Layout::Redisson, &text, "string"),
         (Layout::Redisson, &scores, "zset"),
@@ -121,6 +125,7 @@ fn a_renewal_lengthens_only_its_owners_hold_and_never_shortens(side: Side) {
         assert_eq!(engine.renew(batch), [Renewed::Gone, Renewed::Held, Renewed::Gone]);
         assert_eq!(engine.busy(&target), Some(1000));
 
+        // A shorter lease leaves the TTL alone, and a longer one raises it.
         assert_eq!(engine.renew(vec![renewal(&target, &owner, 300, 1000)]), [Renewed::Held]);
         assert_eq!(engine.busy(&target), Some(1000));
 
@@ -206,6 +211,7 @@ fn inspection_reports_the_stored_state(side: Side) {
         let owner = engine.owner();
         assert_eq!(engine.inspect(&target), Inspection::default());
 
+        // The inspection reports the last of the 20 tokens.
         let (first, _) = engine.granted(&target, &owner, 1000, 20);
         engine.pass(1);
         let held = engine.inspect(&target);
@@ -231,6 +237,7 @@ fn inspection_reports_keys_of_other_kinds(side: Side) {
 
     let engine = ClockedEngine::on(side);
     engine.put_foreign("redisson_lock_token:{a}", Foreign::text("77"), None);
+    // Writes a value with a TTL, and asserts its kind, its layout, and its holders with their counts of holds.
     let check = |value, life, kind, layout, holders: &[(&str, _)]| {
         engine.put_foreign("a", value, life);
         let found = engine.inspect(&target(Layout::Redisson, "a"));
@@ -253,5 +260,7 @@ fn inspection_reports_keys_of_other_kinds(side: Side) {
 
     let readers = Foreign::hash(&[("mode", "read"), ("u:2", "1"), ("u:1", "3")]);
     check(readers, None, RwLock, Some(Layout::Redisson), &[("u:1", 3), ("u:2", 1)]);
+
+    // A number with a TTL is taken for a plain lock.
     check(Foreign::text("5"), Some(1000), Mutex, Some(Layout::Plain), &[("5", 1)]);
 }

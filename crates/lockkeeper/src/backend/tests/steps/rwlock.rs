@@ -1,4 +1,7 @@
 //! Each rule of the read-write lock's steps.
+//!
+//! The lock is a hash with the field `mode` and a field for each holder. Each read hold also has a key whose TTL is its
+//! lease, and a reader whose key has expired is *dead*. Times are milliseconds.
 
 use std::sync::Arc;
 
@@ -14,6 +17,7 @@ use crate::engine::{
     TicketRole, WRITER,
 };
 
+/// The grant of a read hold, which has no fencing token.
 const READING: Acquired = Acquired::Granted {
     first_token: 0,
     block: 1,
@@ -33,6 +37,7 @@ impl ClockedEngine {
         self.reply(acquire).unwrap()
     }
 
+    /// Upgrades or downgrades the hold of `from` to the side `target`.
     fn convert(&self, target: &Arc<Target>, from: &Owner, lease: u64) -> Result<Acquired, StepError> {
         let owner = match target.spec {
             spec if spec == &WRITER => from.writing(),
@@ -43,6 +48,7 @@ impl ClockedEngine {
         self.reply(Acquire { from, ..acquire })
     }
 
+    /// The TTL of a key, if it exists and has one.
     pub(super) fn left(&self, key: &str) -> Option<u64> {
         self.ttls().get(key).copied().flatten()
     }
@@ -103,6 +109,7 @@ fn asking_again_changes_nothing_and_shortens_nothing(side: Side) {
     assert_eq!(engine.left("a"), Some(12_000));
     assert_eq!(engine.release(&read, &one), Ok(Released::Freed { receivers: 0 }));
 
+    // The same holds for a writer.
     let writer = engine.writer();
     let first = engine.ask(Acquire::new(&write, &writer, 10_000));
     engine.pass(1_000);
@@ -232,13 +239,14 @@ fn a_renewal_touches_its_own_key_alone(side: Side) {
 fn a_writer_becomes_a_reader_in_one_step(side: Side) {
     let engine = ClockedEngine::on(side);
     let (read, write) = sides("a");
-    let heard = engine.listen(read.channel());
+    let subscription = engine.listen(read.channel());
     let writer = engine.writer();
     engine.ask(Acquire::new(&write, &writer, 30_000));
     engine.pass(1_000);
 
+    // The message 1 wakes all waiters.
     assert_eq!(engine.convert(&read, &writer, 10_000), Ok(READING));
-    assert_eq!(heard.channel().last_message(), Some(1));
+    assert_eq!(subscription.channel().last_message(), Some(1));
     let reader = writer.reading();
     assert_eq!(
         engine.left(&read.hold_key(&reader)),
@@ -247,11 +255,12 @@ fn a_writer_becomes_a_reader_in_one_step(side: Side) {
     );
     assert_eq!(engine.left("a"), Some(29_000));
 
-    let before = heard.channel().count();
+    let before = subscription.channel().count();
     assert_eq!(engine.convert(&read, &writer, 40_000), Ok(READING), "the same again");
     assert_eq!(engine.left(&read.hold_key(&reader)), Some(40_000));
-    assert_eq!(heard.channel().count(), before);
+    assert_eq!(subscription.channel().count(), before);
 
+    // The write hold is gone, and other readers may enter.
     assert_eq!(engine.release(&write, &writer), Ok(Released::NotThere));
     assert_eq!(engine.ask(Acquire::new(&read, &engine.owner(), 1_000)), READING);
     assert_eq!(engine.release(&read, &reader), Ok(Released::Freed { receivers: 0 }));
@@ -300,18 +309,19 @@ fn the_only_live_reader_becomes_the_writer_in_one_step(side: Side) {
 fn each_side_is_freed_by_force_alone(side: Side) {
     let engine = ClockedEngine::on(side);
     let (read, write) = sides("a");
-    let heard = engine.listen(read.channel());
+    let subscription = engine.listen(read.channel());
     assert_eq!(engine.force_release(&read), Ok(false));
 
+    // As in Redisson, the end of a read lock publishes 0, and that of a write lock 1.
     engine.ask(Acquire::new(&read, &engine.owner(), 1_000));
     assert_eq!(engine.force_release(&write), Ok(false));
     assert_eq!(engine.force_release(&read), Ok(true));
-    assert_eq!(heard.channel().last_message(), Some(0));
+    assert_eq!(subscription.channel().last_message(), Some(0));
 
     engine.ask(Acquire::new(&write, &engine.writer(), 1_000));
     assert_eq!(engine.force_release(&read), Ok(false));
     assert_eq!(engine.force_release(&write), Ok(true));
-    assert_eq!(heard.channel().last_message(), Some(1));
+    assert_eq!(subscription.channel().last_message(), Some(1));
 }
 
 /// From redisson/redisson#4023.
@@ -356,6 +366,7 @@ fn keys_of_other_kinds_are_refused_by_every_step(side: Side) {
     }
 }
 
+/// A release looks for the longest remaining hold only if at most eight readers remain.
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_release_shortens_the_hash_only_among_few_readers(side: Side) {
     let engine = ClockedEngine::on(side);
@@ -381,7 +392,7 @@ fn the_last_live_reader_among_crashed_ones_frees_the_lock(side: Side) {
     let engine = ClockedEngine::on(side);
     for crashed in [9, 200, 1_000] {
         let (read, write) = sides(&format!("beside {crashed}"));
-        let heard = engine.listen(read.channel());
+        let subscription = engine.listen(read.channel());
         let mut fields = vec![("mode".to_owned(), "read".to_owned())];
         fields.extend((0..crashed).map(|_| (engine.owner().as_str().to_owned(), "1".to_owned())));
         engine.put_foreign(read.key(), Foreign::Hash(fields), Some(60_000));
@@ -392,10 +403,10 @@ fn the_last_live_reader_among_crashed_ones_frees_the_lock(side: Side) {
 
         engine.release(&read, &first).unwrap();
         engine.busy(&write);
-        assert_eq!(heard.channel().messages(), 0);
+        assert_eq!(subscription.channel().messages(), 0);
 
         engine.release(&read, &last).unwrap();
         assert_eq!(engine.left(read.key()), None);
-        assert_eq!(heard.channel().messages(), 1);
+        assert_eq!(subscription.channel().messages(), 1);
     }
 }

@@ -1,4 +1,7 @@
 //! Each rule of the latch's and the semaphores' steps.
+//!
+//! Times are milliseconds. A `SEMAPHORE` has permits with leases, and a `COUNTING_SEMAPHORE` is only a number. `set`
+//! and `add` reply 1 if they took effect. A semaphore publishes its available permits when they rise.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -45,12 +48,14 @@ impl ClockedCounter {
         self.reply(step).unwrap()
     }
 
+    /// Acquires `count` permits for a new owner.
     fn take(&self, count: u32, lease: u64) -> Owner {
         let owner = self.owners.next_permits(count);
         assert_eq!(self.acquire(&owner, lease, count), GRANTED);
         owner
     }
 
+    /// Asserts that `count` permits are not available, and returns the time until the next one expires.
     fn busy(&self, count: u32) -> Option<u64> {
         match self.acquire(&self.owners.next_permits(count), 1000, count) {
             Acquired::Busy(busy) => busy.time_left_ms,
@@ -62,6 +67,7 @@ impl ClockedCounter {
         self.engine.release(&self.target, owner).unwrap()
     }
 
+    /// Raises the TTL of the owner's permits to `lease`, and cuts one above `longest` down to that.
     fn renew(&self, owner: &Owner, lease: u64, longest: u64) -> Renewed {
         self.reply(renewal(&self.target, owner, lease, longest)).unwrap()
     }
@@ -75,6 +81,7 @@ impl ClockedCounter {
         self.operate_as(action, &self.owners.next()).unwrap()
     }
 
+    /// The state of the latch for a waiter that last polled at the server time `since`.
     fn latch_since(&self, since: Option<u64>) -> LatchState {
         let step = Operation::new(&self.target, Action::AwaitLatch { since }, &self.owners.next());
         match self.reply(step) {
@@ -83,6 +90,7 @@ impl ClockedCounter {
         }
     }
 
+    /// The available permits, and the held ones that have a lease.
     fn counts(&self) -> (i64, i64) {
         let step = Operation::new(&self.target, Action::CountPermits, &self.owners.next());
         match self.reply(step) {
@@ -118,14 +126,15 @@ fn add(permits: i64) -> Action {
 fn leased_permits_go_as_redissons_do(side: Side) {
     let counter = ClockedCounter::on(side, &SEMAPHORE);
     let channel = counter.listen(counter.target.channel());
-    let said = || channel.channel().last_message();
+    let last_message = || channel.channel().last_message();
 
     assert_eq!(counter.operate(set(3)), 1);
-    assert_eq!(said(), Some(3));
+    assert_eq!(last_message(), Some(3));
 
     let short = counter.take(1, 200);
     assert_eq!(counter.counts(), (2, 1));
 
+    // A Redisson client takes the other two permits without an expiry. The set is rewritten, so it includes `short`.
     let never = counter.owners.next_permits(2);
     let ids = never.permits().chain(short.permits()).map(str::to_owned);
     let end = i64::try_from(EPOCH / 1000).unwrap() + 200;
@@ -140,7 +149,7 @@ fn leased_permits_go_as_redissons_do(side: Side) {
 
     counter.pass(1);
     let next = counter.take(1, 30_000);
-    assert_eq!(said(), Some(1));
+    assert_eq!(last_message(), Some(1));
     assert_eq!(counter.counts(), (0, 3));
     assert_eq!(
         counter.busy(1),
@@ -150,20 +159,16 @@ fn leased_permits_go_as_redissons_do(side: Side) {
 
     assert_eq!(counter.release(&short), Released::NotThere);
     assert_eq!(counter.release(&next), Released::Freed { receivers: 1 });
-    assert_eq!(said(), Some(1));
+    assert_eq!(last_message(), Some(1));
     assert_eq!(counter.counts(), (1, 2));
 
     assert_eq!(counter.release(&never), Released::Freed { receivers: 1 });
     assert_eq!(
-        said(),
+        last_message(),
         Some(3),
         "the available count, where Redisson publishes the released count"
     );
-    assert_eq!(
-        counter.counts(),
-        (3, 0),
-        "the available count, where Redisson publishes the released count"
-    );
+    assert_eq!(counter.counts(), (3, 0));
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
@@ -244,6 +249,8 @@ fn a_batch_renews_all_permits_of_its_live_holds_alone(side: Side) {
             .collect::<Vec<_>>()
     };
     assert_eq!(left(), [Some(30_000); 2]);
+
+    // A renewal shortens the permits only if they exceed the longest lease.
     for longest in [30_000, 2_000] {
         assert_eq!(counter.renew(&held, 1_000, longest), Renewed::Held);
         assert_eq!(left(), [Some(longest); 2]);
@@ -292,6 +299,7 @@ fn numbers_stay_exact_or_are_refused(side: Side) {
     assert!(matches!(refused.cause, Cause::Refused(..)), "{refused:?}");
     assert_eq!(counter.counts(), (most, 0));
 
+    // Texts that are no canonical integer below 2^53.
     for text in ["007", "+1", "-0", "1.5", "9007199254740992", "x", ""] {
         counter.put_foreign("s", Foreign::Text(text.to_owned()), None);
         let refused = counter.operate_as(add(1), &counter.owners.next()).unwrap_err();
@@ -314,6 +322,7 @@ fn a_cancelled_grant_is_returned_once(side: Side) {
     assert_eq!(counter.release(&taker), Released::NotThere);
     assert_eq!(counter.counts(), (3, 0));
 
+    // This release comes before the request that it undoes.
     assert_eq!(counter.release(&early), Released::NotThere);
     for owner in [&taker, &early] {
         assert_eq!(
@@ -325,6 +334,8 @@ fn a_cancelled_grant_is_returned_once(side: Side) {
     assert_eq!(counter.counts(), (3, 0));
 }
 
+/// A counting semaphore refuses the name of a semaphore with leases, and leaves its permits alone.
+///
 /// From redisson/redisson#4023.
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn leased_permits_are_no_plain_number(side: Side) {
@@ -354,12 +365,12 @@ fn a_waiter_learns_how_a_latch_ended_since_its_last_poll(side: Side) {
     counter.operate(Action::SetCount(1));
     assert_eq!(counter.latch_since(None), LatchState::Closed(1));
 
-    let looked = counter.now();
+    let last_poll = counter.now();
     counter.pass(1);
     counter.operate(Action::CountDown);
     counter.operate(Action::SetCount(7));
     assert_eq!(
-        counter.latch_since(Some(looked)),
+        counter.latch_since(Some(last_poll)),
         LatchState::Opened,
         "though it is closed again"
     );
@@ -373,40 +384,42 @@ fn a_waiter_learns_how_a_latch_ended_since_its_last_poll(side: Side) {
 
     counter.pass(1);
     counter.operate(Action::RemoveLatch);
-    assert_eq!(counter.latch_since(Some(looked)), LatchState::Removed);
+    assert_eq!(counter.latch_since(Some(last_poll)), LatchState::Removed);
 
+    // Another client sets and deletes the key, which leaves no record of how the latch ended.
     counter.pass(1);
-    let looked = counter.now();
+    let last_poll = counter.now();
     counter.put_foreign("s", Foreign::Text("1".to_owned()), None);
-    assert_eq!(counter.latch_since(Some(looked)), LatchState::Closed(1));
+    assert_eq!(counter.latch_since(Some(last_poll)), LatchState::Closed(1));
 
     counter.remove_key("s");
-    assert_eq!(counter.latch_since(Some(looked)), LatchState::Gone);
+    assert_eq!(counter.latch_since(Some(last_poll)), LatchState::Gone);
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_latch_publishes_zero_only_when_it_opens(side: Side) {
     let counter = ClockedCounter::on(side, &LATCH);
     let channel = counter.listen(counter.target.channel());
-    let heard = || (channel.channel().messages(), channel.channel().last_message());
+    // The number of messages so far, and the last one. Setting and removing the latch publish 1.
+    let published = || (channel.channel().messages(), channel.channel().last_message());
 
     counter.operate(Action::CountDown);
     counter.operate(Action::RemoveLatch);
     counter.operate(Action::SetCount(0));
-    assert_eq!(heard(), (0, None));
+    assert_eq!(published(), (0, None));
 
     counter.operate(Action::SetCount(2));
-    assert_eq!(heard(), (1, Some(1)));
+    assert_eq!(published(), (1, Some(1)));
 
     counter.operate(Action::CountDown);
-    assert_eq!(heard(), (1, Some(1)));
+    assert_eq!(published(), (1, Some(1)));
 
     counter.operate(Action::CountDown);
-    assert_eq!(heard(), (2, Some(0)));
+    assert_eq!(published(), (2, Some(0)));
 
     counter.operate(Action::SetCount(2));
     counter.operate(Action::RemoveLatch);
-    assert_eq!(heard(), (4, Some(1)));
+    assert_eq!(published(), (4, Some(1)));
 }
 
 /// The scripts do not need this rule, because time passes between two steps on a real server.

@@ -1,4 +1,11 @@
 //! Each rule of the ticket queue, and of the order between readers and writers.
+//!
+//! The expected values, with times in milliseconds, follow from these rules of `recipes/turns/tickets.rs`:
+//!
+//! - The head polls every second, and the queue expires 2 s after the head's last request.
+//! - Once the object is free for the head, another waiter's request cuts that time to the head's *turn* of 250 ms.
+//! - A waiter behind a head that may be dead is told to ask again 1 ms after the queue expires.
+//! - A waiter's *signals* are the releases that it must await: its position, less the free permits, and at least 1.
 
 use std::sync::Arc;
 
@@ -15,6 +22,12 @@ use crate::engine::{
 const LEASE_MS: u64 = 30_000;
 const TOTAL_PERMITS: u32 = 3;
 
+/// How long a free object is kept for the head.
+const TURN_MS: u64 = 250;
+
+/// How long the queue outlives the last request of its head.
+const QUEUE_TTL_MS: u64 = 2_000;
+
 /// A caller that remembers its ticket's number, as a dispatcher does.
 struct Caller<'a> {
     engine: &'a ClockedEngine,
@@ -23,6 +36,7 @@ struct Caller<'a> {
 }
 
 impl Caller<'_> {
+    /// Sends an acquire. Returns the busy reply, or `None` for a grant.
     fn ask_as(&self, ticket_role: TicketRole) -> Option<Busy> {
         let step = Acquire {
             ticket_role,
@@ -112,14 +126,19 @@ fn a_free_lock_is_kept_for_the_head_against_all_but_tries(side: Side) {
         assert_eq!(third.waits().0, 3);
         assert_eq!(engine.inspect(lock).waiting[1].owner, second.ticket.id.as_str());
 
+        // The lock is kept for the head against a caller without a ticket too. Only a try ignores the queue.
         holder.releases();
-        assert_eq!(second.waits(), (1, Some(251)));
+        assert_eq!(second.waits(), (1, Some(TURN_MS + 1)));
         assert_eq!(holder.ask_as(TicketRole::Respects).unwrap().rank, None);
         assert_eq!(holder.ask_as(TicketRole::Ignores), None);
         holder.releases();
 
         first.assert_enters();
-        assert_eq!(engine.left(lock.tickets_key()), Some(2_000), "its turn has ended");
+        assert_eq!(
+            engine.left(lock.tickets_key()),
+            Some(QUEUE_TTL_MS),
+            "its turn has ended"
+        );
         first.releases();
         for next in [second, third] {
             next.assert_enters();
@@ -150,14 +169,18 @@ fn all_dead_waiters_cost_one_turn_and_the_living_keep_their_order(side: Side) {
     let engine = ClockedEngine::on(side);
     let lock = &named(&FENCED_MUTEX);
     let holder = engine.holder(lock);
+
+    // The three unnamed waiters are dead: they never ask again.
     let [_, _, mut first, _, mut second, mut third] = engine.waiters([lock; 6]);
 
+    // The turn of the dead head begins, and the whole queue expires with it.
     holder.releases();
-    assert_eq!(first.waits(), (2, Some(251)));
+    assert_eq!(first.waits(), (2, Some(TURN_MS + 1)));
     engine.pass(200);
-    assert_eq!(second.waits(), (4, Some(51)));
-    engine.pass(50);
+    assert_eq!(second.waits(), (4, Some(TURN_MS - 200 + 1)));
+    engine.pass(TURN_MS - 200);
 
+    // The living rebuild the queue with their old numbers, so `second` gets ahead of `third` again.
     first.assert_enters();
     assert_eq!(third.waits().0, 1);
     assert_eq!(second.waits().0, 1);
@@ -175,11 +198,18 @@ fn only_the_head_reserves_all_of_its_permits(side: Side) {
     assert_eq!(single.waits().0, 3);
     engine.pass(10);
 
+    // One free permit is not enough for the head.
     holders[0].releases();
-    assert_eq!(single.waits(), (2, Some(1_991)), "the head's turn has not begun");
+    assert_eq!(
+        single.waits(),
+        (2, Some(QUEUE_TTL_MS - 10 + 1)),
+        "the head's turn has not begun"
+    );
+
+    // Of three, the head reserves two, and `pair` counts as one.
     holders[1].releases();
     holders[2].releases();
-    assert_eq!(single.waits(), (1, Some(251)));
+    assert_eq!(single.waits(), (1, Some(TURN_MS + 1)));
     head.assert_enters();
 }
 
@@ -231,13 +261,16 @@ fn readers_come_after_a_writer_that_waits(side: Side) {
         .collect();
     assert_eq!(writes, [true, false]);
     assert!(engine.caller(read, 1).ask_as(TicketRole::Ignores).is_some());
-    assert_eq!(late.waits(), (2, Some(1_981)));
+
+    // The late reader awaits two releases. The writer's last request was 20 ms ago.
+    let retry_after = Some(QUEUE_TTL_MS - 20 + 1);
+    assert_eq!(late.waits(), (2, retry_after));
 
     // A current reader's retry is still granted.
     reader.assert_enters();
     reader.releases();
 
-    assert_eq!(late.waits(), (1, Some(1_981)));
+    assert_eq!(late.waits(), (1, retry_after));
     writer.assert_enters();
     writer.releases();
     late.assert_enters();
@@ -251,7 +284,8 @@ fn the_ticket_of_a_dead_writer_expires(side: Side) {
     engine.holder(read);
     let [_, mut late] = engine.waiters([write, read]);
 
-    engine.pass(1_979);
+    // The writer's last request was 20 ms ago.
+    engine.pass(QUEUE_TTL_MS - 20 - 1);
     late.waits();
     engine.pass(1);
     late.assert_enters();
@@ -261,14 +295,17 @@ fn the_ticket_of_a_dead_writer_expires(side: Side) {
 fn each_writer_and_the_last_of_a_group_of_readers_signal_when_they_leave(side: Side) {
     let engine = ClockedEngine::on(side);
     let (read, write) = &sides("a");
-    let heard = engine.listen(read.channel());
+    let subscription = engine.listen(read.channel());
     engine.holder(read);
     let [one, two, reader, last_reader] = engine.waiters([write, write, read, read]);
 
+    // Each row has the waiter that leaves, and the total of messages afterwards. Leaving twice signals once.
     for (waiter, messages) in [(&reader, 0), (&last_reader, 1), (&two, 2), (&two, 2), (&one, 3)] {
         waiter.leaves();
-        assert_eq!(heard.channel().messages(), messages);
+        assert_eq!(subscription.channel().messages(), messages);
     }
+
+    // No writer waits any more, so a new reader enters.
     engine.holder(read);
 }
 
@@ -300,8 +337,8 @@ fn readers_that_died_waiting_cost_writers_one_turn(side: Side) {
     engine.waiters([read; 3]);
     writer.releases();
 
-    assert_eq!(writer.ask_as(TicketRole::Respects).unwrap().time_left_ms, Some(250));
-    engine.pass(250);
+    assert_eq!(writer.ask_as(TicketRole::Respects).unwrap().time_left_ms, Some(TURN_MS));
+    engine.pass(TURN_MS);
     writer.assert_enters();
 }
 
@@ -312,11 +349,11 @@ fn a_reader_that_enters_does_not_prolong_the_turn_of_a_dead_one(side: Side) {
     let writer = engine.holder(write);
     let [_dead, living] = engine.waiters([read; 2]);
     writer.releases();
-    assert_eq!(writer.ask_as(TicketRole::Respects).unwrap().time_left_ms, Some(250));
+    assert_eq!(writer.ask_as(TicketRole::Respects).unwrap().time_left_ms, Some(TURN_MS));
 
     living.assert_enters();
     living.releases();
-    engine.pass(250);
+    engine.pass(TURN_MS);
 
     assert_eq!(writer.ask_as(TicketRole::Respects), None);
 }
@@ -327,6 +364,7 @@ fn a_reader_keeps_its_turn_when_the_clock_has_stepped_back(side: Side) {
     let (read, write) = &sides("a");
     let mut writer = engine.holder(write);
     let mut reader = engine.caller(read, 1);
+    // A ticket's number is its time of arrival, here one from when the clock was an hour ahead.
     reader.ticket.number = Some(engine.now() + 3_600_000_000);
     reader.waits();
     engine.pass(1);

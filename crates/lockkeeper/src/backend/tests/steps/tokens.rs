@@ -1,4 +1,8 @@
 //! Fencing tokens: where they come from, and that they never fall.
+//!
+//! A grant reserves a *block* of consecutive tokens. It starts at the server time in microseconds, or after the name's
+//! last token if that is higher. `granted` takes a lease in milliseconds and the block's size, and returns the first
+//! token and the size.
 
 use crate::backend::embedded::tests::Foreign;
 use crate::backend::tests::clocked_engine::{ClockedEngine, EPOCH, LAYOUTS, Side, renewal, target};
@@ -59,7 +63,9 @@ fn a_block_ends_with_its_hold(side: Side) {
     let owner = engine.owner();
     let (first, _) = engine.granted(&target, &owner, 1000, 10);
     engine.release(&target, &owner).unwrap();
+
     assert_eq!(engine.granted(&target, &owner, 1000, 10).0, first + 10);
+
     engine.pass(1000);
     let again = engine.granted(&target, &owner, 1000, 10).0;
     assert_eq!(again, EPOCH + 1_000_000, "after an expiry too");
@@ -102,8 +108,10 @@ fn a_lost_record_costs_a_retry_its_tokens_and_never_their_order(side: Side) {
     let target = target(Layout::Plain, "a");
     let owner = engine.owner();
     let (first, _) = engine.granted(&target, &owner, 5000, 1);
+
     engine.remove_key(target.grant_key());
     let (again, _) = engine.granted(&target, &owner, 5000, 1);
+
     assert_eq!(engine.busy(&target), Some(5000), "still held");
     engine.release(&target, &owner).unwrap();
     assert!(first < again && again < engine.granted(&target, &engine.owner(), 5000, 1).0);
@@ -120,6 +128,7 @@ fn redissons_token_is_a_floor_raised_where_it_exists_and_never_made(side: Side) 
     engine.release(&target, &owner).unwrap();
     assert!(!engine.ttls().contains_key(target.peer_token_key()));
 
+    // Redisson's token is far ahead of the clock. The block follows it, and raises it to the block's last token.
     let ahead = EPOCH + 1_000_000_000;
     engine.put_foreign(target.peer_token_key(), Foreign::Text(ahead.to_string()), None);
     assert_eq!(engine.granted(&target, &owner, 1000, 10), (ahead + 1, 10));
@@ -178,10 +187,12 @@ fn tokens_end_below_two_to_the_53rd_with_nothing_changed(side: Side) {
         let last = (1_u64 << 53) - 1;
         engine.put_foreign(peer, Foreign::Text((last - 5).to_string()), None);
 
+        // Five tokens are left, so a block of six is refused.
         let before = engine.dump();
         assert!(is_exhausted(&engine.acquire(&target, &owner, 1000, 6).unwrap_err()));
         assert_eq!(engine.dump(), before);
 
+        // A block of five is granted, and a retry gets the same block.
         assert_eq!(engine.granted(&target, &owner, 1000, 5), (last - 4, 5));
         assert_eq!(engine.granted(&target, &owner, 1000, 1), (last - 4, 5));
         assert_eq!(engine.text(peer), Some(last.to_string()));

@@ -1,4 +1,4 @@
-//! Diagnoses of a cluster.
+//! Diagnoses of a cluster. The first of a report is that of the whole, and one for each master follows.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use lockkeeper_testkit::{RedisCluster, RedisServer, wait_until};
 use super::*;
 
 async fn all(url: &str) -> Vec<Diagnosis> {
-    settings(url).await.unwrap()
+    diagnoses(url).await.unwrap()
 }
 
 #[test(stores)]
@@ -32,6 +32,7 @@ async fn a_cluster_is_checked_as_a_whole_and_master_by_master() {
         }
     }
 
+    // With `replicas=1`, the guarantee is that of confirmed grants.
     let report = all(&format!("{}?replicas=1", cluster.url())).await;
     assert!(
         report[0].guarantee.unwrap().deployment.contains("confirm"),
@@ -48,7 +49,7 @@ async fn a_cluster_is_checked_as_a_whole_and_master_by_master() {
         Some(Severity::Warning)
     );
 
-    // A whole shard fails, and its master is the first seed.
+    // A whole shard fails: first its replica, and then its master, which is the URL's first seed.
     cluster.replica(0).kill();
     wait_until("a master without a replica", Duration::from_secs(20), async || {
         let report = all(&cluster.url()).await;
@@ -73,6 +74,7 @@ async fn a_cluster_is_checked_as_a_whole_and_master_by_master() {
     let dead = report.iter().find(|one| one.server == dead).unwrap();
     assert_eq!(severity(dead, "master-unreachable"), Some(Severity::Serious));
 
+    // Once the survivors count that master as failed, the cluster is down.
     wait_until(
         "a cluster that is down for one master",
         Duration::from_secs(20),
@@ -86,8 +88,9 @@ async fn a_cluster_is_checked_as_a_whole_and_master_by_master() {
     )
     .await;
 
+    // With no node left, there is no report.
     cluster.nodes().for_each(RedisServer::kill);
-    assert!(settings(&cluster.url()).await.unwrap_err().is_unreachable());
+    assert!(diagnoses(&cluster.url()).await.unwrap_err().is_unreachable());
 }
 
 #[test(stores)]

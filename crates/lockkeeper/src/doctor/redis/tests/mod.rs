@@ -1,4 +1,7 @@
-//! Diagnoses of real servers, each with one weakness.
+//! Diagnoses of real servers: a good one, and others with a weakness.
+//!
+//! A diagnosis has findings, each with an id and a severity, and the guarantee that the deployment gives. Ids such as
+//! "P1" are the rows of the table of promises in `guide/failover.md`.
 
 use std::time::Duration;
 
@@ -12,8 +15,8 @@ mod proxies;
 mod quorum;
 mod sentinels;
 
-/// The doctor waits this long for each reply too, so no stall of the machine makes it fail.
-async fn settings(url: &str) -> Result<Vec<Diagnosis>, Error> {
+/// Diagnoses each server of a URL. The long timeout applies to replies too, so no stall of the machine makes it fail.
+async fn diagnoses(url: &str) -> Result<Vec<Diagnosis>, Error> {
     let url = lockkeeper_testkit::with_parameters(url, "connect-timeout=20s");
     crate::Keeper::builder()
         .diagnose(&url, None)
@@ -22,13 +25,14 @@ async fn settings(url: &str) -> Result<Vec<Diagnosis>, Error> {
 }
 
 async fn diagnosis(url: &str) -> Diagnosis {
-    settings(url).await.unwrap().remove(0)
+    diagnoses(url).await.unwrap().remove(0)
 }
 
 fn ids(diagnosis: &Diagnosis) -> Vec<&'static str> {
     diagnosis.findings.iter().map(|finding| finding.id).collect()
 }
 
+/// The severity of the finding `id`, if there is one. Also asserts that none of its texts is empty.
 fn severity(diagnosis: &Diagnosis, id: &str) -> Option<Severity> {
     let found = diagnosis.findings.iter().find(|finding| finding.id == id)?;
     assert!(!found.found.is_empty());
@@ -61,6 +65,7 @@ async fn a_good_server_has_nothing_but_notes() {
 
 #[test(wire)]
 async fn each_weakness_is_found() {
+    // The server's settings, the finding that they cause, its severity, and the guarantee.
     for (settings, id, wanted, guarantee) in [
         (vec![], "no-persistence", Severity::Warning, "P1"),
         (vec![("save", "3600 1")], "snapshots-only", Severity::Warning, "P1"),
@@ -121,6 +126,8 @@ async fn each_weakness_is_found() {
 #[test(wire)]
 async fn missing_replicas_are_reported_only_if_they_prevent_grants() {
     let server = RedisServer::builder().config("min-replicas-to-write", "1").start();
+
+    // Older servers let a script write despite this setting, so that locks are still granted.
     let write = redis::cmd("EVAL").arg(("redis.call('SET', KEYS[1], 1)", 1, "a")).take();
     let is_refused = write.exec_async(&mut server.connection().await).await.is_err();
     assert_eq!(is_refused, RedisFeature::MinReplicasInScripts.exists());
@@ -146,6 +153,7 @@ async fn open_channels_are_reported_only_with_several_users() {
         severity(&diagnosis(&server.url()).await, "open-channels")
     };
 
+    // The default user is alone at first. Then one user may use all channels, and then a user is limited to some.
     assert_eq!(severity(&diagnosis(&server.url()).await, "open-channels"), None);
     assert_eq!(add_user("shop", "&*").await, Some(Severity::Warning));
     let finding = add_user("store", "resetchannels &redisson_lock__channel:{store:*").await;
@@ -172,6 +180,7 @@ async fn a_master_with_replicas_and_the_replica_are_reported() {
     })
     .await;
 
+    // The master, as seen by a user who may read its settings and by one who may not.
     let url = master.url();
     let (report, blind) = tokio::join!(diagnosis(&url), diagnosis(&without_settings));
     assert_eq!(
@@ -202,6 +211,7 @@ async fn a_master_with_replicas_and_the_replica_are_reported() {
         assert_eq!(severity(&report, "old-master-goes-on"), goes_on, "{lag}");
     }
 
+    // The replica, and the master with its short lag limit as seen without its settings.
     let url = replica.url();
     let (report, blind) = tokio::join!(diagnosis(&url), diagnosis(&without_settings));
     assert_eq!(
@@ -244,7 +254,7 @@ async fn a_failure_to_connect_is_an_error() {
     let server = RedisServer::builder().password("right-hunter2").start();
     let url = format!("redis://:wrong-hunter2@{}", server.address());
 
-    let error = settings(&url).await.unwrap_err();
+    let error = diagnoses(&url).await.unwrap_err();
     assert!(
         matches!(
             &error,
@@ -258,10 +268,10 @@ async fn a_failure_to_connect_is_an_error() {
     assert!(!format!("{error} {error:?}").contains("hunter2"));
 
     server.kill();
-    let error = settings(&server.url()).await.unwrap_err();
+    let error = diagnoses(&server.url()).await.unwrap_err();
     assert!(error.is_unreachable());
 
-    let error = settings("redis://cache.example?require-auth=true").await.unwrap_err();
+    let error = diagnoses("redis://cache.example?require-auth=true").await.unwrap_err();
     assert_invalid(Err::<(), _>(&error), "require-auth is set");
 }
 

@@ -109,11 +109,13 @@ async fn several_servers_behind_one_address_are_found() {
 async fn a_server_that_falls_silent_is_unreachable() {
     let server = RedisServer::start();
     let proxy = Proxy::start(server.address());
+    // The second `TIME` on this connection gets no reply, so the silence begins in the middle of the diagnosis.
     let silent = proxy.on(Matcher::command("TIME").on_connection(1)).nth(2).black_hole();
 
     let began = std::time::Instant::now();
     let result = crate::Keeper::builder().diagnose(&proxy.url(), None).await;
     assert!(result.as_ref().is_err_and(Error::is_unreachable), "{result:?}");
+    // The bound is generous: three times the default timeout.
     assert_in_time!(began.elapsed() < Duration::from_secs(6));
     drop(silent);
 }

@@ -4,9 +4,10 @@ use lockkeeper_testkit::RedisServer;
 
 use super::*;
 
+/// Returns the diagnosis of the whole, and then that of each server in order.
 async fn quorum(servers: &[&RedisServer], parameters: &str) -> Vec<Diagnosis> {
     let hosts: Vec<_> = servers.iter().map(|server| server.address().to_string()).collect();
-    let report = settings(&format!("quorum://{}?{parameters}", hosts.join(",")))
+    let report = diagnoses(&format!("quorum://{}?{parameters}", hosts.join(",")))
         .await
         .unwrap();
     assert_eq!(report.len(), servers.len() + 1, "the whole, and each node");
@@ -24,6 +25,7 @@ async fn a_quorum_is_checked_as_a_whole_and_node_by_node() {
     let servers: Vec<_> = (0..5).map(|_| durable()).collect();
     let all: Vec<_> = servers.iter().collect();
 
+    // Five durable nodes give a stronger guarantee than three.
     let report = quorum(&all, "durable=true").await;
     assert_eq!(report[0].guarantee.unwrap().id, "P8");
 
@@ -34,7 +36,7 @@ async fn a_quorum_is_checked_as_a_whole_and_node_by_node() {
         assert!(ids(node).iter().all(|id| UNAVOIDABLE.contains(id)), "{node:?}");
     }
 
-    // The nodes have only just started.
+    // The nodes have only just started, so they are still in their quarantine and do not count.
     let report = quorum(&all[..3], "quarantine=10m").await;
     assert_eq!(severity(&report[0], "no-quorum"), Some(Severity::Serious), "{report:?}");
     assert_eq!(
@@ -91,16 +93,18 @@ async fn a_quorum_is_checked_as_a_whole_and_node_by_node() {
 
 #[test(stores)]
 async fn a_duplicate_node_and_a_hidden_uptime_are_reported() {
+    // The third node is a proxy in front of the first.
     let servers = [RedisServer::start(), RedisServer::start()];
     let twice = lockkeeper_testkit::Proxy::start(servers[0].address());
     let hosts = [servers[0].address(), servers[1].address(), twice.address()].map(|host| host.to_string());
-    let report = settings(&format!("quorum://{}", hosts.join(","))).await.unwrap();
+    let report = diagnoses(&format!("quorum://{}", hosts.join(","))).await.unwrap();
     assert_eq!(
         severity(&report[0], "same-server"),
         Some(Severity::Serious),
         "{report:?}"
     );
 
+    // A user without `INFO` cannot read a node's uptime.
     let blind = || {
         RedisServer::builder()
             .user("blind", "on >hunter2 ~* &* +@all -info")
@@ -109,7 +113,7 @@ async fn a_duplicate_node_and_a_hidden_uptime_are_reported() {
     let servers = [blind(), blind(), blind()];
     let hosts: Vec<_> = servers.iter().map(|server| server.address().to_string()).collect();
 
-    let report = settings(&format!("quorum://blind:hunter2@{}", hosts.join(",")))
+    let report = diagnoses(&format!("quorum://blind:hunter2@{}", hosts.join(",")))
         .await
         .unwrap();
     assert_eq!(

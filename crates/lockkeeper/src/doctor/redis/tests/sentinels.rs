@@ -24,6 +24,7 @@ async fn the_sentinels_of_a_master_are_checked() {
     assert_eq!(severity(&report, "unconfirmed-replicas"), Some(Severity::Warning));
     assert_eq!(severity(&report, "old-master-goes-on"), Some(Severity::Warning));
 
+    // These settings stop a master that has lost its replicas, unless the server ignores them in scripts.
     for name in ["min-replicas-to-write", "min-replicas-max-lag"] {
         let _: () = group.nodes()[0].query(&set(name, "1")).await;
     }
@@ -34,7 +35,7 @@ async fn the_sentinels_of_a_master_are_checked() {
     };
     assert_eq!(diagnosis(&group.url()).await.guarantee.unwrap().id, guarded);
 
-    // All replicas confirm, or some, or more than there are.
+    // The master has two replicas. All of them confirm, or some, or more than there are.
     let with = |replicas: u32| format!("{}?replicas={replicas}", group.url());
     let report = diagnosis(&with(2)).await;
     assert_eq!(report.guarantee.unwrap().id, "P5", "{report:?}");
@@ -57,7 +58,7 @@ async fn the_sentinels_of_a_master_are_checked() {
         "{report:?}"
     );
 
-    // The URL lists only two of the three sentinels. Later one sentinel refuses the query, and then fails.
+    // The URL lists only two of the three sentinels.
     let hosts: Vec<_> = group.sentinels().iter().map(|one| one.address().to_string()).collect();
     let of = |hosts: &[String]| format!("redis+sentinel://{}/{}", hosts.join(","), MASTER_NAME);
     let report = diagnosis(&of(&hosts[..2])).await;
@@ -67,6 +68,7 @@ async fn the_sentinels_of_a_master_are_checked() {
         "{report:?}"
     );
 
+    // This login may only ask for the master, so the sentinel refuses the doctor's other queries.
     if RedisFeature::SentinelUsers.exists() {
         let user = redis::cmd("ACL")
             .arg(&[
@@ -90,6 +92,7 @@ async fn the_sentinels_of_a_master_are_checked() {
         assert_eq!(severity(&report, "sentinels-silent"), None, "{report:?}");
     }
 
+    // One sentinel fails.
     group.sentinels()[2].kill();
     let report = diagnosis(&group.url()).await;
     assert_eq!(
@@ -98,6 +101,7 @@ async fn the_sentinels_of_a_master_are_checked() {
         "{report:?}"
     );
 
+    // The remaining two cannot reach a quorum of three.
     let demanding = redis::cmd("SENTINEL")
         .arg(&["SET", MASTER_NAME, "quorum", "3"])
         .to_owned();
@@ -125,8 +129,8 @@ async fn a_replica_with_another_clock_is_found() {
     let url = group.nodes()[0].url();
     assert_eq!(severity(&diagnosis(&url).await, "replica-clock"), None);
 
-    for ahead in [45_000, -3_000] {
-        group.nodes()[1].set_clock(ahead);
+    for ahead_ms in [45_000, -3_000] {
+        group.nodes()[1].set_clock(ahead_ms);
         let report = diagnosis(&url).await;
         assert_eq!(
             severity(&report, "replica-clock"),
@@ -153,6 +157,7 @@ async fn disagreeing_sentinels_are_reported() {
     let report = diagnosis(&group.url()).await;
     assert_eq!(severity(&report, "sentinels-disagree"), None, "{report:?}");
 
+    // One sentinel is told that a replica is the master.
     let odd = &group.sentinels()[2];
     let sentinel_command = |words: &[&str]| redis::cmd("SENTINEL").arg(words).to_owned();
 

@@ -34,6 +34,7 @@ enum Event {
     Signal,
     Unlock,
     ReleaseReply,
+    /// The oldest guard's hold is lost on the server.
     Lose,
     Tick,
 }
@@ -55,6 +56,7 @@ const EVENTS: [Event; 12] = [
 
 const OBJECTS: [&ObjectSpec; 3] = [&MUTEX, &FENCED_MUTEX, &SEMAPHORE];
 
+/// The state of the dispatcher's task.
 enum Task {
     Stopped,
     Ready,
@@ -64,7 +66,11 @@ enum Task {
 
 /// An attempt in flight.
 enum Sent {
-    Direct { role: DirectRole, waits: bool },
+    Direct {
+        role: DirectRole,
+        waits: bool,
+    },
+    /// The waiter, the number of tokens that it asks for, and the signals seen before the attempt.
     Dispatched(Arc<LocalWaiter>, u32, Seen),
 }
 
@@ -77,6 +83,7 @@ struct Model {
     sent: VecDeque<Sent>,
     /// The hold of each live guard.
     guards: VecDeque<Arc<Hold>>,
+    /// The releases in flight.
     releases: u32,
     /// When the latest hold was granted.
     budget_since: Moment,
@@ -124,6 +131,7 @@ impl Model {
         self.queue.target.spec != &SEMAPHORE && self.guards.iter().any(|hold| hold.is_live())
     }
 
+    /// Whether the event can happen now. New callers stop at four, which keeps the number of orders small.
     fn allows(&self, event: Event) -> bool {
         match event {
             Event::Lock | Event::TryLock => self.waiters.len() + self.sent.len() < 4,
@@ -366,6 +374,7 @@ fn random_orders_with_local_handoffs_keep_the_rules() {
 
         for _ in 0..120 {
             let mut events = model.allowed();
+            // Three times in four, leave out the events that would interrupt a run of hand-offs.
             if random.u8(..4) > 0 {
                 events.retain(|event| {
                     !matches!(

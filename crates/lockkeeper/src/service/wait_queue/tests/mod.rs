@@ -1,4 +1,8 @@
-//! Tests of the state machine. Each one replays, in a few events, a race first seen with real servers.
+//! Tests of the state machine of the callers that wait for one name. Most replay a race in a few events.
+//!
+//! A new caller makes a *direct* attempt itself, is queued, or fails at once. The *dispatcher* is the task that makes
+//! the attempts for the head of the queue. The tests play its part, and that of the server. They use the default
+//! settings: a lease of 30 s, a waiter that fails after 10 s without a reply, and 1 s to pick up a guard.
 
 mod exploration;
 
@@ -83,6 +87,7 @@ impl ClockedQueue {
         }
     }
 
+    /// Reports a busy reply to the attempt for `waiter`, while the dispatcher is subscribed.
     fn find_busy(&mut self, waiter: &Arc<LocalWaiter>) {
         let channel = EmbeddedEngine::new();
         let subscription = crate::engine::Engine::subscribe(&channel, &self.target, &Topic::CHANGE);
@@ -92,6 +97,7 @@ impl ClockedQueue {
             .found_busy(waiter, Busy::until(None), Some(seen), &self.settings, self.now());
     }
 
+    /// Reports a grant with the one token 7.
     fn grant(&mut self, request: &Request) -> Arc<Hold> {
         self.grant_tokens(request, 7, 1)
     }
@@ -144,7 +150,7 @@ fn a_try_does_not_ask_while_this_process_holds_the_lock() {
     queue.grant(&waiting());
     assert!(matches!(queue.arrive(&trying()), Admission::Busy(Some(_))));
 
-    // A doubtful hold needs a request.
+    // After 15 s without a renewal, the hold is doubtful. The try then needs a request.
     queue.now += 15_000;
     assert!(matches!(
         queue.arrive(&trying()),
@@ -160,6 +166,7 @@ fn a_try_does_not_overtake_waiters() {
     let hold = queue.grant(&waiting());
     let waiter = queue.queued(&waiting());
 
+    // The holder releases, and the dispatcher makes an attempt for the waiter.
     queue.state.release_hold(&hold, queue.now());
     queue.state.released(
         Some(Released::Freed { receivers: 0 }),
@@ -168,9 +175,11 @@ fn a_try_does_not_overtake_waiters() {
     );
     assert!(Arc::ptr_eq(&queue.attempted(), &waiter));
 
+    // The attempt finds the lock busy, so a try fails without a request.
     queue.find_busy(&waiter);
     assert!(matches!(queue.arrive(&trying()), Admission::Busy(_)));
 
+    // That reply counts only until the waiter's next attempt is due. A later try asks the server itself.
     queue.now += 200;
     assert!(matches!(
         queue.arrive(&trying()),
@@ -187,6 +196,7 @@ fn a_busy_reply_concerns_only_the_caller_who_asked() {
     assert!(Arc::ptr_eq(&queue.attempted(), &greedy));
     assert!(!queue.state.commands.wake_dispatcher);
 
+    // The greedy waiter leaves while its attempt is in flight.
     queue.state.leave(&greedy);
     assert!(queue.state.commands.wake_dispatcher);
 
@@ -207,9 +217,10 @@ fn the_last_attempt_of_one_caller_is_no_pause_for_the_next() {
 
     queue.state.begin_last_attempt(&first);
     queue.find_busy(&first);
-    assert!(
-        matches!(&queue.state.commands.fail[..], [(waiter, Error::AttemptsExhausted { attempts: 2, .. })] if Arc::ptr_eq(waiter, &first))
-    );
+    assert!(matches!(
+        &queue.state.commands.fail[..],
+        [(waiter, Error::AttemptsExhausted { attempts: 2, .. })] if Arc::ptr_eq(waiter, &first)
+    ));
     assert!(Arc::ptr_eq(&queue.attempted(), &next));
 }
 
@@ -252,6 +263,7 @@ fn an_outage_counts_from_the_arrival_of_each_waiter() {
         queue.state.failed(waiter, failures, &settings, queue.now());
     };
 
+    // After 2 + 7.5 + 2 s, the old waiter has had no reply for more than 10 s. The new one has waited only 2 s.
     fail(&mut queue, &old);
     queue.now += 7_500;
     let new = queue.queued(&waiting());
@@ -289,13 +301,14 @@ fn an_outage_counts_from_an_answer_to_others_in_the_middle_of_an_attempt() {
     let settings = queue.settings.clone();
     let mut answered = Moment::ZERO;
 
-    // Each request times out. The flag says whether the server has just answered another one.
+    // Each request times out after 2 s. Its flag says whether the server has just answered another one. Returns whether
+    // the waiter is still there.
     let mut outlasts = |requests: &[bool]| {
         let mut failures = None;
-        for &is_busy in requests {
+        for &has_answered in requests {
             let sent = queue.now();
             queue.now += 2_000;
-            answered = if is_busy { queue.now() } else { answered };
+            answered = if has_answered { queue.now() } else { answered };
             failures = Some(
                 FailureStreak::of(silence.clone(), sent)
                     .beside_answer(answered)
@@ -307,10 +320,10 @@ fn an_outage_counts_from_an_answer_to_others_in_the_middle_of_an_attempt() {
         queue.state.has_waiters()
     };
 
-    assert!(outlasts(&[false; 3]));
-    assert!(outlasts(&[false, true, false]));
-    assert!(outlasts(&[false; 3]));
-    assert!(!outlasts(&[false]));
+    assert!(outlasts(&[false; 3]), "6 s of silence");
+    assert!(outlasts(&[false, true, false]), "12 s, but only 2 s since the answer");
+    assert!(outlasts(&[false; 3]), "8 s since the answer");
+    assert!(!outlasts(&[false]), "10 s since the answer");
 }
 
 #[test]
@@ -340,10 +353,13 @@ fn a_hold_is_released_once() {
     let hold = queue.grant(&waiting());
     hold.interrupt(LossReason::KeeperClosed, queue.now());
     assert_eq!(hold.mark_released(queue.now()), Err(LossReason::KeeperClosed));
+
+    // Only the first caller gets to wait for the hold's users.
     assert!(hold.users.begin_wait());
     assert!(!hold.users.begin_wait());
 }
 
+/// A release frees the lock. A second one, which revokes a waiter's owner id, then finds nothing.
 #[test]
 fn revoking_a_waiter_does_not_hide_a_release() {
     let mut queue = ClockedQueue::new(&WRITER);
@@ -355,6 +371,8 @@ fn revoking_a_waiter_does_not_hide_a_release() {
     assert_eq!(queue.state.last_release, Some(super::ReleaseOutcome::Freed));
 }
 
+/// Beside the head's attempt, a semaphore makes attempts for *followers*. It expects as many grants as it has just had
+/// in a row, or as permits were just released, and one of those is for the head.
 #[test]
 fn only_a_semaphore_asks_for_as_many_waiters_as_were_just_granted_or_released() {
     for (spec, expected) in [(&SEMAPHORE, [0, 3, 0, 2, 0, 5]), (&WRITER, [0; 6])] {
@@ -366,14 +384,20 @@ fn only_a_semaphore_asks_for_as_many_waiters_as_were_just_granted_or_released() 
             queue.queued(request);
         }
 
+        // Each round reports some grants, perhaps a busy reply, and some releases, and then plans an attempt.
         let mut found = Vec::new();
-        // The last round stops at the waiter that wants another number of permits.
         for (grants, is_busy, releases) in [
+            // One grant: no follower.
             (1, false, 0),
+            // Four grants in a row: three followers.
             (3, false, 0),
+            // A busy reply ends the row.
             (0, true, 0),
+            // Three releases: two followers.
             (0, true, 3),
+            // Releases count only once.
             (0, false, 0),
+            // Nine grants, but only five followers before the waiter that wants another number of permits.
             (9, false, 0),
         ] {
             for _ in 0..grants {

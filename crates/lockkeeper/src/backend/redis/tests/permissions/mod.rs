@@ -48,7 +48,7 @@ async fn each_object_works_with_these_commands_and_with_none_less() {
 async fn a_forbidden_command_is_named_and_leaves_nothing_half_written() {
     needs!(Need::CCompiler);
 
-    // The probe runs one command.
+    // The trials check each step as it runs, and must reach every script. The probe is exempt: it runs one command.
     let mut tried = BTreeSet::from(["probe"]);
     for needs in &*OBJECT_NEEDS {
         let trial = Trial::forbidding(needs).await;
@@ -182,6 +182,7 @@ async fn the_guides_whole_user_works() {
     assert!(trial.everything().await.is_empty());
 }
 
+/// `Trial::step` returns whether the server refused the step for lack of a permission.
 #[test(wire)]
 async fn a_user_limited_to_one_prefix_reaches_no_other() {
     for needs in OBJECT_NEEDS.iter().filter(|needs| !specs(&needs.object).is_empty()) {
@@ -216,6 +217,7 @@ async fn each_base_permission_is_needed() {
         trial.admin(&["SCRIPT", "FLUSH"]).await;
         trial.admin(&["ACL", "LOG", "RESET"]).await;
 
+        // Connect, acquire and subscribe, which between them use every base command.
         let keeper = Keeper::start();
         let config = RedisConfig::from_url(&url).unwrap();
         let connected = RedisEngine::connect(config, Arc::new(SystemClock), keeper.handle().clone()).await;
@@ -230,6 +232,7 @@ async fn each_base_permission_is_needed() {
                     .unwrap();
             }
 
+            // Only the end of a subscription sends `UNSUBSCRIBE`. For the other commands, the subscription stays.
             if *command == "unsubscribe" {
                 drop(subscription);
             } else {
@@ -237,6 +240,7 @@ async fn each_base_permission_is_needed() {
             }
         }
 
+        // Of these commands, only a forbidden `TIME` makes connecting fail.
         wait_for_refusal(&trial, command).await;
         assert_eq!(connected.is_err(), *command == "time", "{command}");
         trial.set_user(&[&format!("+{command}")]).await;

@@ -14,6 +14,7 @@ const NAME: &str = "NAME";
 pub(super) const CLOCK_TAG: &str = "{aaaa}";
 pub(super) const ANY_TAG: &str = "{????}";
 
+/// The part of each key before the object's name, with the clock key's tag as a pattern.
 fn starts(keys: impl IntoIterator<Item = String>) -> BTreeSet<String> {
     let start = |key: String| key.split(NAME).next().map(|start| start.replace(CLOCK_TAG, ANY_TAG));
     keys.into_iter().filter_map(start).collect()

@@ -1,4 +1,7 @@
 //! Runs every step of an object as a user with limited permissions.
+//!
+//! The sequences of steps check no results. They only lead each script through all branches that use another command,
+//! key or channel, so that the server's ACL log shows what the user lacks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -86,7 +89,7 @@ impl Trial {
         samples::target(kind, Prefix::new(PREFIX).unwrap().name(name).unwrap())
     }
 
-    /// Performs a step and tolerates its failure.
+    /// Performs a step and tolerates its failure. Returns whether it was refused for lack of a permission or a script.
     pub(super) async fn step(&self, step: Step) -> bool {
         if let Some(forbidding) = &self.forbidding {
             forbidding.step(&self.redis.server, &step).await;
@@ -128,7 +131,6 @@ impl Trial {
                 }
                 kind => {
                     self.held(kind, "shared").await;
-                    // A name with a hash tag of its own has other helper keys.
                     self.special(kind).await;
                 }
             }
@@ -256,7 +258,7 @@ impl Trial {
         self.release(&target, &owner()).await;
         self.release(&target, &third).await;
 
-        // A fenced mutex hands off to waiters of an ordinary mutex.
+        // A fenced mutex hands off to waiters of an ordinary mutex. A queue entry is "<TTL> <tokens> <owner id>".
         let next = owner();
         let queue_entry = format!("1000 1 {}", next.as_str());
         self.admin(&["ZADD", target.queue_key(), "1", &queue_entry]).await;
@@ -383,6 +385,7 @@ impl Trial {
             }
         }
 
+        // A key of another kind.
         self.admin(&["DEL", target.key()]).await;
         self.admin(&["HSET", target.key(), "mode", "read"]).await;
         act(Action::SetCount(2)).await;
@@ -397,6 +400,8 @@ impl Trial {
                     .await;
             }
             self.force(&target).await;
+
+            // The second round finds a key of another kind.
             self.admin(&["DEL", &target.mark_key()]).await;
             self.admin(&["HSET", &target.mark_key(), "mode", "read"]).await;
         }
@@ -436,6 +441,7 @@ impl Trial {
         act(BarrierAction::Leave { lease_ms }, &owner()).await;
         act(BarrierAction::Reset { parties }, &owner()).await;
 
+        // A key of another kind.
         self.admin(&["DEL", target.key()]).await;
         self.admin(&["HSET", target.key(), "mode", "read"]).await;
         act(BarrierAction::Query, &owner()).await;
@@ -497,6 +503,7 @@ impl Trial {
             self.admin(&["DEL", target.key(), &ends]).await;
         }
 
+        // A key of another kind.
         self.admin(&["HSET", target.key(), "mode", "read"]).await;
         act(Action::CountPermits).await;
         act(Action::TrySetPermits {
@@ -507,6 +514,7 @@ impl Trial {
         self.admin(&["DEL", target.key()]).await;
     }
 
+    /// Inspects a mutex, a read-write lock, a string and a number, each without and with a fair queue.
     async fn checks(&self) {
         let name = Name::new(&format!("{PREFIX}seen")).unwrap();
         let target = self.target(&FAIR_MUTEX, "seen");

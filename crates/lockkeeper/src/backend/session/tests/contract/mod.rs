@@ -69,6 +69,7 @@ async fn a_store_answers_like_its_model_with_new_seeds(flavour: Flavour) {
     }
 }
 
+/// An inspection may report the time left for only the first `MAX_TIMED_ENTRIES` (16) entries, so this queue has more.
 #[test(stores = [Etcd, ZooKeeper, Postgres])]
 async fn a_store_inspects_a_long_queue_like_its_model(flavour: Flavour) {
     let mut answers = Vec::new();
@@ -111,7 +112,7 @@ async fn answers(place: Where, seed: u64) -> Vec<String> {
     walk::run(&subject, seed).await
 }
 
-/// So the comparison fails if a store has the model of another.
+/// Each model's walk is repeatable, and differs from the others. So comparing a store with the wrong model would fail.
 #[test(paused)]
 async fn the_walk_tells_the_flavours_apart() {
     let mut walks = BTreeSet::new();

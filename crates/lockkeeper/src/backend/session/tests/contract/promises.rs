@@ -52,6 +52,7 @@ pub(super) async fn add(session: &dyn Session, name: &Name, owner: &str, role: R
     snapshot.entry_of(&Owner::from_text(owner)).unwrap().clone()
 }
 
+/// Returns how many entries were removed: 1, or 0 if this one was already gone.
 pub(super) async fn remove(access: &dyn NameAccess, entry: &Entry) -> usize {
     access.remove(from_ref(entry)).await.unwrap()
 }
@@ -61,6 +62,7 @@ fn owners(snapshot: &Snapshot) -> Vec<&str> {
 }
 
 async fn a_read_includes_what_it_must(one: &dyn Session, other: &dyn Session, name: &Name) {
+    // Returns the owners of the name's entries as one string, such as "abc".
     let read = async |may_lag, must_be_durable| {
         let change = NameChange {
             may_lag,
@@ -70,9 +72,11 @@ async fn a_read_includes_what_it_must(one: &dyn Session, other: &dyn Session, na
         owners(&one.commit_one(change).await.unwrap()).concat()
     };
 
+    // A read that may lag still includes the session's own writes.
     add(one, name, "a", Role::Mutex).await;
     assert_eq!(read(true, false).await, "a", "a read missed an own write");
 
+    // It may miss those of another session, but never goes back.
     add(other, name, "b", Role::Mutex).await;
     add(other, name, "c", Role::Mutex).await;
     let first = read(true, false).await;
@@ -83,6 +87,7 @@ async fn a_read_includes_what_it_must(one: &dyn Session, other: &dyn Session, na
     assert_eq!(read(false, false).await, "abc");
     assert_eq!(read(true, false).await, "abc", "a read went back");
 
+    // A durable read includes them all.
     add(other, name, "d", Role::Mutex).await;
     assert_eq!(read(false, true).await, "abcd");
 }
@@ -109,6 +114,7 @@ async fn a_later_entry_is_not_taken_for_an_earlier_one(subject: &Subject, one: &
         let new = add(&**one, &name, "a", role).await;
         assert!(new.position > old.position, "a later entry took an earlier position");
 
+        // Changes that name the old entry: its removal and, if the store can move entries between sessions, its move.
         let mut late = vec![NameChange {
             remove: vec![old.clone()],
             ..NameChange::of(&name)
@@ -139,6 +145,7 @@ async fn a_later_entry_is_not_taken_for_an_earlier_one(subject: &Subject, one: &
     }
 }
 
+/// A waiter's entry can move to another session. It keeps its position and its token, and outlives the old session.
 async fn a_moved_entry_ends_with_its_new_session(subject: &Subject, other: &dyn Session) {
     let driver = subject.driver();
     let name = name("moved");
@@ -162,6 +169,7 @@ async fn a_moved_entry_ends_with_its_new_session(subject: &Subject, other: &dyn 
     let place = |entry: &Entry| (entry.position, entry.token.unwrap().first);
     assert_eq!(place(&found.entries[0]), place(&entry));
 
+    // The entry ends with its new session, and a late move does not bring it back.
     remove(other, &found.entries[1]).await;
     new.close().await.unwrap();
     assert!(other.read(&name).await.unwrap().entries.is_empty());
@@ -175,6 +183,7 @@ async fn tokens_rise(sessions: [&dyn Session; 2]) {
     let roles = [Role::Mutex, Role::Writer, Role::Candidate, Role::Mutex, Role::Writer];
     for (role, session) in roles.into_iter().cycle().zip(sessions.into_iter().cycle()).take(20) {
         let snapshot = session.commit_one(adding(&name, "a", role)).await.unwrap();
+        // An entry may get its tokens when it is added. A writer takes those of the revision at which it is granted.
         let fixed = snapshot.entries[0].token.filter(|_| role != Role::Writer);
         let TokenBlock { first, size } = fixed.unwrap_or_else(|| session.tokens_at(snapshot.revision));
         assert!(first > last, "a token fell from {last} to {first}");
@@ -184,10 +193,13 @@ async fn tokens_rise(sessions: [&dyn Session; 2]) {
     }
 }
 
+/// For a long queue, a store may return an *excerpt* with only what concerns one owner. It must agree with the whole
+/// queue on the owner's entry, the head, and the first and the last entry that block the owner.
 async fn an_excerpt_has_the_same_blockers(one: &dyn Session, other: &dyn Session) {
     let name = name("long");
     let count = SHORT_QUEUE + 4;
     for index in 0..count {
+        // Three readers and two writers take turns.
         let role = if index % 5 < 3 { Role::Reader } else { Role::Writer };
         add(one, &name, &format!("o{index}"), role).await;
         assert_eq!(other.is_crowded(&name).await.unwrap(), index >= SHORT_QUEUE, "{index}");
@@ -232,6 +244,7 @@ async fn a_listing_has_every_name(session: &dyn Session) {
     assert!(cursor.is_none(), "{found:?}");
     assert!(found.is_superset(&wanted), "{found:?}");
 
+    // The parents of a name are not deleted while it has an entry. After their deletion, it is no longer listed.
     let first = name("list:0");
     assert!(!session.delete_empty_parents(&first).await.unwrap());
 
@@ -253,12 +266,15 @@ async fn a_watch_reports_only_what_happened(one: &Arc<dyn Session>, other: &dyn 
         }
         let own = add(&**one, &name, "own", Role::Mutex).await;
 
+        // Watches `entries`, lets the other session remove one entry, and returns the snapshot and the watch's event.
         let watch = async |entries: &[&Entry], removed: &Entry| {
             let seen = one.read(&name).await.unwrap();
             let mut watch = Arc::clone(one).watch(&seen, entries.iter().copied().cloned().collect());
 
+            // Each read gives the watch a round trip in which to start. It may end early, but only with `Changed`.
+            let polls = if is_running { 3 } else { 0 };
             let mut early = None;
-            for _ in 0..if is_running { 3 } else { 0 } {
+            for _ in 0..polls {
                 early = early.or(poll_immediate(&mut watch).await);
                 if early.is_some() {
                     break;
@@ -274,13 +290,19 @@ async fn a_watch_reports_only_what_happened(one: &Arc<dyn Session>, other: &dyn 
             }
         };
 
+        // The queue is a, b, c, own. A watch without entries ends at any change, here the removal of b.
         watch(&[], &queue[1]).await;
+
+        // When c leaves, a is still ahead.
         let (_, event) = watch(&[&queue[2], &own], &queue[2]).await;
         assert!(!matches!(event, WatchEvent::FirstRemoved { none_ahead: true, .. }));
+
+        // If the store reports that a has left, the waiter needs a token: from a later revision, or in its entry.
         if let (seen, WatchEvent::FirstRemoved { revision, .. }) = watch(&[&queue[0], &own], &queue[0]).await {
             assert!(revision.map_or(own.token.is_some(), |revision| revision > seen.revision));
         }
 
+        // The removal of the waiter's own entry is never reported as that of the entry ahead.
         let last = add(&**one, &name, "last", Role::Mutex).await;
         assert!(matches!(watch(&[&own, &last], &last).await.1, WatchEvent::Changed));
     }
@@ -313,6 +335,8 @@ async fn calls_without_a_session_work(subject: &Subject, session: &dyn Session) 
     assert_eq!(remove(&*access, &found).await, 1);
 }
 
+/// A *proof* says since when the session is known to be alive. That must be the time at which a heartbeat was sent,
+/// because its reply may have been delayed.
 async fn a_proof_counts_from_a_request(subject: &Subject, session: &dyn Session) {
     // The relay may catch the reply to a ping instead, before the heartbeat is sent. Such a trial shows nothing, while
     // a proof that counts from a reply fails every trial.
@@ -343,7 +367,11 @@ async fn proof_precedes_held_reply(subject: &Subject, session: &dyn Session) -> 
 
     let since = session.proof().since();
     assert!(since >= between, "heartbeats prove nothing");
-    since <= caught[usize::from(!subject.proves_previous_heartbeat())]
+    if subject.proves_previous_heartbeat() {
+        since <= caught[0]
+    } else {
+        since <= caught[1]
+    }
 }
 
 async fn settling_ends_unanswered_commits(subject: &Subject) {
@@ -353,6 +381,7 @@ async fn settling_ends_unanswered_commits(subject: &Subject) {
     let name = name("settled");
     add(&*session, &name, "a", Role::Mutex).await;
 
+    // The commit is held back in the network, and its caller gives up.
     let held = subject.hold_commit(LATE);
     tokio::select! {
         biased;
@@ -369,6 +398,7 @@ async fn settling_ends_unanswered_commits(subject: &Subject) {
         assert!(tries < 5, "{error:?}");
     }
 
+    // The commit now reaches the server. Several reads give it time to take effect, which it must not.
     held.release().await;
     for _ in 0..20 {
         if let Ok(snapshot) = session.read(&name).await {
@@ -399,6 +429,7 @@ async fn a_session_takes_its_entries_along(subject: &Subject, other: &dyn Sessio
         assert!(session.commit_one(change).await.unwrap().record.is_some());
     }
 
+    // The session lists no entry as its own but that of the job.
     for (_, entry) in session.entries().await.unwrap() {
         assert!(entry.key == run.key, "{entry:?}");
     }
@@ -408,11 +439,13 @@ async fn a_session_takes_its_entries_along(subject: &Subject, other: &dyn Sessio
     let left = other.read(&job).await.unwrap().entries;
     assert!(left.is_empty(), "an entry outlived its session: {left:?}");
 
+    // The mark and the lasting record outlive the session, and the ephemeral record does not.
     let marks = other.read(&name("mark")).await.unwrap().entries;
     assert!(matches!(&marks[..], [mark] if (mark.role, mark.position) == (Role::Mark, 7) && !mark.has_expired()));
     assert!(other.read(&name("lasting")).await.unwrap().record.is_some());
     assert_eq!(other.read(&name("ephemeral")).await.unwrap().record, None);
 
+    // The closed session is unusable.
     assert!(session.commit_one(adding(&job, "c", Role::Mutex)).await.is_err());
     assert!(session.heartbeat().await.is_err());
     assert!(session.proof().is_gone());

@@ -83,6 +83,7 @@ impl Subject {
         }
     }
 
+    /// Whether a heartbeat's reply proves only the heartbeat before it.
     pub(super) const fn proves_previous_heartbeat(&self) -> bool {
         matches!(
             self,

@@ -23,6 +23,8 @@ const NAMES: [(&str, &[Role]); 5] = [
     ("semaphore", &[Role::Permit, Role::Applicant(2)]),
     ("barrier", &[Role::Participant]),
 ];
+
+/// The first this many `NAMES` are locks.
 const LOCKS: usize = 3;
 
 struct Walk<'a> {
@@ -104,6 +106,7 @@ impl Walk<'_> {
         let (text, roles) = NAMES[index];
         let mut change = NameChange::of(&name(text));
 
+        // A change usually adds one entry, and sometimes none or two.
         for _ in 0..[0, 1, 1, 1, 2][self.random.usize(..5)] {
             self.last_owner += 1;
             let owner = Owner::from_text(&format!("o{:03}", self.last_owner));
@@ -120,6 +123,7 @@ impl Walk<'_> {
         }
         change.if_empty = !change.add.is_empty() && self.one_in(4);
 
+        // Most changes of a semaphore or a barrier expect a version of the record, sometimes an outdated one.
         if index >= LOCKS && !self.one_in(4) {
             let is_stale = self.one_in(4);
             let SeenName { latest, versions, .. } = &self.names[index];
@@ -143,6 +147,7 @@ impl Walk<'_> {
         let indices: Vec<_> = (index..NAMES.len()).take(if self.one_in(4) { 2 } else { 1 }).collect();
         let changes: Vec<_> = indices.iter().map(|&index| self.change(index)).collect();
 
+        // A commit applies if the entries that it removes exist, and each record has the expected version.
         let is_met = |(change, &index): (&NameChange, &usize)| {
             let seen = &self.names[index];
             let version = seen.latest.as_ref().and_then(|it| Some(it.record.as_ref()?.version));
@@ -265,7 +270,7 @@ impl Walk<'_> {
         format!("inspected {fields:?}{}", self.observe(index, snapshot))
     }
 
-    /// Watches an own entry and the one ahead of it, after the removal of one or both.
+    /// Watches an own entry and the one ahead of it, after the removal of one of them.
     async fn watch(&mut self, index: usize) -> String {
         let before = self.read(index).await;
         let session = self.session();
@@ -284,6 +289,7 @@ impl Walk<'_> {
         };
 
         let watched = vec![ahead.clone(), own.clone()];
+        // The other session removes the entry ahead, or one time in three the own entry.
         let removed = &[&watched[..1], &watched[..1], &watched[1..]][self.random.usize(..3)];
         self.sessions[1 - self.caller].remove(removed).await.unwrap();
         let labels: Vec<_> = removed.iter().map(label).collect();

@@ -6,7 +6,7 @@ use super::{Moves, Owner, PROCESS, Step};
 use crate::engine::{Acquire, EntryRequest, IfBusy, Release};
 
 /// Waiters of two processes, of which most accept a hand-off, and two with Redisson's ids. The first two do not
-/// subscribe.
+/// subscribe. A Lockkeeper waiter's id is `<process>:<19 digits>`, and then `:<TTL>` if it accepts a hand-off.
 pub(crate) fn fair_waiters() -> [Owner; 7] {
     [
         "a-java-waiter:18",
@@ -26,6 +26,7 @@ impl Moves {
         let target = Arc::clone(&self.targets[index]);
         let owner = self.random.choice(fair_waiters()).expect("there are waiters");
 
+        // Of twelve steps, three are the holder's release, two any waiter's release, six a wait, and one a try.
         let what = self.random.u32(0..12);
         if what < 5 {
             let holder = self.granted.get(&index).filter(|_| what < 3);

@@ -76,6 +76,8 @@ const LARGEST_BLOCK: u32 = 4_000;
 /// Generates moves, biased towards those that find existing state.
 pub(super) struct Moves {
     random: Rng,
+    /// In this order, on which the indices rely: `KINDS` for each of `NAMES`, `RWLOCK_KINDS` for each of
+    /// `RWLOCK_NAMES`, the `QUEUE_NAMES`, `NUMBERS` for each of `NUMBER_NAMES`, and the mutex of the fair waiters.
     targets: Vec<Arc<Target>>,
     barriers: Vec<Arc<Target>>,
     /// A name that every object uses.
@@ -165,6 +167,7 @@ impl Moves {
             return planned;
         }
 
+        // The width of each range is the weight of its move.
         match self.random.u32(0..1120) {
             0..240 => Move::Step(self.acquire()),
             240..316 => Move::Step(self.queue_step()),
@@ -208,6 +211,7 @@ impl Moves {
         }
     }
 
+    /// Any target, with its index.
     fn target(&mut self) -> (usize, Arc<Target>) {
         // Readers and writers must meet each other more often than they meet a mutex.
         if self.random.u32(0..3) == 0 {
@@ -256,7 +260,7 @@ impl Moves {
         (target, owner)
     }
 
-    /// Whether the name of this target is one of the read-write locks.
+    /// Whether this target comes after those of `NAMES`, as those with the name of a read-write lock do.
     fn is_rwlock(&self, index: usize) -> bool {
         index >= NAMES.len() * KINDS.len()
     }
@@ -264,7 +268,9 @@ impl Moves {
     /// A reader or, less often, a writer, with its index.
     fn side(&mut self) -> (usize, Arc<Target>) {
         let name = self.random.usize(0..RWLOCK_NAMES.len());
-        let index = NAMES.len() * KINDS.len() + name * RWLOCK_KINDS.len() + self.random.usize(0..3) % 2;
+        // The reader is the first of `RWLOCK_KINDS`, and the writer the second.
+        let kind = [0, 1, 0][self.random.usize(0..3)];
+        let index = NAMES.len() * KINDS.len() + name * RWLOCK_KINDS.len() + kind;
         (index, Arc::clone(&self.targets[index]))
     }
 
@@ -274,6 +280,7 @@ impl Moves {
         self.random.u64(1..=longest)
     }
 
+    /// The TTL of another client's key. One in four has none.
     fn life(&mut self) -> Option<u64> {
         if self.random.u32(0..4) > 0 {
             Some(self.lease())
@@ -283,7 +290,7 @@ impl Moves {
     }
 }
 
-/// One to three permit ids whose bytes are valid UTF-8.
+/// One to three permit ids. Each repeats one ASCII letter 16 times, so that its bytes are valid UTF-8.
 fn permits(number: u64) -> Owner {
     let letter = |place: u64| char::from(b'a' + u8::try_from(number * 3 + place).unwrap_or(0));
     let id = |place| format!("{:02x}", u32::from(letter(place))).repeat(16);

@@ -6,6 +6,7 @@ use crate::backend::recipes::stored::{NEVER, grant_field};
 impl Moves {
     /// Writes held, expired or unlimited permits, a value of a wrong type, or a counter.
     pub(super) fn write_permits(&mut self, now_ms: i64) -> Move {
+        // The semaphores come just before the last target.
         let target =
             self.targets[self.targets.len() - 1 - self.random.usize(0..NUMBER_NAMES.len() * NUMBERS.len())].clone();
         let mut ids: Vec<String> = self.permits[self.random.usize(0..self.permits.len())]
@@ -174,6 +175,7 @@ impl Moves {
         }
     }
 
+    /// A valid or an invalid grant record. A valid one is `<first token> <number of tokens> <time of the grant>`.
     fn grant_record(&mut self) -> &'static str {
         let records = [
             "no record",

@@ -17,6 +17,7 @@ impl Moves {
     /// An upgrade or downgrade, usually by the current holder.
     pub(super) fn convert(&mut self) -> Step {
         let (index, target) = self.side();
+        // In `targets`, a lock's writer follows its reader.
         let other = if target.spec == &READER { index + 1 } else { index - 1 };
         let likely = self.granted.get(&other).filter(|_| self.random.u32(0..4) > 0).cloned();
         let (from, owner) = match (likely, target.spec) {
@@ -92,6 +93,8 @@ impl Moves {
 
         let target = self.queue_target();
         let owner = self.owners[self.random.usize(0..3)].clone();
+
+        // Of twelve steps, one leaves the queue, five release, four wait, and two try.
         let what = self.random.u32(0..12);
 
         let leaving = self.queue_entries.get(&target.name).filter(|_| what == 0).cloned();
@@ -156,6 +159,7 @@ impl Moves {
 
     /// A step on the mark of a job, or other data in its place.
     pub(super) fn mark(&mut self) -> Move {
+        // One of the first two `NAMES`.
         let name = self.targets[self.random.usize(0..2) * KINDS.len()].name.clone();
         let target = Arc::new(Target::new(&JOB, name));
         let action = match self.random.u32(0..12) {
@@ -214,6 +218,7 @@ impl Moves {
         let (target, owner) = self.target_and_owner();
         if [&MUTEX, &PLAIN_MUTEX].contains(&target.spec) {
             let token = [7, 4_000_000_000_000_000_u64][self.random.usize(0..2)];
+            // The token is up to, or just beyond, the one second ahead at which it still raises the high-water mark.
             let granted_at_us = token.saturating_sub([0, 1_000_000, 1_000_001][self.random.usize(0..3)]);
             return Step::Operate(Operation::new(
                 &target,
@@ -247,8 +252,9 @@ impl Moves {
             _ => {}
         }
 
-        let others = if self.random.u32(0..20) == 0 { 2 } else { 1 };
-        let parties = number as u64 + others;
+        // The barrier at index 0 has one participant, and so on. One step in twenty states a wrong number.
+        let extra = u64::from(self.random.u32(0..20) == 0);
+        let parties = number as u64 + 1 + extra;
 
         // Most leases are long. An expired one breaks the barrier, which then never fills.
         let lease_ms = if self.random.u32(0..10) == 0 {
@@ -275,11 +281,11 @@ impl Moves {
             target = Arc::new(Target::new(&BARRIER, self.target().1.name.clone()));
         }
 
-        let comes = matches!(action, BarrierAction::Arrive { .. }) && self.random.u32(0..4) > 0;
+        let is_newcomer = matches!(action, BarrierAction::Arrive { .. }) && self.random.u32(0..4) > 0;
         let idempotency_key = if matches!(action, BarrierAction::Reset { .. }) {
             // Not a participant's id. Some resets are retries.
             Owner::from_text(&format!("reset:{}", self.random.u64(0..1_000)))
-        } else if comes || self.parties.is_empty() {
+        } else if is_newcomer || self.parties.is_empty() {
             let idempotency_key = Owner::from_text(&format!("party:{}", self.random.u64(..)));
             self.parties.push_back(idempotency_key.clone());
             if self.parties.len() > 8 {
