@@ -179,7 +179,7 @@ fn a_try_does_not_overtake_waiters() {
     queue.find_busy(&waiter);
     assert!(matches!(queue.arrive(&trying()), Admission::Busy(_)));
 
-    // That reply counts only until the waiter's next attempt is due. A later try asks the server itself.
+    // That reply counts for only 100 ms (`recheck_plain`). A later try asks the server itself.
     queue.now += 200;
     assert!(matches!(
         queue.arrive(&trying()),
