@@ -25,9 +25,10 @@ fn self_signed(options: &str) -> Identity {
     identity
 }
 
+/// The option of `openssl req` that makes a certificate valid for the name `store.test`.
 const NAME: &str = "-addext subjectAltName=DNS:store.test";
 
-/// A server that presents `identity`, and a URL to which parameters can be appended.
+/// A server that presents `identity`, and a URL to which parameters can be appended. `None` if Redis lacks TLS.
 async fn serve(scheme: &str, identity: &Identity) -> Option<(Box<dyn Any + Send>, String)> {
     let authority = Authority::new();
     let url = |address: SocketAddr| format!("{scheme}://{address}?connect-timeout=20s");
@@ -125,6 +126,7 @@ async fn the_advice_for_a_client_certificate_of_version_1_works() {
     let authority = Authority::new();
     let client = Identity::self_signed(&[]);
 
+    // The issuer signs the client's certificate, without any extension.
     let ca = issuer.certificate().display();
     let ca_key = issuer.key().display();
     let sign = format!("openssl x509 -req -in request -CA {ca} -CAkey {ca_key} -set_serial 1 -text -out $CERT");
@@ -141,6 +143,7 @@ async fn the_advice_for_a_client_certificate_of_version_1_works() {
     );
     let url = trusting(&url, &issuer, "store.test");
 
+    // Only an older OpenSSL has made version 1. The test then follows the error's advice, and signs again.
     if read_to_string(client.certificate()).unwrap().contains("Version: 1") {
         let message = Keeper::connect(&url).await.unwrap_err().to_string();
         assert!(

@@ -8,6 +8,7 @@ use serde_json::json;
 
 use crate::fixture::{LONG_TIMEOUT, soon, spawn, wait_for};
 
+/// The verbs that an election needs on its Lease.
 const ELECT: [&str; 3] = ["get", "create", "update"];
 
 async fn connect(cluster: &KubernetesCluster, namespace: &str, token: &str) -> Result<Keeper, Error> {
@@ -51,6 +52,7 @@ async fn a_role_for_one_name_suffices(may_watch: bool) {
     leadership.unlock().await.unwrap();
     drop(soon("the next leader", next).await.unwrap().unwrap());
 
+    // The role covers neither another name nor a listing.
     let other = first.election("other").campaign().await;
     assert_refused(other, Refusal::Permission, "get, create and update");
     assert_refused(first.scan("*").unwrap().next().await, Refusal::Permission, "list");
@@ -95,6 +97,7 @@ async fn the_metadata_of_others_is_kept() {
     let election = Keeper::connect(&url).await.unwrap().election("janitor");
     let leadership = election.campaign().await.unwrap();
 
+    // Another tool adds metadata. The keeper then extends, resigns, and has a second term.
     let owner = json!({ "apiVersion": "apps/v1", "kind": "Deployment", "name": "shop", "uid": "1" });
     let metadata = json!({ "labels": { "app": "shop" }, "annotations": { "team": "a" }, "ownerReferences": [owner] });
     cluster.request_lease("PATCH", &namespace, "janitor", &json!({ "metadata": metadata }));
@@ -107,6 +110,8 @@ async fn the_metadata_of_others_is_kept() {
     for field in ["labels", "annotations", "ownerReferences"] {
         assert_eq!(lease["metadata"][field], metadata[field]);
     }
+
+    // The spec has only its five standard fields, and has counted both terms.
     assert_eq!(lease["spec"].as_object().unwrap().len(), 5, "{lease}");
     assert_eq!(lease["spec"]["leaseTransitions"], 2);
 }
@@ -157,7 +162,11 @@ async fn a_lost_reply_costs_no_term() {
 
 #[test(stores)]
 async fn a_scan_covers_several_pages_on_few_connections() {
+    // A page has 100 Leases. A scan reports only those with a holder, which is every third.
     const LEASES: usize = 210;
+    // A keeper has at most this many ordinary requests in flight, each on its own connection.
+    const MAX_CONNECTIONS: usize = 16;
+
     let cluster = KubernetesCluster::shared().await;
     let (keeper, relay, namespace) = relayed(cluster).await;
 
@@ -175,7 +184,7 @@ async fn a_scan_covers_several_pages_on_few_connections() {
     }
 
     assert_eq!(found, LEASES / 3);
-    assert!(relay.accepted() <= 16, "{}", relay.accepted());
+    assert!(relay.accepted() <= MAX_CONNECTIONS, "{}", relay.accepted());
 }
 
 #[test(timed)]
@@ -212,10 +221,12 @@ async fn a_term_survives_a_restart_and_a_frozen_etcd() {
         .unwrap();
     let standby = second.election("janitor").stand().unwrap();
 
+    // An extension waits for the API server to restart.
     cluster.kill(0);
     let (extended, ()) = tokio::join!(leadership.extend(lease), cluster.restart(0));
     extended.unwrap();
 
+    // Another waits for the etcd behind that server.
     cluster.etcd().freeze(0);
     let thaw = async {
         tokio::time::sleep(Duration::from_secs(3)).await;

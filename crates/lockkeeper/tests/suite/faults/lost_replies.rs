@@ -118,6 +118,7 @@ async fn use_permits(keeper: &Keeper, other: &Keeper, name: &str) -> Result<(), 
     let observed = other.semaphore(name);
     semaphore.add_permits(5).await?;
 
+    // Draining takes the three free permits away, so only the two held ones come back.
     let permits = semaphore.acquire_many(2).await?;
     assert_eq!(semaphore.drain_permits().await?, 3);
     assert_eq!(observed.acquired_permits().await?, 2);
@@ -204,7 +205,9 @@ struct Route {
     network: Network,
 }
 
-/// Runs a procedure with a new keeper, so that all runs get the same replies up to the lost one. Returns their number.
+/// Runs a procedure, loses its reply number `lost`, and returns how many replies it got. Zero loses none.
+///
+/// The keeper is new, so all runs get the same replies up to the lost one. Its other hold must survive.
 async fn run_losing(lost: u64, procedure: Procedure, Route { url, network }: &Route, other: &Keeper) -> u64 {
     let name = format!("{procedure:?}-{lost}");
     network.lose_reply(0);
@@ -235,6 +238,7 @@ async fn lose_each_reply(procedures: &[Procedure], routes: &[Route], direct_url:
         runs.extend((1..=replies).map(|lost| (lost, procedure)));
     }
 
+    // The routes run in parallel, and the runs are dealt out to them in turn.
     join_all(routes.iter().enumerate().map(async |(index, route)| {
         for &(lost, procedure) in runs.iter().skip(index).step_by(routes.len()) {
             run_losing(lost, procedure, route, &other).await;
@@ -319,6 +323,7 @@ async fn on_a_cluster() {
     let master = cluster.master(0);
     let proxy = Proxy::start(master.address());
 
+    // The master announces the proxy's port in its slot map, so keepers connect through the proxy.
     let mut announce = cmd("CONFIG");
     announce.arg("SET").arg("cluster-announce-port");
     let () = master.query(announce.arg(proxy.address().port())).await;

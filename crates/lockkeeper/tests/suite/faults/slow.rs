@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::fixture::{RelayedNamespace, SessionStore, spawn};
 
-/// Less than a tenth of the default lease.
+/// More than the response timeout of 2 s, and less than a tenth of the default lease, which a hold must survive.
 const DELAY: Duration = Duration::from_millis(2_650);
 
 /// Delays all requests of one connection once `delay` is set.
@@ -44,6 +44,7 @@ async fn forward(mut client: TcpStream, server: SocketAddr, delay: Arc<OnceLock<
     }
 }
 
+/// Slows down each request to `relay`. Holds from before and after must be renewed, and a later call must succeed.
 async fn assert_holds_and_locks_behind(relay: &Relay, url_of: impl FnOnce(SocketAddr) -> String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let delay = Arc::new(OnceLock::new());
@@ -60,6 +61,7 @@ async fn assert_holds_and_locks_behind(relay: &Relay, url_of: impl FnOnce(Socket
     let keeper = Keeper::connect(&url).await.unwrap();
     let first = keeper.mutex("first").lock().await.unwrap();
 
+    // The sleep outlasts the default lease of 30 s.
     delay.set(DELAY).unwrap();
     let second = keeper.mutex("second").lock().await.unwrap();
     sleep(Duration::from_secs(40)).await;
@@ -68,7 +70,7 @@ async fn assert_holds_and_locks_behind(relay: &Relay, url_of: impl FnOnce(Socket
         guard.unlock().await.unwrap();
     }
 
-    // The session closes meanwhile, so the last call must open one on the slow server.
+    // A session closes after ten idle seconds, so the last call must open one on the slow server.
     sleep(Duration::from_secs(15)).await;
     let third = timeout(Duration::from_secs(120), keeper.mutex("third").lock()).await;
     drop(third.unwrap().unwrap());

@@ -1,4 +1,4 @@
-//! Keepers that start before their servers, and credentials that change.
+//! Connecting: keepers that start before their servers, credentials that change, and URLs that do not fit the server.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
@@ -79,7 +79,8 @@ async fn starts_first_and_follows_the_password(url: &str, masters: &[&RedisServe
     let error = keeper.mutex("job").max_wait(BRIEFLY).lock().await.unwrap_err();
     assert!(error.is_unreachable(), "{error:?}");
 
-    // A restarted server lacks the user at first, and a refusal would end the wait.
+    // A restarted server lacks the user at first, and a refusal would end the wait. So the credentials function fails
+    // until the user exists, which the keeper takes for an outage.
     vault.set("fail");
     let mutex = keeper.mutex("job").max_wait(SOON);
     let start_servers = async {
@@ -91,6 +92,7 @@ async fn starts_first_and_follows_the_password(url: &str, masters: &[&RedisServe
     let (guard, ()) = tokio::join!(mutex.lock(), start_servers);
     let guard = guard.unwrap();
 
+    // The keeper has also written its process record.
     let records = cmd("KEYS").arg("lockkeeper_process:*").take();
     wait_until("the holder's record", SOON, async || {
         let keys = join_all(masters.iter().map(|master| master.query::<Vec<String>>(&records))).await;
@@ -103,6 +105,7 @@ async fn starts_first_and_follows_the_password(url: &str, masters: &[&RedisServe
     let other = keeper.mutex("{job}:other").max_wait(SOON);
     drop(wait_until("a new connection", SOON, async || other.lock().await).await);
 
+    // The hold has survived the change, and goes to a waiter that uses the new password.
     let peer = vault.builder().connect_lazy(url).unwrap().mutex("job").max_wait(SOON);
     assert!(matches!(peer.try_lock().await, Err(Error::Busy { .. })));
     let (next, unlocked) = tokio::join!(peer.lock(), guard.unlock());
@@ -168,6 +171,7 @@ fn the_blocking_keeper() {
     let guard = keeper.mutex("job").max_wait(SOON).blocking_lock().unwrap();
     guard.unlock().unwrap();
 
+    // The user may not use this name. The error does not reveal the user's name.
     let error = keeper.mutex("foreign").blocking_lock().unwrap_err();
     assert!(matches!(error, Error::Refused { refusal, .. } if refusal == Refusal::Permission));
     assert!(!error.to_string().contains("shop"), "{error}");
@@ -180,6 +184,7 @@ async fn a_faulty_credentials_function_fails_only_its_attempt() {
     let builder = vault.builder();
     let lazy = builder.clone().connect_lazy(&server.url()).unwrap();
 
+    // Each row has a word that makes the function misbehave, and the message that connecting then gives.
     for (fault, message) in [
         ("fail", "function failed: the vault is sealed"),
         ("panic", "function panicked"),
@@ -278,6 +283,7 @@ async fn a_client_of_the_driver_gives_address_password_and_database() {
     let is_there: bool = cmd("EXISTS").arg("job").query_async(&mut connection).await.unwrap();
     assert!(is_there);
 
+    // The second argument takes URL parameters. This server has no replica that could confirm.
     let careful = Keeper::builder().connect_client(&client, "replicas=1").await.unwrap();
     let error = careful.mutex("other").try_lock().await.unwrap_err();
     assert!(matches!(error, Error::Unconfirmed { wanted: 1, .. }), "{error:?}");

@@ -1,4 +1,4 @@
-//! The doctor's trials, on healthy deployments and on servers that lack something.
+//! The doctor's trials and findings on Redis, and the ACL rules that the doctor and the guide recommend.
 
 use std::time::{Duration, SystemTime};
 
@@ -107,6 +107,7 @@ async fn the_advice_for_a_user_without_the_helper_keys_works() {
     let (_server, url) = server_with_user("resetkeys ~app:* +@all");
     let prefixed = with_parameters(&url, "prefix=app:");
 
+    // The user may use the lock's name, but not its helper keys, whose names start differently.
     for url in [&url, &prefixed] {
         let keeper = Keeper::connect(url).await.unwrap();
         let error = keeper.mutex("app:order").try_lock().await.unwrap_err().to_string();
@@ -116,6 +117,7 @@ async fn the_advice_for_a_user_without_the_helper_keys_works() {
         );
     }
 
+    // A user with the rule that the doctor advises can lock.
     let advised_rule = diagnose(&prefixed).await.acl_rule.unwrap();
     let (_server, url) = server_with_user(&advised_rule);
     let keeper = Keeper::connect(&with_parameters(&url, "prefix=app:")).await.unwrap();
@@ -129,6 +131,7 @@ async fn the_guides_user_is_not_warned_of_other_objects() {
     let rules: Vec<_> = rules.split_once("```").unwrap().0.split_whitespace().collect();
     let (server, url) = server_with_user(&rules.join(" "));
 
+    // With its prefix, the user gets only a note on what other objects would need.
     let report = diagnose(&with_parameters(&url, "prefix=shop:")).await;
     assert_trial(&report, "signal", Verdict::Works, "");
     assert_eq!(
@@ -140,10 +143,12 @@ async fn the_guides_user_is_not_warned_of_other_objects() {
     assert!(!format!("{report:?}").contains("hunter2"));
     assert_all_keys_expire([&server]).await;
 
+    // Without the prefix, locking fails, and the error suggests one.
     let without_prefix = Keeper::connect(&url).await.unwrap();
     let error = without_prefix.mutex("shop:order").try_lock().await.unwrap_err();
     assert!(error.to_string().contains("?prefix="), "{error}");
 
+    // A name of another application is a serious finding.
     let url = with_parameters(&url, LONG_CONNECT);
     let foreign = Keeper::builder().diagnose(&url, Some("store:order")).await.unwrap();
     assert_eq!(severity(&foreign[0], "permissions"), Some(Severity::Serious));
@@ -155,6 +160,8 @@ fn rules_in_guide(labels: &[&str]) -> String {
     let rows = guide
         .lines()
         .filter(|row| labels.iter().any(|label| row.starts_with(&format!("| {label}"))));
+
+    // Every second piece between backticks is a permission. Markdown escapes `|` in a table.
     let rules: Vec<_> = rows.flat_map(|row| row.split('`').skip(1).step_by(2)).collect();
     rules.join(" ").replace("\\|", "|")
 }
@@ -182,6 +189,7 @@ async fn observers_and_repeated_jobs_need_the_guides_row_for_inspecting(may_insp
         Ok::<_, lockkeeper::Error>(())
     });
 
+    // The loop runs the job if it may inspect, and otherwise ends with an error.
     tokio::select! {
         ended = repeating => {
         assert!(ended.is_err(), "{ended:?}");
@@ -198,6 +206,8 @@ async fn observers_and_repeated_jobs_need_the_guides_row_for_inspecting(may_insp
 )]
 async fn a_missing_command_is_named(lacking: &'static str) {
     use Severity::{Note, Serious, Warning};
+
+    // The trial that shows the lack, its verdict, and the least severity of the finding that names the command.
     let (trial, verdict, least_severity) = match lacking {
         "-subscribe" | "-publish" => ("signal", Verdict::Slow, Warning),
         "-ping" => ("mutex", Verdict::Works, Warning),
@@ -222,6 +232,7 @@ async fn a_missing_command_is_named(lacking: &'static str) {
         assert_trial(&report, trial, verdict, "");
     }
 
+    // The lack is serious exactly if it makes locking impossible.
     assert_eq!(
         severity(&report, "cannot-lock").or(severity(&report, "permissions")),
         (verdict == Verdict::Forbidden).then_some(Serious),
@@ -234,7 +245,9 @@ async fn a_missing_command_is_named(lacking: &'static str) {
     assert_all_keys_expire([&server]).await;
 }
 
-/// Puts the high-water mark of a clock key a day ahead of the server's clock.
+/// Puts the high-water mark of a clock key 86,430 s ahead of the server's clock, which is a little over a day.
+///
+/// The mark is the latest time used for a token. It is the score of the empty member, in microseconds.
 async fn advance_high_water_mark(server: &RedisServer, key: &str) {
     let (seconds, _): (u64, u64) = server.query(&redis::cmd("TIME")).await;
     let () = server
@@ -250,6 +263,7 @@ async fn reports_tokens_ahead(url: &str) -> Vec<bool> {
         .unwrap();
     let leads = |report: &Diagnosis| {
         let finding = report.findings.iter().find(|finding| finding.id == "tokens-ahead");
+        // The finding states the lead in seconds, which is 86 thousand and some.
         finding.is_some_and(|finding| finding.found.contains(" 86") && finding.remedy.contains("tokens fall"))
     };
     reports.iter().map(leads).collect()
@@ -274,6 +288,8 @@ async fn a_high_water_mark_that_leads_the_clock_is_found_under_the_prefix() {
 async fn a_high_water_mark_that_leads_the_clock_is_found_on_its_node_of_a_quorum() {
     let (servers, url) = independent_masters(3);
     advance_high_water_mark(&servers[1], CLOCK_KEY).await;
+
+    // The first diagnosis is of the whole quorum, and one for each node follows.
     assert_eq!(reports_tokens_ahead(&url).await, [false, false, true, false]);
 }
 
@@ -285,6 +301,7 @@ async fn a_high_water_mark_that_leads_the_clock_is_found_in_any_slot_of_a_cluste
         .unwrap();
     drop(keeper.mutex("a").try_lock().await.unwrap());
 
+    // Only the slot of "a" has a clock key, so only one master gets a mark.
     for node in cluster.nodes() {
         let clock_keys: Vec<String> = node.query(redis::cmd("KEYS").arg("lockkeeper_clock:*")).await;
         for key in clock_keys {

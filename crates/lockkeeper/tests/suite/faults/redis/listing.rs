@@ -73,9 +73,11 @@ async fn redissons_keys_are_recognised_and_unrelated_keys_are_not() {
     }
     let keeper = Keeper::connect(&server.url()).await.unwrap();
 
+    // By default, a scan lists only what is certainly a lock. "line" is a fair mutex that has only a waiter.
     let certain = listed(&keeper, "*").await.unwrap();
     assert_eq!(certain.keys().collect::<Vec<_>>(), ["line", "lock", "permits", "rw"]);
 
+    // On request, it adds the keys that merely could be one: a number, and a string with an expiry.
     let found = with_foreign(&keeper).await;
     let kinds: Vec<_> = found
         .iter()
@@ -136,6 +138,7 @@ async fn unrelated_keys_are_not_inspected() {
 #[test(wire, multi_thread)]
 async fn values_larger_than_a_lock_are_not_read() {
     let server = RedisServer::start();
+    // Each row has a hash, its number of fields, and the bytes of each value.
     // An inspection reads at most 2 MiB of any hash.
     for (key, fields, size) in [("pages", 200, 1 << 15), ("session", 1, 1 << 22), ("settings", 2_000, 8)] {
         // Lua's `string.rep` copies byte by byte, and would take seconds.
@@ -188,7 +191,8 @@ async fn listing_scans_in_small_steps_and_never_uses_keys() {
 
     assert_eq!(listed(&keeper, "l*").await.unwrap().len(), 1);
     let steps = server.calls("scan").await;
-    assert!(steps >= 2_000 / 100, "{steps} steps for 2,000 keys");
+    let keys_per_step = 100;
+    assert!(steps >= 2_000 / keys_per_step, "{steps} steps for 2,000 keys");
     assert_eq!(server.calls("keys").await, 0);
     drop(guard);
 }
@@ -224,6 +228,7 @@ async fn listing_uses_the_sentinels_master_and_fails_after_a_failover() {
     assert!(scan.next().await.unwrap().is_some());
     group.fail_over().await;
 
+    // The scan that began on the old master fails, and a new one works.
     let ended = lockkeeper_testkit::wait_until("the walk ends", SOON, async || match scan.next().await {
         Err(error) if error.to_string().contains("list them again") => Ok(error),
         other => Err(other),

@@ -22,7 +22,7 @@ const SHARDED: [Restriction; 3] = [
     Restriction::IgnoresHashTags,
 ];
 
-/// Names of many slots, names with a common hash tag, and pairs of names that share a slot by chance.
+/// Names of many slots, names with a common hash tag, and at the end four pairs of names that share a slot by chance.
 fn names() -> Vec<String> {
     let names = (0..16).flat_map(|number| [format!("n{number}"), format!("{{tag}}{number}")]);
     let pairs = [
@@ -60,7 +60,7 @@ async fn holds_that_are_renewed_together_stay_held(restriction: Restriction) {
     let write = async |name| keeper.rwlock(format!("{name}/w")).lease(lease).write().await.unwrap();
     let guards = join_all(names.iter().map(write)).await;
 
-    // Few names are renewed in another way than many.
+    // A keeper renews few names in another way than many. So one keeper holds the last two, and one all the others.
     let pair = names.split_off(names.len() - 2);
     let many = keeper.multi_lock(&names).lease(lease).lock().await.unwrap();
     let few = other.multi_lock(&pair).lease(lease).lock().await.unwrap();
@@ -165,6 +165,7 @@ async fn a_server_without_hello_is_refused_for_that() {
         .times(u64::MAX / 2)
         .swallow_reply_then_reset();
 
+    // The keeper connects to that proxy, and to a real twemproxy if one is installed.
     let twemproxy = twemproxy(&server).await;
     for url in twemproxy.iter().map(|(_, url)| url.clone()).chain([proxy.url()]) {
         let error = Keeper::connect(&url).await.unwrap_err();

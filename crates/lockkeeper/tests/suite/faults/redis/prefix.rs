@@ -114,6 +114,7 @@ async fn the_doctor_tries_a_mutex_under_the_prefix() {
 
 #[test]
 async fn the_doctor_counts_the_prefix_before_it_connects() {
+    // The name alone is valid. The doctor extends it for its trials, and with the prefix it exceeds 512 bytes.
     let url = format!("redis://127.0.0.1:1?prefix={}:", "p".repeat(100));
     let diagnosed = Keeper::builder().diagnose(&url, Some(&"n".repeat(400))).await;
     assert_invalid(diagnosed, "name: with its prefix it has");

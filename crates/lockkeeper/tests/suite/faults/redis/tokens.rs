@@ -70,7 +70,9 @@ async fn only_clock_keys_stay(topology: Topology) {
     }
 }
 
-/// A high-water mark in the future is what a server finds after its clock has stepped back.
+/// Moves the high-water mark an hour ahead, as if the server's clock had stepped back, and returns it.
+///
+/// The mark is the latest time used for a token. It is the score of the empty member, in microseconds.
 async fn put_clock_ahead(server: &RedisServer, key: &str) -> u64 {
     let high_water_mark: f64 = server.query(cmd("ZSCORE").arg(key).arg("")).await;
     let high_water_mark = format!("{high_water_mark:.0}").parse::<u64>().unwrap() + HOUR_US;
@@ -111,6 +113,7 @@ async fn keepers_agree_on_the_clock_key_of_a_slot() {
     let keys: Vec<String> = server.query(cmd("KEYS").arg("lockkeeper_clock:*")).await;
     assert_eq!(cluster.slot(&keys[0]).await, cluster.slot("a").await);
 
+    // While the mark leads the clock, each grant adds one to it. So both keepers must have used the same key.
     let high_water_mark = put_clock_ahead(server, &keys[0]).await;
     let unknowing = Keeper::connect(&server.url()).await.unwrap();
     let token = lock_once(&unknowing, "a", Layout::Plain).await;
@@ -171,6 +174,7 @@ async fn a_grant_record_is_renewed_and_expires_with_its_hold() {
         let ttl: i64 = server
             .query(cmd("PTTL").arg(format!("lockkeeper_token:{{{name}}}")))
             .await;
-        assert!((35_000_000..=36_000_000).contains(&ttl), "{name}: {ttl}");
+        let ten_hours_ms = 36_000_000;
+        assert!((35_000_000..=ten_hours_ms).contains(&ttl), "{name}: {ttl}");
     }
 }

@@ -16,7 +16,7 @@ use crate::fixture::{RelayedNamespace, SessionStore};
 
 const CALLERS: usize = 300;
 
-/// One listing of all callers is three to five times as long.
+/// The reply bytes that one caller may cost. A single listing of the whole queue is three to five times as long.
 const MAX_BYTES_PER_CALLER: usize = 8_000;
 
 /// A namespace, a keeper whose traffic its relay counts, and a keeper for everything else.
@@ -100,7 +100,8 @@ async fn fair_waiters_do_not_each_read_the_queue(store: SessionStore) {
 async fn a_long_queue_keeps_its_order_when_the_connection_breaks(store: SessionStore) {
     let (namespace, keeper, other) = two_keepers(store).await;
     let cut = async || {
-        // A waiter whose first reply is lost starts again at the end of the queue. These replies come after those.
+        // A waiter whose first reply is lost starts again at the end of the queue. These two calls make sure that all
+        // waiters have got that reply.
         keeper.mutex("later").lock().await.unwrap().unlock().await.unwrap();
         keeper.inspect("hot").await.unwrap();
         namespace.relay.cut();
@@ -187,10 +188,11 @@ async fn assert_heartbeats_pass_a_jammed_request(store: SessionStore) {
         .await
         .unwrap();
 
-    // Only a heartbeat moves the deadline then.
+    // After this extension, the deadline is the end of the session, which only a heartbeat moves.
     guard.extend(crate::fixture::HOUR).await.unwrap();
     wait_for_heartbeat(&guard).await;
 
+    // The request for "jammed" silences its connection. Two heartbeats must still get through.
     namespace.relay.jam_connections_with("jammed");
     // On PostgreSQL a quiet keeper has only one connection, so its heartbeat needs a new one.
     if store != SessionStore::Postgres {
@@ -232,9 +234,11 @@ async fn a_heartbeat_on_zookeeper_overtakes_a_burst_of_requests() {
     };
     let (_guards, sent) = tokio::join!(callers, measure_and_release);
 
-    // The requests of each caller have the name three times.
+    // Each caller's requests contain its name of 400 bytes three times. The keeper limits its requests in flight, so
+    // fewer than a third of the callers have sent theirs.
+    let bytes_per_caller = 3 * 400;
     assert!(
-        sent < CALLERS / 3 * 1_200,
+        sent < CALLERS / 3 * bytes_per_caller,
         "{sent} bytes are ahead of the next heartbeat"
     );
 }

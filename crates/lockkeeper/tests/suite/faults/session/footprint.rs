@@ -65,6 +65,8 @@ fn assert_session_full(error: &Error) {
     assert!(error.to_string().contains("more keepers"), "{error}");
 }
 
+/// A keeper limits the paths of a session's nodes to 1,000,000 bytes, because a larger session can crash the servers.
+///
 /// No reply arrives until all calls have started, so the keeper must also count what it has only sent.
 #[test(long, multi_thread)]
 async fn a_session_on_zookeeper_stays_far_below_what_the_servers_can_close() {
@@ -74,6 +76,7 @@ async fn a_session_on_zookeeper_stays_far_below_what_the_servers_can_close() {
     let lock = async |group| keeper.multi_lock(long_names(group)).lock().await;
     lock(0).await.unwrap().unlock().await.unwrap();
 
+    // These 44 groups together exceed the limit by about a third.
     relay.hold_replies();
     let release_replies = async {
         wait_until("the first replies", LONG_TIMEOUT, async || relay.held_bytes() > 0).await;
@@ -81,7 +84,7 @@ async fn a_session_on_zookeeper_stays_far_below_what_the_servers_can_close() {
     };
     let (mut results, ()) = tokio::join!(join_all((1..45).map(lock)), release_replies);
 
-    // A call that was slow enough to be sent again may have left room.
+    // A call that was slow enough to be sent again may have left room. Further groups fill it.
     for group in 100..140 {
         results.push(lock(group).await);
         if results.last().is_some_and(Result::is_err) {
@@ -89,6 +92,7 @@ async fn a_session_on_zookeeper_stays_far_below_what_the_servers_can_close() {
         }
     }
 
+    // The session is nearly full. Each path is stored with four bytes for its length.
     let entries = entries(&namespace, &client).await;
     let bytes: usize = entries.iter().map(|path| path.len() + 4).sum();
     assert!((900_000..=1_000_000).contains(&bytes), "{bytes}");
@@ -113,6 +117,8 @@ async fn a_session_on_zookeeper_stays_far_below_what_the_servers_can_close() {
 #[test(long, multi_thread)]
 async fn a_keeper_deletes_the_containers_that_it_has_emptied_and_no_other_parent() {
     let (namespace, client) = lazy_namespace().await;
+
+    // Other libraries have created two of the names' parent nodes.
     for (name, mode) in [("curator", CreateMode::Container), ("kazoo", CreateMode::Persistent)] {
         let path = namespace.path(name);
         let options = mode.with_acls(Acls::anyone_all());
@@ -135,6 +141,7 @@ async fn a_keeper_deletes_the_containers_that_it_has_emptied_and_no_other_parent
     keeper.latch("latch").try_set_count(1).await.unwrap();
     keeper.latch("latch").count_down().await.unwrap();
 
+    // Only the parents of the other libraries and of the held lock remain.
     wait_until("the clean-up", LONG_TIMEOUT, async || {
         let names = children(&client, &namespace.root).await;
         if names == ["curator", "held", "kazoo"] {
@@ -219,6 +226,7 @@ async fn stored_names(store: SessionStore, namespace: &RelayedNamespace, zookeep
     namespace.etcd_keys(&prefix).iter().filter_map(name_of).collect()
 }
 
+/// The stores do not expire records, so keepers *sweep*: they delete expired ones now and then, and as they close.
 #[test(multi_thread, long = SessionStore::ALL)]
 async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(store: SessionStore) {
     let (namespace, client) = namespace_with_foreign_data(store).await;
@@ -256,6 +264,7 @@ async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(store: SessionSto
         later.latch("latch").try_set_count(1).await.unwrap();
         later.close().await;
 
+        // Everything stays but the expired semaphore and the empty container.
         let mut names = stored_names(store, &namespace, client.as_ref()).await;
         names.dedup();
         let mut expected = vec![

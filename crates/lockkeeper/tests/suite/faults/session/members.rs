@@ -96,10 +96,12 @@ async fn a_holder_that_is_cut_off_with_a_follower_stops_before_the_next_starts(s
         return cut_off_holder(&ensemble, (ensemble.leader().await + 1) % 3).await;
     }
 
+    // With this `syncLimit`, the follower takes long to notice that it is cut off.
     let ensemble = Ensemble::builder(store).members(3).option("syncLimit", 1_000);
     let ensemble = ensemble.start().await;
     let follower = (ensemble.leader().await + 1) % 3;
 
+    // For comparison, an ordinary client of the follower creates an ephemeral node.
     let connector = Client::connector().with_session_timeout(Duration::from_secs(5));
     let trusting = connector.connect(&ensemble.address(follower).to_string()).await;
     let trusting = trusting.unwrap();
@@ -186,6 +188,7 @@ async fn a_lost_majority_is_an_outage_and_forgets_no_grant(store: Store) {
         assert_outage(other.mutex(name).max_wait(Duration::from_secs(1)).lock().await);
     }
 
+    // All members crash and restart. The grant must still be there.
     for member in 0..3 {
         ensemble.kill(member);
     }

@@ -11,7 +11,7 @@ use crate::fixture::{LASTING, RelayedNamespace, SessionStore};
 
 const ROUNDS: u32 = 20;
 
-/// The URLs of the old and of the new store, as far as a process locks there.
+/// The URLs of the old and of the new store. A process locks on each store that is not `None`.
 type Stage<'a> = [Option<&'a str>; 2];
 
 /// A row with one fence for each store: the old one, and then the new one.
@@ -44,7 +44,7 @@ async fn run_process(stage: Stage<'_>, row: &Mutex<Row>, redis: &RedisServer) {
     for _ in 0..ROUNDS {
         let guard = all.lock().await.unwrap();
         let count = row.lock().unwrap().count;
-        // A second holder would have time to get in.
+        // This request only takes time, in which a second holder could get in.
         redis.keys().await;
 
         let mut row = row.lock().unwrap();
@@ -63,6 +63,8 @@ async fn neighbouring_stages_of_a_move_exclude_and_fence_each_other(store: Sessi
     let only_old = [Some(&*old), None];
     let both = [Some(&*old), Some(&*new)];
     let only_new = [None, Some(&*new)];
+
+    // In each of two phases, two processes of one stage run beside two of the next.
     for (earlier, later) in [(only_old, both), (both, only_new)] {
         let processes = [earlier, earlier, later, later].map(|stage| run_process(stage, &row, &redis));
         join_all(processes).await;

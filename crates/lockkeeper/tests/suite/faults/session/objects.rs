@@ -16,7 +16,7 @@ fn write_marker(store: SessionStore) -> &'static str {
     }
 }
 
-/// The start of the names under which a keeper stores the receipts for those writes.
+/// The start of the names of *receipts*: small entries from which a keeper learns a write's result after a lost reply.
 const RECEIPTS: &str = "lockkeeper_result";
 
 /// A keeper that uses the relay, and whose next write is the one that a test means.
@@ -46,6 +46,7 @@ async fn a_count_down_whose_reply_is_lost_counts_once(store: SessionStore) {
     };
     let (remaining, ()) = tokio::join!(latch.count_down(), recreate_and_lose_reply);
 
+    // The retry reports the first attempt's result, and leaves the new latch alone.
     assert_eq!(remaining.unwrap(), 1);
 
     assert_eq!(other.count().await.unwrap(), 2);
@@ -58,6 +59,7 @@ async fn a_change_that_arrives_after_its_retry_has_no_effect(store: SessionStore
     let namespace = RelayedNamespace::on(store).await;
     let semaphore = warm_relayed(&namespace).await.semaphore("s");
 
+    // The first request is held back, and its connection closed. The retry adds the permits.
     namespace.relay.hold_requests_from(write_marker(store));
     let strand_request = async {
         wait_until("the request", LONG_TIMEOUT, async || namespace.relay.held_bytes() > 0).await;
@@ -69,6 +71,7 @@ async fn a_change_that_arrives_after_its_retry_has_no_effect(store: SessionStore
     assert_eq!(semaphore.total_permits().await.unwrap(), 3);
     assert!(semaphore.remove().await.unwrap());
 
+    // Now the first request arrives. The repeated reads give it time to take effect.
     namespace.relay.release();
     for _ in 0..20 {
         assert_eq!(semaphore.total_permits().await.unwrap(), 0);
@@ -115,6 +118,7 @@ async fn competing_count_downs_all_succeed_and_leave_nothing(store: SessionStore
     let latch = keepers[0].latch("done");
     latch.try_set_count(1_200).await.unwrap();
 
+    // 400 callers count down three times each. Every remaining count must be reported exactly once.
     let callers = keepers.iter().cycle().take(400).map(async |keeper| {
         let count_down = async || keeper.latch("done").count_down().await.unwrap();
         [count_down().await, count_down().await, count_down().await]

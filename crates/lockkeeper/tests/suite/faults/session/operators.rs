@@ -20,7 +20,7 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(store: SessionStor
     let lease = Lease::renewed(LONG);
     let spared = keeper.mutex("spared").lease(lease).lock().await.unwrap();
     let watched = keeper.mutex("watched").lease(lease).lock().await.unwrap();
-    // This request also starts the watch.
+    // A holder watches its entry after a second, or after an extension like this one.
     watched.extend(LONG).await.unwrap();
     let fixed = keeper.mutex("fixed").lease(Lease::fixed(LONG)).lock().await.unwrap();
     let multi = keeper.multi_lock(["m1", "m2"]).lease(lease).lock().await.unwrap();
@@ -44,7 +44,7 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(store: SessionStor
         assert_eq!(lost, Ok(LossReason::GoneOnServer), "{name}");
     }
 
-    // The other members stay held until the work has stopped.
+    // The set has lost "m2", but keeps "m1" until its guard is unlocked.
     assert!(operator.mutex("m1").try_lock().await.unwrap_err().is_busy());
     assert_eq!(multi.unlock().await.ok(), None);
     drop(operator.mutex("m1").max_wait(LONG_TIMEOUT).lock().await.unwrap());
@@ -80,6 +80,7 @@ async fn a_restored_backup_revives_no_released_entry(store: Store) {
     permits.unlock().await.unwrap();
     ensemble.restore(0).await;
 
+    // The keeper removes the restored entries again. Of the permits, only the kept one stays held.
     let other = Keeper::connect(&url).await.unwrap();
     for (name, count) in [("a/mutex", 0), ("writer", 0), ("permits", 1)] {
         let is_released = async || {

@@ -84,6 +84,7 @@ async fn an_outage_is_reported_with_the_address_and_the_name(store: SessionStore
     assert!(message.contains("\"a\""), "{message}");
 }
 
+/// A waiter's session lasts at most the default lease. Its entry moves to the session of its own lease at the grant.
 #[test(multi_thread, wire = [super::ETCD, SessionStore::Postgres])]
 async fn only_a_holder_has_the_session_of_a_long_lease(store: SessionStore) {
     let namespace = RelayedNamespace::on(store).await;

@@ -23,13 +23,15 @@ async fn the_next_grant_lies_above_the_whole_block(store: SessionStore) {
     let mutex = keeper.mutex(NAME);
     let block = if store == SessionStore::Postgres { 1_024 } else { 64 };
 
-    // A hold that began without waiters starts no run.
+    // A keeper hands off locally only a hold that it acquired while callers were waiting. So a first hold lets them
+    // queue up: one for each token of the block, and one more. The first poll puts each into the queue.
     let direct = mutex.lock().await.unwrap();
     let mut queue: Vec<_> = (0..=block).map(|_| mutex.lock().boxed()).collect();
     assert!(queue.iter_mut().all(|locking| locking.now_or_never().is_none()));
     assert_eq!(direct.unlock().await.unwrap(), Unlocked::Freed);
     let mut guard = soon("the first of the run", queue.remove(0)).await.unwrap();
 
+    // Another process waits meanwhile. On etcd and ZooKeeper, a block starts at a multiple of its size.
     let outsider = enqueue(&other, NAME).await;
     let first = guard.token().get();
     assert!(first % 64 == 0 || store == SessionStore::Postgres, "token {first}");

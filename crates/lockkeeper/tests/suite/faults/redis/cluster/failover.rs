@@ -88,12 +88,14 @@ async fn a_master_that_dies_is_replaced_and_the_others_continue() {
     let guard = keeper.mutex(&other).lock().await.unwrap();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 
+    // A call for a name of the dead master fails, and not long after its wait.
     let started = Instant::now();
     let wait = Duration::from_millis(300);
     let error = keeper.mutex(&name).max_wait(wait).lock().await.unwrap_err();
     assert!(!error.is_busy(), "{error:?}");
     assert_in_time!(started.elapsed() < wait + Duration::from_secs(2));
 
+    // Once the replica has taken over, the same keeper locks there.
     cluster.wait_for_takeover(0).await;
     let guard = soon("the lock on the new master", async {
         loop {
@@ -133,6 +135,8 @@ async fn a_shard_that_is_down_fails_alone() {
         .unwrap();
 
     cluster.master(0).kill();
+
+    // The hash tag puts this name on the dead shard too.
     let error = keeper
         .mutex(format!("{{{}}}:2", names[0]))
         .max_wait(Duration::from_millis(500))
@@ -179,6 +183,7 @@ async fn holds_of_other_shards_are_renewed_beside_a_frozen_one() {
     })
     .await;
 
+    // Each shard has about 100 of the names. These generous bounds show that both lists had some.
     assert!(frozen.len() > 30);
     assert!(healthy.len() > 60);
     for guard in healthy {
@@ -194,6 +199,7 @@ async fn a_queued_waiter_is_served_after_an_orderly_failover() {
     let name = name_on(&cluster, 0).await;
     let guard = keeper(&cluster).await.mutex(&name).lock().await.unwrap();
 
+    // Four processes enqueue, one after the other. Each returns how many other holders it has met.
     let holders = Arc::new(AtomicUsize::new(0));
     let mut waiting = JoinSet::new();
     for count in 1..=4 {

@@ -73,6 +73,7 @@ async fn every_name_is_locked_on_its_own_shard() {
     let first = keeper(&cluster).await;
     let second = keeper(&cluster).await;
 
+    // The names are plain, have a hash tag, or contain spaces. Each is locked as each kind of mutex.
     for number in 0..30 {
         let name = match number % 3 {
             0 => format!("order:{number}"),
@@ -206,6 +207,7 @@ async fn semaphores_and_latches_live_on_the_shards_of_their_names() {
         assert_latch_wakes_waiter(&cluster, &first, &second, &format!("{plain} latch")).await;
     }
 
+    // The exception: this latch's name has a hash tag.
     let split = first.latch("{orders}:42");
     let refused = split.try_set_count(1).await;
     assert!(
@@ -305,6 +307,7 @@ async fn renewals_of_a_thousand_slots_are_under_way_at_once() {
     }))
     .await;
 
+    // A frozen server answers nothing, so all requests that the keeper sends now are in flight together.
     cluster.master(0).freeze();
     let before = keeper.round_trips();
     wait_until("a request for every slot", SOON, async || {
@@ -349,11 +352,13 @@ async fn one_seed_node_is_enough_and_none_is_an_error() {
         assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     }
 
+    // No seed node answers.
     let error = Keeper::connect("redis+cluster://127.0.0.1:1,127.0.0.1:2")
         .await
         .unwrap_err();
     assert!(error.is_unreachable(), "{error:?}");
 
+    // These URLs have no host, an empty host, and a database number.
     for bad in [
         "redis+cluster://",
         "redis+cluster://a,,b",
@@ -378,6 +383,7 @@ async fn one_seed_node_is_enough_and_none_is_an_error() {
     assert!(matches!(Keeper::connect(&url).await, Err(Error::Refused { .. })));
 }
 
+/// The next regular renewal is 20 minutes away, so only an early one can find the loss in time.
 #[test(stores)]
 async fn a_closed_connection_to_a_shard_brings_the_renewal_forward() {
     let cluster = tolerant_cluster(3).await;

@@ -125,6 +125,7 @@ async fn another_kind_on_any_shard_is_reported_by_its_name() {
         let _: i64 = cluster.master(index).query(cmd("DEL").arg(name)).await;
     }
 
+    // An empty set is rejected too.
     let none: [&str; 0] = [];
     let rejected = keeper.multi_lock(none).try_lock().await.unwrap_err();
     assert_invalid(Err::<(), _>(&rejected), "at least one name");
@@ -213,6 +214,7 @@ async fn barriers_live_on_the_shards_of_their_names() {
             wait_for_shard_subscriber(&cluster, "lockkeeper_barrier_channel", &plain).await;
             assert!(exists(cluster.master(index), &name).await);
 
+            // A second participant completes the round.
             let came = soon("the second participant", second.barrier(&name, 2).wait())
                 .await
                 .unwrap();
@@ -220,6 +222,7 @@ async fn barriers_live_on_the_shards_of_their_names() {
             let waited = soon("the first participant", waiting).await.unwrap().unwrap();
             assert_eq!(came.round, waited.round);
 
+            // A reset breaks the next round, and wakes its participant too.
             let waiting = spawn({
                 let barrier = first.barrier(&name, 2).lease(lease);
                 async move { barrier.wait().await }

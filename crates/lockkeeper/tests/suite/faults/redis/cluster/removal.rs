@@ -17,8 +17,9 @@ async fn holds_survive_the_removal_of_the_only_node_in_the_url() {
         guards.push(mutex.lease(Lease::fixed(HOUR)).lock().await.unwrap());
     }
 
+    // The second master inherits all slots and keys.
     cluster.remove_master(0, 1).await;
-    // This makes the removed node the first to return its slot map.
+    // Pausing it for 500 ms makes the removed node the first to return its slot map, which is empty.
     let () = cluster.master(1).query(cmd("CLIENT").arg("PAUSE").arg(500)).await;
 
     for guard in guards {

@@ -48,7 +48,7 @@ async fn wait_for_no_subscriber(node: &RedisServer) {
     wait_until("no subscriber", SOON, async || subscriber(node).await.is_none()).await;
 }
 
-/// Waits for three mutexes in turn, and returns the signal connections that served the waits.
+/// Waits for three mutexes in turn, and returns the distinct signal connections that served the waits.
 async fn connections_of_three_waits(cluster: &RedisCluster, waiting: &Keeper) -> Vec<String> {
     let mut connections = Vec::new();
     for name in ["a", "b", "c"] {
@@ -63,6 +63,7 @@ async fn connections_of_three_waits(cluster: &RedisCluster, waiting: &Keeper) ->
     connections
 }
 
+/// A keeper whose user may run every command but `command`.
 async fn keeper_without(command: &str, cluster: &RedisCluster) -> Keeper {
     RedisFeature::ShardedChannels.require();
     let rules = ("on", ">hunter2", "~*", "&*", "+@all", format!("-{command}"));
@@ -89,6 +90,7 @@ async fn a_keeper_that_may_not_ping_keeps_its_first_signal_connection() {
     let node = cluster.master(0);
     let waiting = keeper_without("ping", &cluster).await;
 
+    // A keeper pings a silent signal connection once a second. This wait lasts until a ping was refused.
     let long_wait = Wait::begin(&cluster, &waiting, "long").await;
     let first = wait_for_subscriber(node).await;
     wait_until("a refused heartbeat", SOON, async || {
@@ -124,7 +126,7 @@ async fn a_slot_that_moves_takes_only_its_own_subscriptions_along() {
     let waiting = keeper(&cluster).await;
     let moving_name = name_on(&cluster, 0).await;
     let slot = cluster.slot(&moving_name).await;
-    let staying_name = "b";
+    let staying_name = "b"; // It is on the first master too, in another slot.
 
     let moving = Wait::begin(&cluster, &waiting, &moving_name).await;
     let staying = Wait::begin(&cluster, &waiting, staying_name).await;
@@ -135,6 +137,7 @@ async fn a_slot_that_moves_takes_only_its_own_subscriptions_along() {
     cluster.begin_move(slot, cluster.master(0), cluster.master(1)).await;
     cluster.end_move(slot, cluster.master(0), cluster.master(1)).await;
 
+    // The keeper replaces its signal connection to the old master, and subscribes to each name where it now is.
     wait_until("the end of the first connection", SOON, async || {
         subscriber(cluster.master(0)).await != first
     })

@@ -144,7 +144,9 @@ async fn a_call_dropped_at_any_point_leaves_nothing_embedded() {
     }
 }
 
-/// The revocation does not wait behind the request that it undoes. A waiter's needs a hedged connection for that.
+/// A call is dropped while the reply with its grant is held back. The release must not wait behind that reply.
+///
+/// A first attempt and its release use different connections. A waiter's release must be hedged on a new one.
 #[test(multi_thread, wire)]
 async fn a_dropped_grant_is_released_although_its_connection_is_stuck() {
     let redis = ProxiedRedis::new(Layout::Redisson);
@@ -230,6 +232,8 @@ async fn many_calls_dropped_at_random_leave_nothing(layout: Layout) {
 #[test(multi_thread, wire)]
 async fn a_call_dropped_outside_tokio_is_not_sent_later() {
     let redis = ProxiedRedis::new(Layout::Redisson);
+
+    // The keeper cannot finish connecting until the test releases this handshake.
     let handshake = redis.proxy().on(Matcher::command("HELLO")).hold_requests();
     let keeper = Keeper::connect_lazy(&format!("{}?connect-timeout=30s", redis.url())).unwrap();
 
@@ -238,6 +242,7 @@ async fn a_call_dropped_outside_tokio_is_not_sent_later() {
     let cancelling = move || mutexes.iter().all(|mutex| mutex.lock().now_or_never().is_none());
     assert!(std::thread::spawn(cancelling).join().unwrap());
 
+    // A later call opens the connection. None of the dropped calls may then leave a lock.
     handshake.release();
     let later = redis.mutex(&keeper, "later");
     let later = std::thread::spawn(move || drop(later.blocking_lock().unwrap()));

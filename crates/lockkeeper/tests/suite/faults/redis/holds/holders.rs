@@ -8,9 +8,11 @@ use redis::cmd;
 
 const SOON: Duration = Duration::from_secs(20);
 
-/// The owner id of a process that no longer exists, and its record.
+/// The owner id of a process that no longer exists.
 const DEAD: &str = "8f0c5b1e-21a4-4be0-9cf1-0c8a5c2d7e11:8673445659311243724";
+/// The start of the command that writes its process record. The key ends with the last part of the id's UUID.
 const RECORD: &str = "SET lockkeeper_process:0c8a5c2d7e11";
+/// Its program, host, pid and keeper, as its process record and its connections name them.
 const DEAD_NAME: &str = "orders@web-7:4211:lockkeeper-0c8a5c2d7e11";
 
 /// Runs a command whose last argument may contain spaces.
@@ -19,6 +21,7 @@ async fn execute(server: &RedisServer, words: &str, last: &str) {
     let _: redis::Value = server.query(cmd(words[0]).arg(&words[1..]).arg(last)).await;
 }
 
+/// Stores the mutex "dead", held by [`DEAD`]. The word `named` says that the process had named its connections.
 async fn plant_dead_holder(server: &RedisServer) {
     execute(server, &format!("HSET dead {DEAD}"), "1").await;
     execute(server, RECORD, &format!("{DEAD_NAME} named")).await;
@@ -86,6 +89,7 @@ async fn every_kind_of_hold_names_its_process() {
         let candidate = (name == "leader").then(|| format!("{}:{}", process.host, process.pid));
         assert_eq!(found.candidate, candidate);
 
+        // Only exclusive holds store when they began.
         let age = found.holders[0].held_for;
         assert_eq!(age.is_none(), matches!(name, "read" | "permit"), "{name}");
         // untimed: a stall raises this bound as much as the age.
@@ -99,6 +103,7 @@ async fn every_kind_of_hold_names_its_process() {
     .await;
 }
 
+/// A holder is found by the name of its connection, so it needs `CLIENT SETNAME`, and the operator `CLIENT LIST`.
 #[test(stores)]
 async fn a_missing_permission_is_not_reported_as_a_missing_connection() {
     let server = RedisServer::builder()
@@ -107,6 +112,7 @@ async fn a_missing_permission_is_not_reported_as_a_missing_connection() {
         .start();
     let url = |user| server.url().replace("://", &format!("://{user}:pw@"));
 
+    // A holder that may not name its connections is not reported as disconnected.
     let keeper = Keeper::connect(&url("unnamed")).await.unwrap();
     wait_for_record(&server).await;
     let _guard = keeper.mutex("alive").lock().await.unwrap();
@@ -115,6 +121,7 @@ async fn a_missing_permission_is_not_reported_as_a_missing_connection() {
         None
     );
 
+    // A dead holder is, but only to an operator who has both permissions.
     plant_dead_holder(&server).await;
     wait_for_description(&server.url(), "dead", "orders on web-7 (pid 4211), not connected").await;
     for user in ["blind", "unnamed"] {

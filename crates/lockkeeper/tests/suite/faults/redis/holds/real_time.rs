@@ -82,7 +82,8 @@ fn deadline_on_wall_clock(guard: &MutexGuard, pace: u64) -> u64 {
 #[test(multi_thread, timed)]
 async fn a_slow_clock_stays_inside_the_servers_interval() {
     let redis = ProxiedRedis::new(Layout::Redisson);
-    // The drift allowance covers a 1 % difference in clock rate. The margin covers more.
+    // Each row has the clock's pace in millionths, and the margin. The first clock is 2 % slow, and needs the default
+    // margin. The second is 1 % slow, which the allowance for drift covers alone.
     for (pace, margin) in [(980_000_u64, None), (990_000, Some(Duration::ZERO))] {
         let clock = SteeredClock::with_pace(pace);
         let keeper = Keeper::builder()
@@ -111,13 +112,16 @@ async fn a_slow_clock_stays_inside_the_servers_interval() {
     }
 }
 
+const TASKS: u64 = 8;
+const HOLDS_PER_TASK: u64 = 150;
+
 #[test(multi_thread, long = LAYOUTS)]
 async fn no_renewal_touches_a_key_between_its_holds(layout: Layout) {
     let redis = ProxiedRedis::recorded(layout);
     let keeper = Keeper::connect(&redis.proxy().url()).await.unwrap();
 
     let mut tasks = tokio::task::JoinSet::new();
-    for task in 0_u64..8 {
+    for task in 0..TASKS {
         // Renewed every 30 ms. A grant counts only if it arrives within the lease, also on a busy machine.
         let mutex = redis
             .mutex(&keeper, &format!("fast:{task}"))
@@ -125,8 +129,10 @@ async fn no_renewal_touches_a_key_between_its_holds(layout: Layout) {
             .margin(ms(2));
 
         tasks.spawn(async move {
-            for round in 0..150 {
+            for round in 0..HOLDS_PER_TASK {
                 let guard = soon("the next cycle", mutex.lock()).await.unwrap();
+
+                // Every third hold lasts up to 48 ms, so some end around a renewal. Every second guard is only dropped.
                 if round % 3 == 0 {
                     tokio::time::sleep(ms((task + round) % 9 * 6)).await;
                 }
@@ -174,5 +180,5 @@ fn assert_ttls_follow_their_holds(redis: &ProxiedRedis) {
         }
     }
 
-    assert!(grants >= 1200, "{grants}");
+    assert!(grants >= TASKS * HOLDS_PER_TASK, "{grants}");
 }

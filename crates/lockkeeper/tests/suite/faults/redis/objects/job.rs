@@ -13,9 +13,13 @@ const MARK: &str = "lockkeeper_mark:{job}";
 async fn the_mark_is_a_time_that_lasts_three_periods() {
     let redis = ProxiedRedis::new(Layout::Redisson);
     assert!(runs(&hourly(&redis.direct().await, "job")).await.unwrap());
+
+    // The mark is the scheduled time of the run, `hour(0)`, in milliseconds since 1970.
     assert_eq!(redis.ask::<String>(cmd("GET").arg(MARK)).await, "1620000000000");
+
+    let three_hours = 3 * 3_600;
     let seconds: u64 = redis.ask(cmd("TTL").arg(MARK)).await;
-    assert!((10_000..=10_800).contains(&seconds), "{seconds}");
+    assert!((10_000..=three_hours).contains(&seconds), "{seconds}");
 }
 
 #[test(multi_thread, wire)]
@@ -59,7 +63,7 @@ async fn a_success_counts_only_once_the_replicas_have_the_mark() {
     // The work cuts a replica off, so the write of the mark is retried until the link is restored.
     let call = job.run(|_| succeeding(async { group.cut_link(1) }));
     let restore_after_a_retry = async {
-        // The first of these has confirmed the grant.
+        // One `WAIT` has confirmed the grant, and each attempt to write the mark adds one.
         wait_until("a second write of the mark", SOON, async || {
             calls_of_wait(&group.nodes()[0]).await >= 3
         })

@@ -9,7 +9,7 @@ use crate::fixture::{ProxiedRedis, SOON, soon, spawn};
 /// The channel of the latch "java".
 const CHANNEL: &str = "redisson_countdownlatch__channel__{java}";
 
-/// Redisson only publishes how a latch ended. It stores no result.
+/// Redisson only publishes how a latch ended: `0` if it was counted down, and `1` if it was deleted.
 #[test(stores, multi_thread)]
 async fn a_peers_messages_show_how_its_latch_ended() {
     let redis = ProxiedRedis::new(Layout::Redisson);

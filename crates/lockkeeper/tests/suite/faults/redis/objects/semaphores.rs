@@ -18,6 +18,7 @@ async fn a_repeated_request_has_one_effect() {
     let other = redis.direct().await;
     let _twice = redis.proxy().on(Matcher::scripts()).repeat_request();
 
+    // Two of 3 + 2 permits are acquired, and released again.
     let leased = keeper.semaphore("twice");
     leased.try_set_permits(3).await.unwrap();
     leased.add_permits(2).await.unwrap();
@@ -32,7 +33,7 @@ async fn a_repeated_request_has_one_effect() {
     plain.release(1).await.unwrap();
     assert_eq!(
         other.counting_semaphore("twice too").available_permits().await.unwrap(),
-        3
+        5 - 3 + 1
     );
 
     let latch = keeper.latch("twice latch");

@@ -34,6 +34,8 @@ async fn a_key_of_another_kind_is_rejected_and_kept(layout: Layout) {
         vec!["HSET", "K", "colour", "red"],
         vec!["HSET", "K", "shirts", "5", "shoes", "7"],
     ];
+
+    // Each case is a command that creates the key, and whether the key then gets an expiry of an hour.
     let keys = commands.iter().flat_map(|command| [(command, true), (command, false)]);
 
     for (command, expires) in keys.chain(hashes.iter().map(|command| (command, false))) {
@@ -60,6 +62,7 @@ async fn a_key_of_another_kind_is_rejected_and_kept(layout: Layout) {
             assert_ne!(found, ObjectKind::Mutex);
         }
 
+        // The key keeps its value, and its expiry or lack of one.
         let after: redis::Value = redis.ask(cmd("DUMP").arg("K")).await;
         assert_eq!(before, after, "{command:?}");
         let ttl = redis.ttl("K").await;

@@ -41,6 +41,7 @@ async fn a_killed_participant_breaks_the_round_within_its_lease() {
     let late = soon("an answer", barrier.wait()).await;
     assert!(matches!(late, Err(Error::BarrierBroken { .. })), "{late:?}");
 
+    // After a reset, the two surviving processes and two local callers complete a round.
     barrier.reset().await.unwrap();
     let order = format!("meet night 4 {}", LONG.as_millis());
     first.send(&order);

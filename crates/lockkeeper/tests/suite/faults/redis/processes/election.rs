@@ -23,6 +23,8 @@ async fn a_killed_leader_costs_its_lease() {
     let mut observation = observer.election("jobs").observe();
     let mut last_term = None;
     let mut killed_at = None;
+
+    // Each leader is killed in turn, until no candidate is left.
     for _ in 0..3 {
         let leader = soon("a leader", async {
             loop {
@@ -55,6 +57,7 @@ async fn a_frozen_leader_finds_itself_deposed() {
     let redis = ProxiedRedis::new(Layout::Redisson);
     let keeper = redis.direct().await;
     let mut worker = Worker::start(&redis.server().url(), Layout::Redisson);
+    // The worker campaigns as "old", with a lease of 800 ms. Later it reports its hold's state in answer to "led".
     let term: u64 = worker.ask("campaign jobs old 800").await.parse().unwrap();
 
     worker.0.freeze();

@@ -1,4 +1,8 @@
-//! Which thread waits for a release that the server does not answer, and for how long.
+//! Which thread waits for the release of a dropped guard, and for how long.
+//!
+//! The keeper's own thread sends such a release. So that the process does not exit first, the thread that dropped the
+//! guard waits when it ends, for the *flush timeout* at most. Dropping the keeper's last clone waits too, but
+//! async code defers that wait to the end of its thread.
 
 use std::io::ErrorKind;
 use std::thread;
@@ -79,11 +83,13 @@ async fn the_end_of_a_thread_does_not_wait_for_a_failed_node_of_a_quorum(failure
 
 #[test(timed)]
 async fn nothing_waits_without_a_release_or_after_closing() {
+    // The guard is still alive, so no release is pending.
     let (redis, keeper, guard) = stuck(LONG_TIMEOUT).await;
     assert!(time_to_end(keeper) < SOON);
     redis.server().thaw();
     guard.unlock().await.unwrap();
 
+    // Closing has already given up on the release.
     let (_redis, keeper, guard) = stuck(LONG_TIMEOUT).await;
     assert!(keeper.close_within(ms(1)).await.timed_out);
     assert!(time_to_end((guard, keeper)) < SOON);
@@ -120,6 +126,7 @@ async fn a_forked_child_does_not_wait_for_the_release_of_its_parent() {
     assert_eq!(end.kind(), ErrorKind::UnexpectedEof, "{end}");
 }
 
+/// While work still has a view of the hold, the release waits for the margin, which exceeds this flush timeout.
 #[test(timed)]
 async fn the_timeout_of_a_resignation_starts_after_the_margin() {
     let redis = ProxiedRedis::new(Layout::Redisson);

@@ -12,6 +12,8 @@ use crate::fixture::{ProxiedRedis, ms, soon};
 #[test(multi_thread, timed = [Layout::Redisson], long = [Layout::Plain])]
 async fn a_frozen_holder_finds_its_hold_lost_and_its_write_refused(layout: Layout) {
     let redis = ProxiedRedis::new(layout);
+
+    // The register stands for a resource that refuses a write with an older token.
     let register = RegisterServer::start();
     let address = register.address();
     let lease = ms(800);
@@ -40,6 +42,7 @@ async fn a_frozen_holder_finds_its_hold_lost_and_its_write_refused(layout: Layou
             .write_guarded(next.token().get(), round)
             .expect("the present holder's write");
 
+        // The worker answers its four commands in order.
         worker.0.thaw();
         let state = worker.answer().await;
         let reason = &state["Lost(".len()..state.len() - 1];

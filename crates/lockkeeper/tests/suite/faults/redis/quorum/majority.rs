@@ -39,11 +39,13 @@ async fn tokens_rise_whichever_majority_grants(redis: ProxiedRedis) {
     let mut last = 0;
 
     for round in 0..12 {
-        // One node's token is far ahead. A different minority is away each round, so the majorities differ.
+        // In every fourth round, one node's tokens jump far ahead. The next majority may lack that node.
         if last > 0 && round % 4 == 0 {
             let ahead = crate::fixture::proxied_redis::reserve_tokens("a", last + 1_000_000_000);
             let () = redis.servers[round % nodes].query(&ahead).await;
         }
+
+        // A minority of neighbouring nodes gets no acquire. It moves on by one node in each round.
         let away: Vec<_> = (0..minority)
             .map(|step| redis.proxies[(round + step) % nodes].on(acquires("a")).hold_requests())
             .collect();
@@ -101,6 +103,7 @@ async fn a_failed_write_is_reported_by_each_node() {
     let held = keeper.mutex("held").lock().await.unwrap();
     redis.wait_for_copies("held", 3).await;
 
+    // Two of the three nodes run out of memory.
     for server in &redis.servers[..2] {
         let _: () = server.query(cmd("CONFIG").arg("SET").arg("maxmemory").arg(1)).await;
     }

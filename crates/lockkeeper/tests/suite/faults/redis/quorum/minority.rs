@@ -35,6 +35,8 @@ async fn a_dead_minority_costs_nothing() {
 #[test(multi_thread, stores = QUORUMS)]
 async fn lost_answers_are_no_second_hold(redis: ProxiedRedis) {
     let keepers = [redis.behind_proxy().await, redis.behind_proxy().await];
+
+    // A bare majority of the nodes loses its reply, so the acquire must be retried there.
     for proxy in &redis.proxies[..=redis.servers.len() / 2] {
         proxy.on(acquires("a")).swallow_reply_then_reset();
     }
@@ -76,6 +78,7 @@ async fn a_request_still_unsent_at_the_decision_is_revoked_too() {
         other.unlock().await.unwrap();
     }
 
+    // The other two nodes decide this try, while its request for the stalled node is still unsent.
     let busy = soon("a busy reply", redis.mutex(&second, "a").lease(LONG).try_lock()).await;
     assert!(busy.unwrap_err().is_busy());
     guard.unlock().await.unwrap();

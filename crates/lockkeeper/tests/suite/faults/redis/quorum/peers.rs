@@ -102,6 +102,7 @@ async fn both_take_turns_and_never_meet() {
     let redis = ProxiedRedis::quorum(3, Layout::Plain);
     let counter = Arc::new(AtomicU64::new(0));
 
+    // Two Redlock clients and two keepers each take their turns.
     let mut tasks = Vec::new();
     for _ in 0..2 {
         let peer = Redlock::new(&redis).await;

@@ -42,8 +42,11 @@ async fn unsupported_objects_are_rejected_before_anything_is_sent() {
     assert_unsupported(keeper.barrier("a", 2).wait().await);
 
     assert_eq!(keeper.round_trips(), sent);
-    let keys = redis.servers[0].keys().await;
-    assert!(keys.iter().all(|key| !key.contains('a') || key.contains("warm")));
+
+    // No key contains the name "a". The fixture has locked a name with "warm", which has that letter too.
+    let mut keys = redis.servers[0].keys().await;
+    keys.retain(|key| !key.contains("warm"));
+    assert!(keys.iter().all(|key| !key.contains('a')));
 }
 
 #[test(stores, multi_thread)]
@@ -70,18 +73,24 @@ async fn nodes_that_make_no_majority_are_rejected() {
 #[test(stores, multi_thread)]
 async fn a_server_by_two_addresses_has_one_vote() {
     let redis = up_for_a_day();
+
+    // The third node is the second server again, through its proxy. `quarantine` is the least uptime with which a
+    // node votes, so it excludes none of these.
+    let second_address = &redis.proxies[1];
     let nodes = [
         redis.servers[0].url(),
         redis.servers[1].url(),
-        redis.proxies[1].url() + "?quarantine=1ms",
+        second_address.url() + "?quarantine=1ms",
     ];
 
-    redis.proxies[1].refuse_connections();
+    // Connecting would reject the duplicate, so it is unreachable at first.
+    second_address.refuse_connections();
     let keeper = Keeper::connect(&format!("quorum:{}", nodes.join(" "))).await.unwrap();
     let mutex = keeper.mutex("a");
     mutex.lock().await.unwrap().unlock().await.unwrap();
 
-    redis.proxies[1].accept_connections();
+    // Now only the two addresses of one server could form a majority.
+    second_address.accept_connections();
     redis.servers[0].kill();
 
     wait_until("the second address to be met", SOON, async || {
@@ -122,6 +131,7 @@ async fn credentials_and_the_database_apply_to_all_nodes() {
     })
     .await;
 
+    // With a wrong password, a majority refuses, and the error shows no password.
     let error = Keeper::connect(&url("canary-wrong")).await.unwrap_err();
     let shown = format!("{error} {error:?}");
     assert!(!shown.contains("canary"), "{shown}");

@@ -19,8 +19,10 @@ async fn a_short_password_leaves_no_trace_in_a_refusal() {
         result.unwrap_err().to_string()
     };
 
+    // The user has two passwords, and may use no key. So both logins succeed, and the lock is refused.
     assert_eq!(refusal("s").await, refusal("long-and-random").await);
 
+    // Wrong passwords of any length get the same message too.
     let wrong = refusal("long-and-wrong").await;
     assert!(wrong.contains("the login failed: WRONGPASS"), "{wrong}");
     assert!(wrong.contains("check the user and the password"), "{wrong}");
@@ -40,6 +42,7 @@ async fn a_login_works_without_the_default_user_or_names_the_remedy() {
             .map(drop)
     };
 
+    // Some servers check `HELLO` against the user `default`. There, the error's advice must work.
     if let Err(error) = connect("off -@all").await {
         assert!(error.to_string().contains("+hello to the user default"), "{error}");
         connect("off -@all +hello").await.unwrap();

@@ -41,7 +41,9 @@ async fn connect_without_timeouts(url: &str) -> MultiplexedConnection {
         .unwrap()
 }
 
-/// Either a prefix is rejected, or its user reaches nothing of the other tenant. Each row has the two prefixes.
+/// Either a prefix is rejected, or its user reaches nothing of the other tenant.
+///
+/// Each row has the intruder's prefix and the other tenant's, which overlap or resemble the start of a helper key.
 #[test(
     wire = ["tenant1: tenant12:", "tenant2 tenant23:"],
     stores = ["a: a:b:", "c: {c:d}:", "e: {e}:", "{f}: f:", "lockkeeper_queue: a:", "redisson_sc: a:", "t?: t1:"]
@@ -50,6 +52,8 @@ async fn a_tenant_reaches_no_key_or_channel_of_another(prefixes: &'static str) {
     let (own, other) = prefixes.split_once(' ').unwrap();
     let server = RedisServer::start();
     let rules = tokio::try_join!(confine(&server, "own", own), confine(&server, "other", other));
+
+    // The prefixes of these three rows must be accepted.
     let may_be_rejected = !["tenant1: tenant12:", "e: {e}:", "{f}: f:"].contains(&prefixes);
     let (own_rule, other_rule) = match rules {
         Err(Error::Invalid { .. }) if may_be_rejected => return,
@@ -85,10 +89,11 @@ async fn a_tenant_reaches_no_key_or_channel_of_another(prefixes: &'static str) {
 
     let mut keys: Vec<String> = server.query(cmd("KEYS").arg("*")).await;
     keys.retain(|key| !SHARED.iter().any(|start| key.starts_with(start)));
-    assert!(keys.len() >= 8, "{keys:?}");
+    assert!(keys.len() >= 8, "too few keys to prove anything: {keys:?}");
 
     let mut intruder = connect_without_timeouts(&format!("redis://own:secret@{}", server.address())).await;
 
+    // The intruder tries to delete each key, and to publish on each channel if the server has rules for channels.
     let deletions = keys.iter().map(|key| cmd("DEL").arg(key).take());
     let protected = channels.iter().filter(|_| RedisFeature::ChannelRules.exists());
     let messages = protected.map(|channel| cmd("PUBLISH").arg(channel).arg(0).take());

@@ -95,6 +95,7 @@ async fn slots_that_move_and_masters_that_change_are_followed_over_tls() {
     let from = cluster.master(0);
     let to = cluster.master(1);
 
+    // A hold follows its slot to another master.
     let guard = keeper.mutex(&name).lock().await.unwrap();
     cluster.begin_move(slot, from, to).await;
     cluster.end_move(slot, from, to).await;
@@ -102,6 +103,7 @@ async fn slots_that_move_and_masters_that_change_are_followed_over_tls() {
     guard.extend(LONG_TIMEOUT).await.unwrap();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 
+    // Another hold survives the failover of its master.
     let name = name_on(&cluster, 2).await;
     let lease = Lease::renewed(Duration::from_secs(4));
     let guard = keeper.mutex(&name).lease(lease).lock().await.unwrap();
@@ -130,6 +132,7 @@ async fn nodes_are_verified_by_announced_or_configured_names() {
     )
     .await;
 
+    // The nodes announce only addresses, so the URL must state the certificate's name.
     let (cluster, tls) = start("redis.internal", false, |node| node).await;
     let keeper = Keeper::connect(&(url_of(&cluster, &tls, "127.0.0.1") + "&tls-server-name=redis.internal"))
         .await
@@ -162,6 +165,7 @@ async fn an_untrusted_cluster_connection_fails_without_plain_text_fallback() {
         );
     }
 
+    // The URL asks for TLS on the plain ports, and then for plain text on the TLS ports.
     let plain_ports = format!("{}?{}", cluster.url().replacen("redis", "rediss", 1), tls.parameters());
     let error = Keeper::connect(&plain_ports).await.unwrap_err();
     assert!(error.to_string().contains("for plain text"), "{error}");
@@ -172,7 +176,7 @@ async fn an_untrusted_cluster_connection_fails_without_plain_text_fallback() {
         "{error}"
     );
 
-    // The same with one seed node.
+    // With the right files it works, even from one seed node.
     let url = format!(
         "rediss+cluster://{}?{}",
         cluster.master(1).tls_address(),

@@ -32,6 +32,7 @@ async fn a_clock_that_is_put_forward_costs_the_hold_and_reports_it() {
     let next = soon("the next holder", second.mutex("a").lock()).await.unwrap();
     assert!(next.token() > guard.token());
 
+    // The renewal is due after a third of the lease.
     clock.put_forward(HOUR / 3);
     assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
     next.unlock().await.unwrap();
@@ -72,6 +73,7 @@ async fn wait_for_traffic_on_new_clock(group: &ReplicatedGroup) {
         let apart = seconds(replica).await - seconds(master).await;
         master.query::<()>(cmd("SET").arg("marker").arg(apart)).await;
         let silent = replica.info_field("replication", "master_last_io_seconds_ago").await;
+        // The test shifts the replica's clock by 45 s.
         if apart.abs() > 40 && ["0", "1"].contains(&&*silent) {
             Ok(())
         } else {
@@ -81,7 +83,7 @@ async fn wait_for_traffic_on_new_clock(group: &ReplicatedGroup) {
     .await;
 }
 
-/// The replica that takes over is ahead by more than a lease, or behind.
+/// The replica that takes over is 45 s ahead, which ends the default lease of 30 s there, or as far behind.
 #[test(long, multi_thread)]
 async fn a_new_master_with_another_clock_is_no_silent_loss() {
     needs!(Need::CCompiler);

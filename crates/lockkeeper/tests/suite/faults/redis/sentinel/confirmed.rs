@@ -148,6 +148,7 @@ async fn a_renewal_without_confirmation_does_not_count() {
     let lease = Lease::renewed(ms(6000));
     let guard = keeper.mutex("name").lease(lease).lock().await.unwrap();
 
+    // While a replica is cut off, the hold becomes doubtful. It recovers when the replica returns.
     group.cut_link(2);
     soon("doubt", async {
         while guard.state() == HoldState::Held {

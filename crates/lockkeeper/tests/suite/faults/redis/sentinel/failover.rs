@@ -155,7 +155,7 @@ async fn an_old_master_that_comes_back_grants_nothing() {
     // Sentinels demote the old master only after about ten seconds.
     while group.masters_by_role().await.contains(&0) && returned.elapsed() < SOON {
         checks += 1;
-        // Buffered requests ran after their use-by time, or their replies were ignored.
+        // The old master grants nothing new. The bound leaves room for two requests that were in its buffer.
         assert!(written <= before + 2, "{written} after {before}");
 
         for keeper in [&first, &second, &third] {
@@ -265,6 +265,8 @@ async fn a_waiter_resubscribes_at_the_new_master_behind_the_same_address() {
     new.query::<()>(cmd("REPLICAOF").arg("NO").arg("ONE")).await;
     proxy.set_upstream(new.address());
     make_replica(&group, 0, new.address()).await;
+
+    // The waiter subscribes to the lock's channel, and to its process's channel for hand-offs.
     wait_until("its subscriptions at the new master", SOON, async || {
         let channels = new.pubsub_channels().await;
         if channels.len() == 2 { Ok(()) } else { Err(channels) }

@@ -39,6 +39,7 @@ fn shapes(key: &str, value: &[u8]) -> Vec<Cmd> {
         put("ZADD").arg(score).arg("0123456789abcdef").to_owned(),
     ];
 
+    // A read-write lock, an election and a barrier are hashes, whose field `mode` tells them apart.
     if key == NAME {
         let of_mode = |mode: &[u8]| put("HSET").arg("mode").arg(mode).to_owned();
         shapes.extend([
@@ -53,6 +54,7 @@ fn shapes(key: &str, value: &[u8]) -> Vec<Cmd> {
                 .to_owned(),
         ]);
 
+        // A valid barrier, in which one field has the value.
         for field in ["parties", "round", "since", "broken_rounds", "acting", "broken"] {
             let mut barrier = of_mode(b"barrier");
             for (field, value) in [("parties", "2"), ("round", "5"), ("since", "5"), ("broken_rounds", "")] {
@@ -147,6 +149,7 @@ type Call = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
 
 type Make = fn(Keeper) -> Call;
 
+/// Every kind of call on [`NAME`], each with a label. The macro only boxes the closures.
 fn calls() -> Vec<(&'static str, Make)> {
     macro_rules! list {
         ($($what:literal: |$keeper:ident| $call:expr;)*) => {

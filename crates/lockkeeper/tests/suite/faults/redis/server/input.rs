@@ -16,6 +16,7 @@ async fn accepted_leases_reach_the_server_whole(layout: Layout) {
     let redis = ProxiedRedis::new(layout);
     let keeper = redis.behind_proxy().await;
 
+    // Each row has what is added to a lease of an hour, and the milliseconds that are sent, which are rounded up.
     for (longer, expected) in [
         (Duration::from_micros(1), 3_600_001),
         (ms(250), 3_600_250),
@@ -65,7 +66,7 @@ async fn numbers_travel_as_decimal_text(layout: Layout) {
             }
         }
     }
-    assert!(checked >= 15, "{checked}");
+    assert!(checked >= 15, "too few numbers to prove anything: {checked}");
 }
 
 /// The highest token. Above it, Lua's numbers no longer tell all integers apart.
@@ -86,7 +87,8 @@ async fn the_last_tokens_are_exact_and_then_exhausted(layout: Layout) {
     let redis = ProxiedRedis::new(layout);
     let keeper = redis.cold().await;
 
-    // The entry of a block, and Redisson's counter, which is a floor.
+    // A token must exceed both the name's entry in the clock key and Redisson's counter, so either can exhaust them.
+    // Each row has a name, the key that limits it, and the command that leaves three tokens.
     let peer = "redisson_lock_token:{peer}";
     for (name, key, start) in [
         ("ours", CLOCK_KEY, reserve_tokens("ours", LAST - 3)),
@@ -122,6 +124,7 @@ async fn a_record_that_holds_no_token_is_reported_and_left_alone(layout: Layout)
     let peer = "redisson_lock_token:{odd}";
     let written = async || redis.ask::<Vec<String>>(cmd("KEYS").arg("*{*")).await;
 
+    // The clock key must be a sorted set, and Redisson's counter a plain decimal number below 2^53.
     for (key, text) in [
         (CLOCK_KEY, "5"),
         (peer, "0x10"),
@@ -228,6 +231,7 @@ async fn strange_names_work_or_are_rejected(layout: Layout) {
         let _: () = redis.ask(&cmd("FLUSHALL")).await;
     }
 
+    // These names are empty, have braces that form no hash tag, or are too long.
     let sent = keeper.round_trips();
     let too_long = "n".repeat(513);
     for name in ["", "a{b", "}x", "a}b{c}", "{}", "{}x", too_long.as_str()] {

@@ -1,6 +1,6 @@
 //! Dead, frozen and unreachable servers.
 //!
-//! Every call fails on time with the right error, and the keeper works again afterwards.
+//! Calls fail on time, holds are lost at their deadline, and the keeper reconnects and works again afterwards.
 
 use std::time::{Duration, Instant};
 
@@ -56,8 +56,10 @@ impl Fault {
     }
 }
 
-/// Covers a new call, a call that is already waiting, a try and a polling call. None reports contention or
-/// returns late, and the keeper recovers. From redisson/redisson#2790 and etcd-io/etcd#10111.
+/// New calls report an unreachable server on time: a wait, a try, a zero wait and a polling wait. A call that was
+/// already waiting fails too, with any error. Afterwards the keeper works again.
+///
+/// From redisson/redisson#2790 and etcd-io/etcd#10111.
 #[test(
     multi_thread,
     timed = [(Redisson, Fault::Killed), (Redisson, Fault::Frozen)],
@@ -67,9 +69,9 @@ impl Fault {
 )]
 async fn waits_end_on_time((layout, fault): (Layout, Fault)) {
     let wait_timeout = Duration::from_millis(900);
-    let timeout = Duration::from_millis(300);
+    let response_timeout = Duration::from_millis(300);
     let redis = ProxiedRedis::new(layout);
-    let keeper = redis.behind_proxy_within(timeout).await;
+    let keeper = redis.behind_proxy_within(response_timeout).await;
     let holder = redis.direct().await;
 
     let held = redis
@@ -90,10 +92,11 @@ async fn waits_end_on_time((layout, fault): (Layout, Fault)) {
     let zero = mutex("zero").max_wait(Duration::ZERO);
     let polled = mutex("polled").polling(polling);
 
+    // A call that does not wait for the lock still waits for one reply.
     let (free, tried, zero, polled) = tokio::join!(
         assert_fails_on_time(wait_timeout, free.lock()),
-        assert_fails_on_time(timeout, tried.try_lock()),
-        assert_fails_on_time(timeout, zero.lock()),
+        assert_fails_on_time(response_timeout, tried.try_lock()),
+        assert_fails_on_time(response_timeout, zero.lock()),
         assert_fails_on_time(wait_timeout, polled.lock()),
     );
     for error in [&free, &tried, &zero, &polled] {
@@ -101,10 +104,10 @@ async fn waits_end_on_time((layout, fault): (Layout, Fault)) {
     }
 
     let waited = soon("the wait that was under way", waiting).await.unwrap().map(|_| ());
-    let late = Duration::from_millis(1500);
+    let generous_slack = Duration::from_millis(1500);
     assert!(waited.is_err(), "{waited:?}");
     assert!(
-        started.elapsed() < wait_timeout + late,
+        started.elapsed() < wait_timeout + generous_slack,
         "{waited:?} after {:?}",
         started.elapsed()
     );
@@ -129,7 +132,7 @@ async fn waits_end_on_time((layout, fault): (Layout, Fault)) {
 fn a_blocking_wait_ends_on_time_on_a_frozen_server() {
     let server = lockkeeper_testkit::RedisServer::start();
     let keeper = Keeper::blocking_connect(&server.url()).unwrap();
-    // A reply to this release during the wait would show that the server was reachable.
+    // The keeper has been in use, and has no request in flight when the server freezes.
     keeper.mutex("warm").blocking_lock().unwrap().unlock().unwrap();
 
     server.freeze();
@@ -158,8 +161,7 @@ fn a_blocking_wait_ends_on_time_on_a_frozen_server() {
 #[test(timed, multi_thread)]
 async fn a_black_hole_without_a_reset_is_found_out() {
     let redis = ProxiedRedis::new(Redisson);
-    let timeout = Duration::from_millis(250);
-    let keeper = redis.behind_proxy_within(timeout).await;
+    let keeper = redis.behind_proxy_within(Duration::from_millis(250)).await;
     let lease = Lease::renewed(Duration::from_secs(3));
     let guard = redis.mutex(&keeper, "kept").lease(lease).lock().await.unwrap();
 
@@ -230,14 +232,18 @@ async fn a_restart_is_no_storm_of_connections() {
     let away = away.elapsed();
     redis.server().restart_empty();
 
-    // The backoff doubles from 10 ms to 1 s, and jitter may halve it. That allows about 11 attempts in two seconds for
-    // each of three connections.
-    let most = KEEPERS * 3 * (12 + away.as_secs().saturating_sub(2) * 2);
+    // The pause between two attempts doubles from 10 ms to 1 s, and jitter may halve it. So a connection makes about
+    // ten attempts in two seconds, for which the bound allows twelve. Each further second adds at most two.
+    let further_seconds = away.as_secs().saturating_sub(2);
+    let most_per_connection = 12 + 2 * further_seconds;
+    let connections_per_keeper = 3; // Foreground, background and signals.
+    let most = KEEPERS * connections_per_keeper * most_per_connection;
     assert!(
         attempts > KEEPERS && attempts <= most,
         "{attempts} attempts in {away:?}, {most} expected at most"
     );
 
+    // No caller has failed so far.
     for caller in callers {
         caller.abort();
         if let Ok(outcome) = caller.await {
@@ -266,6 +272,7 @@ async fn a_server_that_pauses_for_a_lease_costs_the_hold_and_reports_it((layout,
         .await
         .unwrap();
 
+    // The hold becomes doubtful and then lost, within its lease of a second and some slack.
     let rule = fault.begin(&redis).await;
     let started = Instant::now();
     wait_until("doubt", SOON, async || guard.state() != HoldState::Held).await;
@@ -274,6 +281,7 @@ async fn a_server_that_pauses_for_a_lease_costs_the_hold_and_reports_it((layout,
     assert!(matches!(reason, LossReason::RenewalFailed(_)), "{reason:?}");
     assert_in_time!(started.elapsed() < ms(1_400), "{:?}", started.elapsed());
 
+    // Another process gets the lock only once the server runs again.
     let waiting = locking(&redis.mutex(&other, "paused"));
     sleep(ms(200)).await;
     assert!(!waiting.is_finished());
@@ -313,6 +321,7 @@ async fn an_outage_is_reported_with_the_address_and_the_name() {
         async { (Keeper::connect(&format!("{}?connect-timeout=100ms", redis.url())).await).unwrap_err() },
     ));
 
+    // Each error names the server. The lock's name is checked only for the first.
     for error in &errors {
         assert!(
             error.to_string().contains(&redis.proxy().address().to_string()),

@@ -197,7 +197,7 @@ async fn a_transient_refusal_is_waited_for((layout, condition): (Layout, Conditi
     let extending = spawn(async move { held.extend(HOUR * 2).await.map(|()| held) });
     let unlocking = spawn(unlocked.unlock());
     wait_until("two refusals of each", SOON, async || {
-        // A known replica gets no requests. Each retry opens a connection instead.
+        // A known replica gets no requests. Each retry opens a connection instead, so nine are three per call.
         if condition.refusal() == Refusal::ReadOnly {
             return redis.proxy().connections() >= connections + 9;
         }
@@ -241,6 +241,7 @@ async fn a_wait_that_ends_first_reports_the_refusal((layout, condition): (Layout
     .await;
     assert_eq!(refusal_of(&error), condition.refusal());
 
+    // The pauses between retries double from 10 ms, so about seven fit into the wait. Both bounds are generous.
     let most = if condition.refusal() == Refusal::Durability {
         11
     } else {
@@ -258,6 +259,7 @@ async fn a_loading_server_is_waited_for() {
     let redis = ProxiedRedis::new(Layout::Redisson);
     let keeper = redis.behind_proxy().await;
 
+    // Loading 3,000 keys with a delay of 400 microseconds each takes over a second. The server replies meanwhile.
     let fill = "for i = 1, 3000 do redis.call('SET', 'fill:' .. i, string.rep('x', 1000)) end";
     let () = redis.ask(cmd("EVAL").arg(fill).arg(0)).await;
     configure(&redis, "loading-process-events-interval-bytes", "2048").await;
@@ -272,6 +274,7 @@ async fn a_loading_server_is_waited_for() {
     })
     .await;
 
+    // A short wait ends during the load, and a long one outlasts it.
     let error = redis
         .mutex(&keeper, "short")
         .max_wait(Duration::from_millis(400))
@@ -295,6 +298,8 @@ async fn a_loading_server_is_waited_for() {
 #[test(multi_thread, wire = LAYOUTS)]
 async fn a_missing_permission_is_reported_at_once(layout: Layout) {
     let write = if layout == Layout::Plain { "-set" } else { "-hset" };
+
+    // These users may run no script, may not write the lock's key, and may not touch that key at all.
     let server = RedisServer::builder()
         .user("mute", &format!("on >{CANARY} ~* &* +@all -evalsha -eval"))
         .user("weak", &format!("on >{CANARY} ~* &* +@all {write}"))
@@ -431,7 +436,8 @@ async fn a_full_server_is_reported_and_waited_for() {
 
     drop(redis.mutex(&keeper, "inside").lock().await.expect("who is in stays in"));
 
-    // The limit comes first, because the release of that guard reconnects at once.
+    // Now the keeper's connections are reset, and it cannot reconnect. The limit is lowered first, because the release
+    // of the guard above reconnects at once.
     set_max_clients(&mut admin, 1).await;
     redis.proxy().reset_all();
     let waiting = locking(&redis.mutex(&keeper, "outside").max_wait(SOON));

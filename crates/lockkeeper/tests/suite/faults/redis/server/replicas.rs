@@ -59,6 +59,7 @@ async fn calls_that_only_read_get_the_masters_data() {
     let _term = direct.election("leader").campaign().await.unwrap();
     assert!(runs(&hourly(&direct, "job")).await.unwrap());
 
+    // The replica is empty, so only the master knows the leader and the job's mark.
     let (keeper, _replica) = keeper_on_replica(&redis).await;
     assert!(keeper.election("leader").leader().await.unwrap().is_some());
 
@@ -76,6 +77,7 @@ async fn a_repeated_job_catches_up_by_the_masters_mark() {
     assert!(runs(&hourly(&direct, "job")).await.unwrap());
     let (keeper, _replica) = keeper_on_replica(&redis).await;
 
+    // The work closes the keeper, which ends the loop after one run.
     let job = keeper.job("job").once_per(HOUR);
     let one_run = job.repeat(|_| succeeding(keeper.close().map(drop)));
     soon("the missed run", one_run).await.unwrap();
@@ -88,6 +90,8 @@ async fn any_mutex_finds_the_name_that_is_free_on_the_master() {
     let redis = ProxiedRedis::new(Layout::Redisson);
     let names: Vec<_> = (0..50).map(|number| format!("worker:{number}")).collect();
     let replica = RedisServer::start();
+
+    // All names are held on the replica, and all but one on the master.
     for name in &names {
         for server in [redis.server(), &replica] {
             let () = server.query(cmd("HSET").arg((name, "other:1", 1))).await;
@@ -132,6 +136,7 @@ async fn a_waiter_subscribes_on_the_master() {
     let keeper = redis.behind_proxy().await;
     assert!(keeper.inspect("a").await.unwrap().is_held());
 
+    // The waiter's signal connection reaches the replica first. Its handshake shows there as a call of `TIME`.
     let replica = divert(&redis).await;
     let waiting = locking(&keeper.mutex("a"));
     wait_until("a handshake", SOON, async || replica.calls("time").await > 0).await;

@@ -1,4 +1,4 @@
-//! Flushed scripts, and the traffic per call.
+//! Flushed scripts, the traffic per call, and a client that dies between any two requests.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::fixture::clock::SteeredClock;
 use crate::fixture::proxied_redis::locking;
 use crate::fixture::{HOUR, LAYOUTS, ProxiedRedis, SOON, soon, wait_for};
 
-/// Each operation is one `EVALSHA`, or the three commands of a native release. No script's source is sent again.
+/// Each step is one `EVALSHA`, but a release in Redisson's layout is three plain commands. No script's source is sent.
 /// From mike-marcacci/node-redlock#77.
 ///
 /// It is timed, because a stall adds a hedged request.
@@ -31,6 +31,7 @@ async fn calls_carry_hashes_and_few_bytes(layout: Layout) {
     let per_pair = if layout == Layout::Plain { 2 } else { 4 };
     assert_eq!(redis.proxy().requests() - requests, 100 * per_pair);
 
+    // One more pair, with an extension.
     let guard = mutex.lock().await.unwrap();
     guard.extend(Duration::from_secs(40)).await.unwrap();
     guard.unlock().await.unwrap();

@@ -1,4 +1,7 @@
 //! What the client sends on a new connection, after the first one has closed or fallen silent.
+//!
+//! A *hedge* is the copy of an unanswered request that the client sends on a new connection. The server recognises it
+//! by an idempotency key, which it keeps for a minute. A count-down from 5 must therefore end at 4, and never at 3.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -35,6 +38,8 @@ async fn hedged_count_down(meanwhile: impl AsyncFnOnce(&RedisServer, &SteeredClo
     let proxy = Proxy::start(server.address());
     let keeper = Keeper::builder().clock(clock.clone()).connect(&proxy.url()).await;
     let latch = keeper.unwrap().latch("steps");
+
+    // A first count-down loads the script.
     latch.try_set_count(6).await.unwrap();
     latch.count_down().await.unwrap();
 
@@ -71,7 +76,7 @@ async fn a_refused_hedge_does_not_deny_the_first_request() {
     assert_eq!(outcome.error_effect, Some(Effect::Possible));
 }
 
-/// The timers of tokio stand still while the machine sleeps.
+/// The idempotency key expires during a suspend of 70 s, which the timers of tokio do not notice.
 #[test(timed)]
 async fn a_change_is_not_hedged_after_a_suspend() {
     let outcome = hedged_count_down(async |server, clock| {
@@ -90,6 +95,7 @@ async fn a_change_is_not_hedged_after_a_suspend() {
     assert_eq!(outcome.error_effect, Some(Effect::Possible));
 }
 
+/// A call gives up after 10 s of silence, but the time of a suspend does not count.
 #[test(timed)]
 async fn a_short_suspend_is_no_silence_of_the_server() {
     let outcome = hedged_count_down(async |_, clock| clock.put_forward(Duration::from_secs(12))).await;

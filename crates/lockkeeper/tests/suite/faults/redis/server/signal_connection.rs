@@ -73,6 +73,7 @@ impl Listening {
         assert!(granted - freed < Duration::from_secs(2), "{:?}", granted - freed);
         guard.unlock().await.unwrap();
 
+        // A second wait must be woken by a signal, which only the new connection can deliver.
         redis.proxy().reset(&Matcher::any().on_connection(connection));
         let other = redis.direct().await;
         let guard = redis.mutex(&other, name).lock().await.unwrap();

@@ -59,9 +59,10 @@ async fn the_next_hold_after_an_outage_survives() {
     assert_kept(&[guard], ms(4_000)).await;
 }
 
-/// Begins an outage in which the keeper's own thread tries to release a lock, and ends it just after an attempt.
+/// Starts an outage, in which the keeper's own thread tries to release a lock, and ends it just after an attempt to
+/// connect. Asserts that a new hold with `lease` is then renewed in time.
 ///
-/// The pause before the next attempt has then grown beyond `lease`.
+/// After an outage of this `length`, the keeper's next regular attempt would come too late for that.
 async fn assert_next_hold_survives(redis: &ProxiedRedis, outage: impl FnOnce(), length: Duration, lease: Duration) {
     let keeper = Keeper::connect(&format!("{}?connect-timeout=30s", redis.proxy().url())).await;
     let keeper = keeper.unwrap();
@@ -71,6 +72,7 @@ async fn assert_next_hold_survives(redis: &ProxiedRedis, outage: impl FnOnce(), 
     drop(guard);
     tokio::time::sleep(length).await;
 
+    // An attempt has failed once its `HELLO` is in the black hole, or its connection was closed.
     let hellos = || redis.proxy().requests_of("HELLO");
     let attempts = redis.proxy().connections();
     let before = hellos();
@@ -80,6 +82,7 @@ async fn assert_next_hold_survives(redis: &ProxiedRedis, outage: impl FnOnce(), 
     })
     .await;
 
+    // The outage ends.
     redis.proxy().clear();
     redis.proxy().set_upstream(redis.server().address());
 
@@ -90,6 +93,7 @@ async fn assert_next_hold_survives(redis: &ProxiedRedis, outage: impl FnOnce(), 
 #[test(long, multi_thread)]
 async fn a_renewal_does_not_wait_for_an_attempt_from_an_outage() {
     let redis = ProxiedRedis::new(Layout::Redisson);
+    // The fault stays when its rule is dropped.
     let outage = || drop(redis.proxy().on(Matcher::any()).black_hole());
     assert_next_hold_survives(&redis, outage, ms(3_000), ms(1_500)).await;
 }
@@ -155,18 +159,21 @@ async fn a_silent_connection_is_replaced_though_nobody_waits_long() {
     let brief = redis.mutex(&keeper, "brief").max_wait(ms(5));
     let dropped = redis.mutex(&keeper, "dropped");
 
+    // Calls that end by their own wait timeout.
     silence(&redis);
     wait_until("an answer on a new connection", SOON, async || {
         brief.lock().await.map(drop)
     })
     .await;
 
+    // Calls that their caller drops.
     silence(&redis);
     wait_until("an answer on a new connection", SOON, async || {
         tokio::time::timeout(ms(5), dropped.lock()).await.map(drop)
     })
     .await;
 
+    // Replies now take longer than these calls wait, but they do arrive. The 120 calls may open only a few connections.
     let slow = redis.proxy().on(Matcher::any()).delay_replies(ms(15));
     let connections = redis.proxy().connections();
     for _ in 0..60 {
@@ -178,7 +185,7 @@ async fn a_silent_connection_is_replaced_though_nobody_waits_long() {
     assert!(made < 5, "it is slow, and well: {made}");
 }
 
-/// Each reply takes longer than the hedge delay, but comes before a new connection is open.
+/// Each reply takes longer than the 250 ms after which a request is hedged, but comes before a new connection is open.
 #[test(timed, multi_thread)]
 async fn a_slow_server_keeps_its_connection() {
     let redis = ProxiedRedis::new(Layout::Redisson);

@@ -9,7 +9,8 @@ use crate::fixture::proxied_redis::{CLOCK_KEY, Traffic, traffic};
 use crate::fixture::scripts::{acquires, releases};
 use crate::fixture::{HOUR, LAYOUTS, ProxiedRedis, SOON, assert_unreachable, soon};
 
-/// The client is dead and no clean-up runs, so the script itself must reject the stale request.
+/// The client's clean-up never arrives, as if it had died. So the script itself must reject the stale acquire, which
+/// carries a *use-by*: a server time after which it must not run.
 #[test(multi_thread, timed = LAYOUTS)]
 async fn a_frozen_server_grants_nothing_to_the_dead(layout: Layout) {
     let redis = ProxiedRedis::recorded(layout);
@@ -150,6 +151,7 @@ async fn a_repeated_request_has_one_effect(layout: Layout) {
         assert!(!redis.is_locked("twice").await);
     }
 
+    // Each of the five rounds has sent at least four requests, and each of those has run twice.
     assert!(steps().await - ran >= 40);
     assert!(twice.times_fired() >= 20);
     drop(soon("the lock", redis.mutex(&other, "twice").try_lock()).await.unwrap());

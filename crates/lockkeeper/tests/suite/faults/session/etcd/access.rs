@@ -52,14 +52,16 @@ async fn a_user_needs_only_its_prefixes() {
     let url = |login, path| format!("etcd://{login}{}{path}", server.address(0));
     let [early] = keepers(&url("shop:hunter2@", "")).await;
 
+    // A keeper without a path stores each name at the top level, so it may lock "a" but not "b".
     etcdctl(&server, "auth enable");
     early.mutex("a").lock().await.unwrap().unlock().await.unwrap();
     assert_denied(&early.mutex("b").lock().await.unwrap_err(), "readwrite");
 
+    // Under the permitted path, locking, waiting and scanning all work.
     let [holder, other] = keepers(&url("shop:hunter2@", "/locks")).await;
     let guard = holder.mutex("b").lock().await.unwrap();
     let waiter = enqueue(&other, "b").await;
-    // The holder watches its own entry.
+    // The waiter has a watch, and the holder has one on its own entry.
     wait_for_watches(&server, 2).await;
 
     let found = other.scan("*").unwrap().next().await.unwrap().unwrap();
@@ -68,6 +70,7 @@ async fn a_user_needs_only_its_prefixes() {
     guard.unlock().await.unwrap();
     drop(waiter.await.unwrap().unwrap());
 
+    // Each row has a login, a path, and the advice in the refusal.
     for (login, path, advice) in [
         ("", "/locks", "put a user into the URL"),
         ("shop:hunter3@", "/locks", "check the user and the password"),
@@ -95,6 +98,8 @@ async fn a_user_who_may_only_read_inspects_without_a_lease() {
     assert!(found.holders[0].process.is_some());
 
     assert_denied(&reader.force_unlock(&found.name).await.unwrap_err(), "readwrite");
+
+    // The only lease is the holder's.
     assert_eq!(metric(&server, &["grpc_server_started_total", "LeaseGrant"]).await, 1);
 }
 
@@ -123,6 +128,7 @@ async fn an_invalid_token_is_replaced_with_current_credentials() {
 
     let guard = holder.multi_lock(["a", "b"]).lock().await.unwrap();
     let for_a = enqueue(&other, "a").await;
+    // The holder watches its two entries, and each waiter adds a watch.
     wait_for_watches(&server, 3).await;
 
     // A new password invalidates all tokens of the user, including that of the open watch stream.

@@ -73,7 +73,8 @@ async fn locks_and_unlocks_share_transactions_and_a_busy_name_costs_no_resend() 
         // The busy attempt may have been a request of its own.
         assert!(locked - before <= transactions_of(&guards) + 1);
 
-        // The busy name was inside a group if the same transaction granted both its neighbours.
+        // Without the busy result, these two guards are its neighbours. If one transaction granted both, the busy name
+        // was inside a group. Without groups, each caller needs two requests. The round may take a third of that.
         let was_inside = guards[ODD - 1].token() == guards[ODD].token();
         unlock_all(guards).await;
         was_inside && keeper.round_trips() - before <= CALLERS as u64 * 2 / 3
@@ -96,6 +97,7 @@ async fn a_forbidden_name_is_refused_and_costs_the_others_one_resend() {
         let denied = transactions_with(&server, "Denied").await;
 
         let mut results = try_lock_all(&keeper, &new_names()).await;
+        // At worst, a refused group is followed by one request for each caller.
         assert!(keeper.round_trips() - before <= CALLERS as u64 + 1);
         assert_denied(&results.remove(ODD).unwrap_err(), "readwrite");
         unlock_all(unwrap_all(results)).await;
@@ -125,6 +127,7 @@ async fn a_full_server_refuses_a_group_and_still_releases_its_names() {
     let [keeper] = keepers(&server.url()).await;
     let guards = unwrap_all(try_lock_all(&keeper, &new_names()).await);
 
+    // This write exceeds the quota, so the server refuses all further ones but deletions.
     let filled = server.etcdctl().args(["put", "big", &"x".repeat(100_000)]).output();
     assert!(!filled.unwrap().status.success());
 
@@ -204,6 +207,7 @@ async fn a_late_group_grants_nothing_to_callers_that_have_given_up() {
     let [keeper] = keepers(&server.url_of(&[relay.address()])).await;
     open_session(&keeper, Lease::default()).await.unlock().await.unwrap();
 
+    // The callers give up once the relay holds several of their requests, which it keeps for later.
     let names = new_names();
     relay.hold_requests();
     tokio::select! {
@@ -212,9 +216,11 @@ async fn a_late_group_grants_nothing_to_callers_that_have_given_up() {
     }
     relay.strand();
 
+    // New callers lock and unlock the same names.
     let lock = async |name: &String| keeper.mutex(name).max_wait(LONG_TIMEOUT).lock().await;
     unlock_all(unwrap_all(join_all(names.iter().map(lock)).await)).await;
 
+    // Now the old requests arrive, and must store nothing.
     let handled = transactions_with(&server, "").await;
     relay.release();
     let have_arrived = async || transactions_with(&server, "").await > handled;

@@ -70,6 +70,7 @@ async fn odd_names_are_independent_and_listed() {
     assert_eq!(scanned(&keeper, ".*").await.len(), 3);
     assert_eq!(scanned(&keeper, "a/*").await.len(), 3);
 
+    // A slash in a name is escaped in the key. The value ends with the kind and the owner id.
     let stored = etcdctl(server, &format!("get --prefix {root}/a%2Fb/"));
     assert!(stored.ends_with(&format!("-mutex-{}\n", guards[0].owner())), "{stored}");
 }
@@ -152,12 +153,14 @@ async fn a_new_entry_does_not_take_the_place_of_one_that_has_reappeared() {
     let (server, root, [keeper]) = shared().await;
     let guard = keeper.mutex("a").lock().await.unwrap();
 
+    // The test puts the released entry back. Its value starts with the id of its etcd lease.
     let stored = etcdctl(server, &format!("get --prefix {root}/a/"));
     let (key, value) = stored.trim().split_once('\n').unwrap();
     let lease = value.split('-').next().unwrap();
     guard.unlock().await.unwrap();
     etcdctl(server, &format!("put --lease={lease} {key} {value}"));
 
+    // The next caller waits behind that entry, and leaves it unchanged.
     let waiter = enqueue(&keeper, "a").await;
     assert_eq!(etcdctl(server, &format!("get {key}")), stored);
     etcdctl(server, &format!("del {key}"));
@@ -168,6 +171,8 @@ async fn a_new_entry_does_not_take_the_place_of_one_that_has_reappeared() {
 async fn a_scan_continues_after_its_first_page() {
     let (_, _, [keeper]) = shared().await;
     let mut guards = Vec::new();
+
+    // A page has 1,000 keys, and these are 1,100.
     for group in 0..11 {
         let names = (0..100).map(|member| format!("{group}:{member}"));
         guards.push(keeper.multi_lock(names).max_wait(LONG_TIMEOUT).lock().await.unwrap());
@@ -200,10 +205,13 @@ async fn unrelated_data_is_neither_waited_for_nor_removed() {
 #[test(stores)]
 async fn a_candidate_does_not_queue_behind_a_mutex_that_waits_for_a_peer() {
     let (server, root, [keeper]) = shared().await;
+
+    // Another library holds the name, with a key in the format of etcd's own lock.
     let granted = etcdctl(server, "lease grant 3600");
     let lease = granted.split(' ').nth(1).unwrap();
     etcdctl(server, &format!("put --lease={lease} {root}/mixed/{lease} peer"));
 
+    // The mutex waits behind the peer. Once it is queued, a campaign is rejected.
     let mutex = keeper.mutex("mixed");
     let election = keeper.election("mixed");
     let is_rejected = async || matches!(election.try_campaign().await, Err(Error::WrongKind { .. }));
@@ -219,6 +227,7 @@ async fn locks_with_a_longer_path_are_neither_waited_for_nor_removed() {
     let (server, root, [outer]) = shared().await;
     let [inner] = keepers(&format!("{}{root}/team", server.url())).await;
 
+    // The inner keeper's locks lie under the outer keeper's name "team". "read" even looks like a folder of readers.
     for name in ["x", "read"] {
         let guard = inner.mutex(name).lock().await.unwrap();
         let team = outer.mutex("team");
@@ -243,6 +252,7 @@ async fn a_full_server_says_what_to_do_and_still_releases() {
     let single = keeper.mutex("held").lock().await.unwrap();
     let several = keeper.multi_lock(["held1", "held2"]).lock().await.unwrap();
 
+    // This write exceeds the quota, so the server refuses all further ones but deletions.
     let filled = server
         .etcdctl()
         .args(["put", "big", &"x".repeat(100_000)])
@@ -279,6 +289,7 @@ async fn an_operator_inspects_and_unlocks_on_a_full_server() {
     let _one = holder.mutex("one").lock().await.unwrap();
     let _permits = holder.semaphore("two").permits(2).acquire_many(2).await.unwrap();
 
+    // Another library holds "foreign". Then a large write exceeds the quota.
     let granted = etcdctl(&server, "lease grant 3600");
     let lease = granted.split(' ').nth(1).unwrap();
     etcdctl(&server, &format!("put --lease={lease} foreign/{lease} "));

@@ -15,6 +15,8 @@ use crate::fixture::LONG_TIMEOUT;
 #[test(timed)]
 async fn a_short_session_moves_past_silent_and_dead_members() {
     let (server, root, [other]) = shared().await;
+
+    // The URL has four members: the one in use, a silent one, a dead one, and a working one.
     let first = server.relay(0);
     let silent = server.relay(0);
     silent.hold();
@@ -26,6 +28,7 @@ async fn a_short_session_moves_past_silent_and_dead_members() {
     let wanted = other.mutex("b").lock().await.unwrap();
     let waiter = enqueue_for(&keeper, "b", lease).await;
 
+    // The member in use falls silent too. The waiter must still be woken, and the hold must outlast its lease.
     first.hold();
     wanted.unlock().await.unwrap();
     drop(waiter.await.unwrap().unwrap());
@@ -46,6 +49,7 @@ async fn a_transaction_that_arrives_after_its_retry_has_no_effect() {
     let lease = Lease::renewed(Duration::from_secs(3_600));
     open_session(&keeper, lease).await.unlock().await.unwrap();
 
+    // The acquire is held back, and its connection closed. The retry locks and unlocks.
     relay.hold_requests();
     let mutex = keeper.mutex("a").lease(lease).max_wait(LONG_TIMEOUT);
     let locking = tokio::spawn(async move { mutex.lock().await });
@@ -53,6 +57,7 @@ async fn a_transaction_that_arrives_after_its_retry_has_no_effect() {
     relay.strand();
     locking.await.unwrap().unwrap().unlock().await.unwrap();
 
+    // Now the first request arrives. It must leave the lock free.
     let before = transactions().await;
     relay.release();
     wait_until("the late transaction", LONG_TIMEOUT, async || {
@@ -111,6 +116,7 @@ async fn after_an_election_all_entries_move_to_a_new_lease() {
     }
 
     keeper.close().await;
+    // Only the other keeper's process record remains.
     assert_eq!(stored_keys(&server, "lockkeeper_process").len(), 1);
 }
 
@@ -128,7 +134,8 @@ async fn wait_for_heartbeat_or_loss(guard: &MutexGuard) {
     .await;
 }
 
-/// The first election counts the replies. In the second, each keeper loses another one of them.
+/// The first election counts the replies that a move takes. In the second, there are as many keepers, and the nth
+/// keeper loses its nth reply.
 #[test(long, multi_thread)]
 async fn a_session_moves_to_its_new_lease_whichever_reply_is_lost() {
     let server = Ensemble::start(Store::Etcd, 1).await;
@@ -140,12 +147,13 @@ async fn a_session_moves_to_its_new_lease_whichever_reply_is_lost() {
         (keeper, relay)
     };
 
+    // Losing reply 0 only restarts the count.
     let (keeper, relay) = relayed().await;
     replace_all_leases(&server, || relay.lose_reply(0)).await;
     let replies = relay.replies();
     keeper.close().await;
 
-    // A hold would add replies at times of its own.
+    // These keepers hold nothing yet, because a hold would add replies at times of its own.
     let all = join_all((0..replies).map(|_| relayed())).await;
     let records = stored_keys(&server, "lockkeeper_process");
     let lose_replies = || {
@@ -175,11 +183,12 @@ async fn a_session_that_ends_during_the_move_leaves_no_lease() {
     let _session = open_session(&keeper, Lease::default()).await;
     let listed = etcdctl(&server, "lease list");
 
-    // This request moves the keys.
+    // The request that moves the keys to the new lease contains the key of the process record.
     relay.hold_replies_from("lockkeeper_process");
     server.restart(0).await;
     wait_until("the move", LONG_TIMEOUT, async || relay.held_bytes() > 0).await;
 
+    // The old lease ends before the keeper gets that reply.
     etcdctl(&server, &format!("lease revoke {}", listed.lines().nth(1).unwrap()));
     relay.release();
     let has_no_lease = async || etcdctl(&server, "lease list").starts_with("found 0 ");

@@ -69,6 +69,8 @@ async fn waiters_survive_a_compaction_and_leave_no_watch() {
     let b = holder.mutex("b").lock().await.unwrap();
     let for_a = enqueue(&other, "a").await;
     let for_b = enqueue(&other, "b").await;
+
+    // Each holder and each waiter has a watch, and each keeper has one stream for all of its watches.
     wait_for_watches(&server, 4).await;
     assert_eq!(metric(&server, &["mvcc_watch_stream_total"]).await, 2);
 

@@ -39,6 +39,7 @@ async fn each_sslmode_checks_what_libpq_checks() {
     let certificate = client.certificate().display();
     let key = client.key().display();
 
+    // The client accepts the server with each of these parameters, and can lock.
     for accepted in [
         "application_name=default".to_owned(),
         "sslmode=allow".to_owned(),
@@ -55,11 +56,13 @@ async fn each_sslmode_checks_what_libpq_checks() {
         assert!(!is_busy(&keeper, "a").await);
     }
 
+    // The address is not in the certificate. With `sslrootcert`, even `require` checks the issuer.
     assert_tls_fault(connect(&format!("sslmode=verify-full&{ours}")).await, "wrong name");
     for mode in ["require", "verify-ca", "verify-full"] {
         assert_tls_fault(connect(&format!("sslmode={mode}&{theirs}")).await, "unknown issuer");
     }
 
+    // These lack TLS, the client certificate, a password for channel binding, and the authority's file.
     assert_refused(
         connect("sslmode=disable").await,
         Refusal::Permission,
@@ -142,11 +145,13 @@ async fn a_changed_password_is_fetched_for_the_next_connection() {
     quiet(&with_login("app:p%40ss+1")).await;
     assert_refused(try_connect(&with_login("app")).await, Refusal::Permission, "PGPASSWORD");
 
+    // The error does not depend on the wrong password.
     let wrong = try_connect(&with_login("app:hunter2")).await;
     let wrong_and_short = try_connect(&with_login("app:e")).await;
     assert_eq!(format!("{wrong:?}"), format!("{wrong_and_short:?}"));
     assert_refused(wrong, Refusal::Permission, "check the user and the password");
 
+    // The password changes while a lock is held, and the keeper's connections are closed.
     let current = Arc::new(Mutex::new("p@ss+1"));
     let source = Arc::clone(&current);
     let builder = Keeper::builder().credentials(move |_| {

@@ -1,4 +1,4 @@
-//! A database that is slow, behind a load balancer, without its standby, or whose clock steps back.
+//! A database that is slow, silent, behind a load balancer, without its standby, or whose clock steps back.
 
 use std::time::{Duration, Instant};
 
@@ -14,6 +14,7 @@ use super::{
 };
 use crate::fixture::{HOUR, soon, spawn, wait_for};
 
+/// Whether the keeper's open connections are closed during the test, so that it must reconnect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Link {
     Kept,
@@ -40,6 +41,7 @@ async fn a_hold_survives_when_every_statement_is_slow(link: Link) {
         network.cut();
     }
 
+    // The hold outlasts one and a half default leases.
     let loss = timeout(Duration::from_secs(45), guard.lost()).await;
     assert!(loss.is_err(), "{loss:?}");
     let _second = keeper.mutex("b").max_wait(LONG_TIMEOUT).lock().await.unwrap();
@@ -64,7 +66,9 @@ enum Warmth {
     multi_thread
 )]
 async fn a_free_name_is_locked_when_every_statement_is_slow(warmth: Warmth) {
+    /// Longer than the default response timeout, and shorter than a tenth of the default lease.
     const DELAY: Duration = Duration::from_millis(2_650);
+
     let (namespace, pooler, network) = slow_namespace().await;
     let _installer = quiet(&namespace.url()).await;
 
@@ -152,9 +156,10 @@ async fn short_lived_keepers_leave_few_backends_while_the_standby_is_away() {
     drop(installer);
     database.wait_for_no_clients().await;
 
+    // Twenty keepers try to lock, five at a time, while no commit can finish.
     standby.upstream().hold();
     for _ in 0..4 {
-        // Its end closes the connections, as the end of a process does.
+        // Dropping the relay closes the connections, as the end of a process does.
         let relay = database.server.relay();
         let url = url_for(OWNER, relay.address());
         let run = async |_| {
@@ -207,6 +212,7 @@ async fn a_waiter_for_any_of_many_names_wakes_promptly() {
     let names: Vec<_> = (0..1_024).map(|number| format!("slot{number}")).collect();
     let mut guards = join_all(names.iter().map(|name| lock(&holder, name))).await;
 
+    // The waiter gets four seconds to settle. Then a name is released, from a different part of the set each time.
     let mut delays = Vec::new();
     for index in [0, 300, 500, 700, 1_000] {
         let any = other.any_mutex(&names).max_wait(LONG_TIMEOUT);
@@ -238,7 +244,7 @@ async fn a_short_hold_survives_a_new_connection_that_is_never_answered() {
     assert!(loss.is_err(), "{loss:?}");
 }
 
-/// With the pauses that other calls make, so many attempts would outlast the lease.
+/// The next 15 connections are refused. With the backoff of other calls, 15 attempts would outlast the 4 s session.
 #[test(timed, multi_thread)]
 async fn a_heartbeat_reconnects_at_its_own_pace_during_a_restart() {
     let namespace = namespace().await;
@@ -278,6 +284,7 @@ async fn the_heartbeats_of_other_leases_cost_no_hold_on_a_slow_server() {
     let (namespace, pooler, network) = slow_namespace().await;
     let keeper = try_connect(&namespace.url_of(&[network.address()])).await.unwrap();
 
+    // Each lease length has its own session, and so its own heartbeats.
     let mut guards = Vec::new();
     for seconds in 6..12 {
         let lease = Lease::renewed(Duration::from_secs(seconds));
@@ -300,6 +307,7 @@ async fn a_silent_connection_is_replaced_in_time_after_a_slow_reply(link: Link) 
     let (namespace, pooler, network) = slow_namespace().await;
     let keeper = quiet(&namespace.url_of(&[network.address()])).await;
 
+    // Two slow replies make the keeper's timeouts grow.
     pooler.delay_each_by(Duration::from_millis(1_800));
     let _first = lock(&keeper, "a").await;
     pooler.delay_each_by(Duration::from_secs(3));
@@ -311,17 +319,19 @@ async fn a_silent_connection_is_replaced_in_time_after_a_slow_reply(link: Link) 
         sleep(Duration::from_millis(300)).await;
     }
 
+    // The request that adds the entry of "c" silences its connection.
     network.jam_connections_with("add_v1");
     let mutex = keeper.mutex("c").lease(Lease::renewed(HOUR));
     let third = spawn(async move { mutex.lock().await });
     sleep(Duration::from_secs(3)).await;
     assert!(!third.is_finished(), "no connection was jammed");
 
+    // No further connection is jammed. The keeper must replace the silent one in time.
     network.jam_connections_with("no request has this text");
     drop(soon("the third lock", third).await.unwrap().unwrap());
 }
 
-/// A statement that outlasts twice the response timeout is given up, so the server may then count as unreachable.
+/// A statement that outlasts twice the response timeout, or 4 s, is given up. The server may then count as unreachable.
 #[test(long = [3_u64, 5], multi_thread)]
 async fn the_wait_at_an_open_latch_ends_when_every_statement_is_slow(seconds: u64) {
     let (namespace, pooler, network) = slow_namespace().await;
@@ -349,6 +359,6 @@ async fn the_first_call_on_a_new_connection_to_a_slow_server_does_not_time_out()
     sleep(Duration::from_millis(300)).await;
     let _second = lock(&keeper, "b").await;
 
-    // A write without a reply would have ended the generation.
+    // After a write without a reply, the keeper would have raised its session's generation.
     assert_eq!(namespace.sql("SELECT generation FROM lockkeeper.session").await, ["0"]);
 }

@@ -1,4 +1,7 @@
 //! Commits that compete, arrive late or are cut short.
+//!
+//! Each commit carries its session's *generation*. A keeper raises that number after an unanswered commit, so that the
+//! server refuses the commit if it arrives later.
 
 use std::net::SocketAddr;
 use std::sync::Mutex;
@@ -18,7 +21,7 @@ use crate::fixture::{soon, spawn};
 /// Part of each request that adds the entry of a mutex.
 const ADDITION: &str = ".add_v1(";
 
-/// Without the lock on the name's slot, both would find the count 5.
+/// Changes of one name take turns on a row of the table `counter`. Otherwise both calls would find the count 5.
 #[test(stores, multi_thread)]
 async fn a_condition_is_checked_only_after_the_change_before_it() {
     let namespace = namespace().await;
@@ -73,7 +76,9 @@ async fn forward_requests(mut from_client: ReadHalf<'_>, mut to_server: WriteHal
     }
 }
 
-/// A function would commit only at the `Sync`, and keep the name's slot locked. From liquibase/liquibase#872.
+/// The server commits a procedure without the `Sync`. A function would wait for it, and block the name meanwhile.
+///
+/// From liquibase/liquibase#872.
 #[test(long, multi_thread)]
 async fn a_link_that_falls_silent_within_a_request_costs_one_session_timeout() {
     let namespace = namespace().await;
@@ -89,6 +94,7 @@ async fn a_link_that_falls_silent_within_a_request_costs_one_session_timeout() {
             mutex.lock().await
         });
 
+        // The entry is committed. Another keeper gets the lock once the silent keeper's session has expired.
         let entries = "SELECT count(*) FROM lockkeeper.entry WHERE name = 'a'";
         soon("the commit", namespace.wait_for_rows(entries, &["1"])).await;
         assert!(is_silent.load(Ordering::SeqCst));
@@ -108,18 +114,21 @@ async fn a_cancelled_acquire_that_arrives_late_is_refused() {
     let namespace = namespace().await;
     let keeper = quiet(&namespace.relayed_url()).await;
 
+    // The call is dropped while its request is held back.
     namespace.relay.hold_requests_from(ADDITION);
     tokio::select! {
         _ = lock(&keeper, "a") => panic!("the request was not held"),
         () = wait_until("the request", LONG_TIMEOUT, async || namespace.relay.held_bytes() > 0) => {}
     }
 
+    // The connection closes on the keeper's side only, and the keeper raises its generation.
     let stranded = namespace.sql("SELECT now()").await.remove(0);
     namespace.relay.strand();
     let has_settled = "SELECT bool_or(generation > 0) FROM lockkeeper.session";
     namespace.wait_for_rows(has_settled, &["t"]).await;
     assert!(!is_busy(&keeper, "a").await);
 
+    // The request arrives. It has run once an old connection is idle after a new statement.
     namespace.relay.release();
     let is_late = format!("state = 'idle' AND backend_start < '{stranded}' AND query_start > '{stranded}'");
     namespace
@@ -161,6 +170,7 @@ async fn tokens_that_lead_the_clock_come_in_small_blocks() {
     let keepers = [quiet(&namespace.url()).await, quiet(&namespace.url()).await];
     lock(&keepers[0], "a").await.unlock().await.unwrap();
 
+    // Tokens are times in microseconds, so this puts them an hour ahead of the clock.
     namespace
         .sql("UPDATE lockkeeper.counter SET last = last + 3600e6")
         .await;
@@ -173,7 +183,8 @@ async fn tokens_that_lead_the_clock_come_in_small_blocks() {
     }))
     .await;
 
-    // A keeper that took a block for larger than it is would reach the tokens of the next.
+    // A full block has 1,024 tokens, so each step must be smaller. The tokens must also rise: a keeper that took a
+    // block for larger than it is would reach the tokens of the next.
     let tokens = tokens.into_inner().unwrap();
     let is_small_step = |one: &u64, next: &u64| one < next && next - one < 1_000;
     assert!(tokens.is_sorted_by(is_small_step), "tokens: {tokens:?}");
@@ -246,6 +257,7 @@ async fn a_step_gives_up_on_a_locked_table_and_blames_no_standby((table, step): 
     let client = namespace.postgres().client().await;
     vacuum.sql(&format!("BEGIN; LOCK {}.{table}", namespace.root)).await;
 
+    // The test calls the step as a keeper would. The request has the fields that either step needs.
     let request = r#"{"ms": 1, "locks": [], "reads": [{"name": "a"}]}"#;
     let call = format!(
         "CALL {}.perform_v1(NULL, 1, '{step}', '{request}', NULL)",

@@ -1,4 +1,6 @@
-//! The connections, statements and reads that keepers with the default settings cost the server.
+//! The connections, statements and reads that keepers cost the server.
+//!
+//! A keeper opens at most four connections, and closes one that it has not used for ten seconds.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -75,10 +77,12 @@ async fn a_quiet_keeper_costs_one_connection_and_an_idle_one_none(route: Route) 
         campaigns.push(spawn(async move { election.campaign().await }));
     }
 
+    // The keepers settle: idle sessions and connections close, and the waiters' polls slow down.
     sleep(Duration::from_secs(30)).await;
     let (idle, holding, waiting) = tokio::join!(measure(&idle, 5), measure(&holding, 5), measure(&waiting, 25));
     note!("{route:?}, each keeper: idle {idle:.2?}, holding {holding:.2?}, waiting {waiting:.2?}");
 
+    // A holder or a waiter polls once a second, and sends a heartbeat every five seconds.
     assert!(idle.connections == 0.0, "{idle:?}");
     assert!(idle.statements_per_second == 0.0, "{idle:?}");
     assert!(holding.connections <= 1.0, "{holding:?}");
@@ -101,7 +105,7 @@ enum Ending {
     Idle,
 }
 
-/// The server counts a connection as abandoned if it ends without that message.
+/// The server counts a connection as abandoned if it ends without PostgreSQL's `Terminate` message.
 #[test(stores = [Ending::Closed, Ending::Dropped], long = [Ending::Idle], multi_thread)]
 async fn connections_end_with_terminate(ending: Ending) {
     let database = Database::start().await;
@@ -144,10 +148,12 @@ async fn one_connection_is_enough_to_hold_and_to_wait() {
     let guard = keeper.mutex("a").lock().await.unwrap();
     let waiter = enqueue(&keeper, "wanted").await;
 
-    // Heartbeats, polls and the listener all want the next connection.
+    // The keeper loses its only connection. Heartbeats, polls and the listener all want the next one.
     let terminate = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'limited'";
     database.admin.sql(terminate).await;
-    sleep(Duration::from_secs(35)).await;
+
+    // Only heartbeats on a new connection can keep the hold for longer than its lease.
+    sleep(Lease::default().duration() + Duration::from_secs(5)).await;
     assert_eq!(guard.state(), HoldState::Held);
 
     wanted.unlock().await.unwrap();
@@ -165,6 +171,9 @@ async fn a_keeper_does_not_walk_the_dead_rows_of_its_session() {
 
     let dump = database.server.client().await;
     dump.sql("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1").await;
+
+    // Copies the entry of "a" 100,000 times, each with its own id, owner and name, and deletes the copies again.
+    // That leaves as many dead rows in the keeper's session.
     let release_many = "INSERT INTO lockkeeper.entry
         SELECT copy.* FROM lockkeeper.entry e, generate_series(1, 100000) n,
             jsonb_populate_record(e, jsonb_build_object('id', -n, 'owner', md5(n::text), 'name', 'old' || n)) copy
@@ -182,6 +191,7 @@ async fn a_keeper_does_not_walk_the_dead_rows_of_its_session() {
     }
     assert_eq!(guard.state(), HoldState::Held);
 
+    // Once its backends have ended, the statistics show how many blocks of 8 KiB the keeper has read.
     drop((relay, dump));
     database.wait_for_no_clients().await;
     let counts = "SELECT unnest(ARRAY[heap_blks_read + heap_blks_hit, pg_relation_size(relid) / 8192])
@@ -195,21 +205,30 @@ async fn a_keeper_does_not_walk_the_dead_rows_of_its_session() {
     );
 }
 
+/// Each lease length has its own session, and a request carries up to 64 calls, but only those of one session.
+///
+/// So the keeper must group the calls by session. Merging only neighbours would take one request for each call.
 #[test(timed, multi_thread)]
 async fn callers_with_alternating_leases_share_their_requests() {
+    const CALLERS: u32 = 200;
+    /// A generous bound. Full requests would make it four.
+    const MAX_REQUESTS: u64 = 40;
+
     let namespace = super::namespace().await;
     let relay = StatementRelay::start(namespace.postgres().address()).await;
     let keeper = super::quiet(&namespace.url_of(&[relay.address()])).await;
 
+    // Even numbers have a lease of one hour, whose session `quiet` has opened. Odd ones have two hours.
     let lock = async |number: u32| {
         let lease = Lease::renewed(HOUR * (1 + number % 2));
         super::mutex(&keeper, &number.to_string()).lease(lease).lock().await
     };
-    let _in_second_session = lock(1).await.unwrap();
+    let _opens_the_second_session = lock(1).await.unwrap();
 
+    // The delay lets the other calls queue up while a request is in flight.
     relay.delay_each_by(Duration::from_millis(20));
     let before = keeper.round_trips();
-    let _guards = try_join_all((2..202).map(lock)).await.unwrap();
+    let _guards = try_join_all((2..2 + CALLERS).map(lock)).await.unwrap();
     let requests = keeper.round_trips() - before;
-    assert!(requests <= 40, "{requests}");
+    assert!(requests <= MAX_REQUESTS, "{requests}");
 }

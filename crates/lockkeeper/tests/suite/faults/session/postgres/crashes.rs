@@ -1,4 +1,6 @@
-//! One server that crashes, and loses the commits that it has not flushed.
+//! One server that crashes and loses its unflushed commits, is restored from a backup, or has its clock set back.
+//!
+//! An acquire waits until its commit is flushed to disk, but a release does not. `restart` crashes the server first.
 
 use std::time::Duration;
 
@@ -9,7 +11,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::{LONG_TIMEOUT, beating, enqueue, is_busy, lock, mutex, namespace, quiet, wait_for_heartbeat};
 use crate::fixture::{hourly, runs, spawn};
 
-/// A server that flushes only on request, a relay in front of it, and the URL of that.
+/// A server that flushes only on request, a relay in front of it, and the relay's URL.
 async fn forgetful() -> (PostgresServer, Relay, String) {
     let builder = PostgresServer::builder().setting("synchronous_commit", "off");
     let server = builder.setting("autovacuum", "off").start().await;
@@ -66,7 +68,7 @@ async fn a_confirmed_heartbeat_survives_a_crash() {
     assert_eq!(server.sql(&is_extended).await, ["t"]);
 }
 
-/// The token is the number of the reader's release, which that did not flush.
+/// A writer that waited gets its token from the reader's release, which is not flushed. The counter must still keep it.
 #[test(stores, multi_thread)]
 async fn a_writers_token_survives_a_crash() {
     let (server, _relay, url) = forgetful().await;
@@ -79,7 +81,7 @@ async fn a_writers_token_survives_a_crash() {
     let is_queued = async || other.inspect("a").await.unwrap().waiting.len() == 1;
     wait_until("the writer", LONG_TIMEOUT, is_queued).await;
 
-    // This flush covers the writer's entry, which may have been visible before its own.
+    // The writer's entry may be visible before it is flushed. This acquire flushes it for certain.
     other.mutex("b").lock().await.unwrap().unlock().await.unwrap();
     reader.unlock().await.unwrap();
     let writer = writer.await.unwrap().unwrap();
@@ -90,7 +92,7 @@ async fn a_writers_token_survives_a_crash() {
     assert!(last >= writer.token().get());
 }
 
-/// The session lives on, so nothing else would remove them.
+/// A crash undoes two releases. The session lives on, so only its keeper can remove those entries.
 #[test(stores, multi_thread)]
 async fn a_keeper_removes_its_entries_that_a_crash_has_restored() {
     let (server, relay, url) = forgetful().await;
@@ -107,6 +109,7 @@ async fn a_keeper_removes_its_entries_that_a_crash_has_restored() {
     relay.cut();
     relay.release();
 
+    // The keeper removes the entry of a name that it uses again, and also of one that it does not.
     assert!(!is_busy(&keeper, "again").await);
     let other = quiet(&server.url()).await;
     drop(lock(&other, "never again").await);
@@ -128,8 +131,9 @@ async fn holds_survive_an_outage_only_within_their_session_timeout() {
     let queue = "SELECT state, token FROM lockkeeper.holders WHERE name = 'long'";
     let before = server.sql(queue).await;
 
+    // The outage outlasts the short session, but not the long ones. One guard is dropped meanwhile.
     server.kill();
-    // Its keeper must not end the session itself.
+    // The short session must expire, so its keeper must not reach the server to end it.
     relay.hold();
     let session_end = Instant::now() + Duration::from_secs(4);
     timeout(LONG_TIMEOUT, short.lost()).await.unwrap();
@@ -170,8 +174,8 @@ async fn tokens_rise_and_holds_stay_when_the_clock_steps_back() {
     assert!(is_busy(&other, "held").await, "two holders");
 }
 
-/// The keeper has forgotten the removal by then, and only its next heartbeat shows that the session's row is an old
-/// one.
+/// A restore brings back an entry whose release the keeper has long forgotten. The keeper notices the restore because
+/// the session's row has an older heartbeat number than it has seen confirmed.
 #[test(long, multi_thread)]
 async fn a_keeper_removes_its_entries_that_a_backup_has_restored() {
     let namespace = namespace().await;
@@ -184,10 +188,12 @@ async fn a_keeper_removes_its_entries_that_a_backup_has_restored() {
         .await;
     released.unlock().await.unwrap();
 
+    // Several heartbeats pass, and flush the release.
     namespace
         .wait_for_rows("SELECT max(heartbeat) >= 4 FROM lockkeeper.session", &["t"])
         .await;
 
+    // The test restores the entry and the heartbeat number.
     namespace
         .sql("INSERT INTO lockkeeper.entry TABLE lockkeeper.backup; UPDATE lockkeeper.session SET heartbeat = 0")
         .await;
@@ -196,7 +202,8 @@ async fn a_keeper_removes_its_entries_that_a_backup_has_restored() {
         .await;
 }
 
-/// The entry returns to the session in which its caller waited, as on a standby that lacked the last commits.
+/// A caller with a long lease waits in a session of 30 s, and moves its entry to the lease's session at the grant. The
+/// test undoes that move, as a failover to a standby without the last commits would.
 #[test(stores, multi_thread)]
 async fn an_undone_move_does_not_block_the_name() {
     let namespace = namespace().await;
@@ -208,6 +215,7 @@ async fn an_undone_move_does_not_block_the_name() {
     let waiting = mutex(&keeper, "a");
     let waiter = spawn(async move { waiting.lock().await });
 
+    // Saves the waiter's entry while it is in the short session.
     namespace
         .sql("CREATE TABLE lockkeeper.standby (LIKE lockkeeper.entry)")
         .await;
@@ -222,6 +230,7 @@ async fn an_undone_move_does_not_block_the_name() {
     held.unlock().await.unwrap();
     let guard = waiter.await.unwrap().unwrap();
 
+    // The saved entry replaces the moved one. The release must remove it anyway.
     namespace
         .sql("DELETE FROM lockkeeper.entry WHERE name = 'a'; INSERT INTO lockkeeper.entry TABLE lockkeeper.standby")
         .await;

@@ -28,6 +28,7 @@ fn assert_found(diagnoses: &[Diagnosis], id: &str, text: &str) {
 
 #[test(stores, multi_thread)]
 async fn it_says_whether_a_failover_can_give_two_holders() {
+    // The guarantees are P11 for one server, P12 with an asynchronous standby, and P13 with a synchronous one.
     let primary = PostgresServer::start().await;
     let promise = |diagnoses: &[Diagnosis]| diagnoses[0].guarantee.unwrap().id;
     assert_eq!(promise(&diagnose(&primary.url(), None).await), "P11");
@@ -52,6 +53,7 @@ async fn it_says_whether_a_failover_can_give_two_holders() {
     assert_eq!(diagnoses[0].server, primary.address().to_string());
     assert!(diagnoses[1].version.ends_with("standby"), "{diagnoses:#?}");
 
+    // After a promotion, the old primary lacks its standby, and both servers accept writes.
     standby.promote().await;
     primary.wait_for_rows("SELECT pid FROM pg_stat_replication", &[]).await;
     assert_found(&diagnose(&primary.url(), None).await, "no-standby", "has none");
@@ -66,6 +68,8 @@ async fn it_reports_a_pooler_and_finds_that_all_objects_work_through_it() {
     let url = PgBouncer::shared().await.fresh_url();
     let namespace = namespace().await;
     assert!(!is_busy(&quiet(&url).await, "a").await);
+
+    // The role may also write an application's table, which suggests that they share a pool.
     namespace
         .sql(&format!(
             "CREATE SCHEMA shop_{0}; CREATE TABLE shop_{0}.stock ()",
@@ -83,6 +87,7 @@ async fn it_reports_a_pooler_and_finds_that_all_objects_work_through_it() {
         .filter(|trial| trial.verdict == Verdict::Works);
     assert!(works.count() > 0, "{diagnoses:#?}");
 
+    // A direct connection gets neither finding.
     namespace.postgres().sql(&schema(&namespace.root).unwrap()).await;
     let direct = diagnose(&namespace.url(), None).await;
     assert_eq!(found(&direct, "pooler"), None);
@@ -100,6 +105,7 @@ async fn it_reports_unsafe_settings_and_an_old_snapshot() {
         .await;
     assert_eq!(found(&diagnose(&server.url(), None).await, "old-snapshot"), None);
 
+    // A snapshot counts as old after 10,000 transactions. The test kit's servers run without `fsync`.
     server
         .sql("DO 'BEGIN FOR n IN 1..10001 LOOP PERFORM txid_current(); COMMIT; END LOOP; END'")
         .await;
@@ -108,6 +114,7 @@ async fn it_reports_unsafe_settings_and_an_old_snapshot() {
     assert_found(&diagnoses, "no-fsync", "off");
     assert_found(&diagnoses, "no-autovacuum", "off");
 
+    // With these three causes gone, no finding remains.
     server.set("autovacuum", "on").await;
     server.set("fsync", "on").await;
     server
@@ -160,6 +167,7 @@ async fn it_creates_nothing_and_reports_publications_and_other_schemas() {
     assert_found(&diagnoses, "publication", "everything would include");
     assert_found(&diagnoses, "other-schemas", "has locks in locks");
 
+    // A publication matters only if it includes a table of the locks. The table `fence` is the application's.
     let url = server.url() + "?lockkeeper-schema=locks";
     server
         .sql("DROP PUBLICATION everything; CREATE PUBLICATION chosen FOR TABLE locks.fence")
@@ -178,6 +186,8 @@ async fn it_creates_nothing_and_reports_publications_and_other_schemas() {
 async fn it_warns_of_a_published_schema_only_if_a_subscriber_is_away() {
     let server = PostgresServer::builder().setting("wal_level", "logical").start().await;
     server.sql(&schema("lockkeeper").unwrap()).await;
+
+    // The second statement adds a replication slot that no subscriber reads.
     for (statement, expected) in [
         ("CREATE PUBLICATION everything FOR ALL TABLES", Severity::Note),
         (
@@ -218,6 +228,7 @@ async fn it_reports_what_an_administrator_should_change() {
     let role = &namespace.root;
     namespace.postgres().sql(&schema(role).unwrap()).await;
 
+    // Each change causes one of the reports below. A function `version_N` marks a version of the schema.
     let changes = format!(
         "CREATE USER {role} CONNECTION LIMIT 3; ALTER USER {role} SET log_min_duration_statement = 0;
         GRANT CREATE ON SCHEMA {role} TO PUBLIC; ALTER TABLE lockkeeper.entry ENABLE ROW LEVEL SECURITY;

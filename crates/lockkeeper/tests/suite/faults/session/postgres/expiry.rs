@@ -24,6 +24,7 @@ async fn a_late_heartbeat_revives_no_session() {
     let namespace = namespace().await;
     let _guard = lock(&quiet(&namespace.relayed_url()).await, "a").await;
 
+    // The test sends a heartbeat by hand. It succeeds while the session lives, and gets "gone" afterwards.
     let session = namespace.sql("SELECT id FROM lockkeeper.session").await.remove(0);
     let heartbeat = format!("CALL lockkeeper.perform_v1(NULL, {session}, 'heartbeat', '{{}}', NULL)");
     assert_eq!(namespace.sql(&heartbeat).await, ["[0, []]"]);
@@ -33,7 +34,7 @@ async fn a_late_heartbeat_revives_no_session() {
     assert_eq!(namespace.sql("TABLE lockkeeper.holders").await, [""; 0]);
 }
 
-/// Until that commit, every read finds the session expired.
+/// A heartbeat has extended the session, but not yet committed. Until it does, every read finds the session expired.
 #[test(wire, multi_thread)]
 async fn a_lock_stays_while_its_timely_heartbeat_is_committing() {
     let namespace = namespace().await;
@@ -41,6 +42,7 @@ async fn a_lock_stays_while_its_timely_heartbeat_is_committing() {
     let other = quiet(&namespace.url()).await;
     let _guard = lock(&holder, "a").await;
 
+    // The test plays that heartbeat, in a transaction that it leaves open.
     let heartbeat = namespace.postgres().client().await;
     die(&namespace).await;
     let extend = namespace.localized(&RUN_OUT.replace("now()", "now() + '1h'"));
@@ -89,6 +91,7 @@ async fn a_heartbeat_removes_a_dead_session_that_blocks_no_caller() {
     let namespace = namespace().await;
     let _bystander = beating(&namespace.url(), "b", 6).await;
 
+    // The session 7 has a timeout of a second, and has just expired.
     namespace
         .sql("INSERT INTO lockkeeper.session VALUES (7, '1s', now())")
         .await;
@@ -102,7 +105,7 @@ async fn a_hold_survives_failed_heartbeats_and_terminated_backends() {
     let namespace = namespace().await;
     let guard = beating(&namespace.url(), "a", 12).await;
 
-    // So many heartbeats would take the whole session timeout, unless they are retried sooner.
+    // A trigger fails the next six heartbeats. At their regular pace, six take the whole session timeout.
     namespace
         .sql(
             "CREATE SEQUENCE lockkeeper.attempts;
@@ -141,6 +144,7 @@ async fn clients_in_different_time_zones_agree() {
         assert!(!runs(&hourly(other, name)).await.unwrap());
     }
 
+    // The marks of both hourly jobs last for three hours.
     let lasts = "SELECT expires_at - now() BETWEEN '170 min' AND '180 min' FROM lockkeeper.entry WHERE role = 'mark'";
     assert_eq!(namespace.sql(lasts).await, ["t", "t"]);
 }

@@ -11,6 +11,7 @@ use super::{
 };
 use crate::fixture::{soon, spawn};
 
+/// The end of a query for the keepers' backends whose commit waits for the standby.
 const WAITING: &str = "FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND application_name LIKE 'lockkeeper%'";
 
 async fn pair(replication: Replication) -> (PostgresServer, PostgresServer) {
@@ -51,6 +52,8 @@ async fn a_keeper_finds_the_primary_and_follows_a_failover() {
 #[test(stores, multi_thread)]
 async fn a_cancelled_wait_for_the_standby_is_no_grant() {
     let (primary, standby) = pair(Replication::Synchronous).await;
+
+    // These settings would hide that warning and skip the wait, unless the keeper overrides them.
     let hostile = "options=-cclient_min_messages%3Derror%20-csynchronous_commit%3Dlocal";
     let keeper = quiet(&with_parameters(&primary.url(), hostile)).await;
 
@@ -81,7 +84,7 @@ async fn a_confirmed_waiter_needs_no_standby_and_stays_the_only_holder() {
 
     let guard = lock(&first, "a").await;
     let waiter = enqueue(&second, "a").await;
-    // Its flush comes after that of the waiter's entry.
+    // This acquire waits for the standby, which then has the waiter's entry too.
     drop(lock(&second, "b").await);
 
     standby.upstream().hold();
@@ -112,11 +115,13 @@ async fn a_deposed_primary_expires_no_session() {
     let holder = quiet(&PostgresServer::url_of(&[relay.address(), standby.address()])).await;
     let guard = lock(&holder, "a").await;
 
+    // Two keepers know only the old primary. One waits for the lock, and the other will keep trying it.
     let stranded = quiet(&primary.url()).await;
     let reaper = quiet(&primary.url()).await;
     let waiter = enqueue(&stranded, "a").await;
     drop(lock(&stranded, "b").await);
 
+    // The standby takes over, and the holder's session runs out on the old primary.
     standby.upstream().hold();
     relay.hold();
     standby.promote().await;
@@ -154,7 +159,7 @@ async fn heartbeats_leave_a_deposed_primary_on_which_their_session_is_locked() {
     let guard = keeper.mutex("a").lock().await.unwrap();
     wait_for_heartbeat(&guard).await;
 
-    // A keeper runs this step after it has lost a reply.
+    // A keeper runs this step after a lost reply. It locks the session's row, and then waits for the standby.
     let settle = "SELECT lockkeeper.settle(id, generation) FROM lockkeeper.session";
     let client = primary.client().await;
     standby.upstream().hold();
@@ -172,7 +177,7 @@ async fn heartbeats_leave_a_deposed_primary_on_which_their_session_is_locked() {
     }
 }
 
-/// Such a backend outlives its connection, so each retry could use up another of `max_connections`.
+/// A backend that waits for the standby outlives its connection, so each retry could use up one of `max_connections`.
 #[test(long, multi_thread)]
 async fn retries_leave_few_backends_waiting_for_the_standby() {
     let (primary, standby) = pair(Replication::Synchronous).await;
@@ -225,6 +230,7 @@ async fn the_heartbeats_of_each_session_leave_one_backend_waiting_for_the_standb
     let (primary, standby) = pair(Replication::Synchronous).await;
     let keeper = try_connect(&primary.url()).await.unwrap();
 
+    // Each lease length has its own session, and so its own heartbeats.
     let mut guards = Vec::new();
     for seconds in 4..10 {
         let lease = Lease::renewed(Duration::from_secs(seconds));

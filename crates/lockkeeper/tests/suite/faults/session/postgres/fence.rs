@@ -1,4 +1,7 @@
-//! The function `fence`, in the user's own transactions.
+//! The SQL function `fence(name, token, idle_timeout_ms)`, in the user's own transactions.
+//!
+//! It fails if a higher token has committed for the name. `prune_fence` deletes the rows of unused names, and keeps
+//! the highest deleted token as a *floor* for all names without a row. Only tokens that are past times are pruned.
 
 use std::fmt::Display;
 
@@ -9,6 +12,7 @@ use lockkeeper_testkit::SqlClient;
 use super::namespace;
 use crate::fixture::{RelayedNamespace, soon};
 
+/// The SQLSTATE of a stale token.
 pub(super) const STALE: &str = "LK001";
 
 /// The SQLSTATE of an invalid parameter value.
@@ -20,7 +24,7 @@ const SERIALIZATION_FAILURE: &str = "40001";
 /// The SQLSTATE of an insufficient privilege.
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
 
-/// A token from the year 2020.
+/// A token from the year 2020, in microseconds.
 const OLD: i64 = 1_600_000_000_000_000;
 
 /// Runs statements in a transaction that is fenced for the name "a". The error is the SQLSTATE.
@@ -71,6 +75,7 @@ async fn a_lower_token_is_refused_once_a_higher_one_has_committed() {
 async fn a_value_that_cannot_be_a_token_is_rejected() {
     let client = connect(&installed().await).await;
 
+    // A token lies between 1 and 2^53 - 1.
     for value in ["NULL", "0", "-1", "9007199254740992", "9223372036854775807"] {
         let error = client
             .try_sql(&format!("SELECT fence('a', {value})"))
@@ -92,7 +97,8 @@ async fn a_successor_waits_for_the_open_transaction() {
     let first = connect(&namespace).await;
     let second = connect(&namespace).await;
 
-    // Above READ COMMITTED its snapshot lacks the first one's writes, so it must start again.
+    // Each row has the first transaction's token, and the successor's isolation level and result. Above READ COMMITTED,
+    // the successor's snapshot lacks the first one's writes, so it must start again.
     let cases = [
         (1, "READ COMMITTED", Ok(())),
         (3, "REPEATABLE READ", Err(SERIALIZATION_FAILURE.to_owned())),
@@ -128,6 +134,7 @@ async fn fenced_transactions_never_overlap_and_commit_in_token_order() {
     };
     join_all((0..4).map(write_all)).await;
 
+    // Each token has written, no two writes have counted the same predecessors, and their order is that of the tokens.
     let writes = "SELECT count(*) >= 25, count(DISTINCT earlier) = count(*),
         array_agg(token ORDER BY earlier) = array_agg(token ORDER BY token) FROM lockkeeper.writes";
     assert_eq!(namespace.sql(writes).await, ["t|t|t"], "an overlap or a lower token");
@@ -139,6 +146,7 @@ async fn an_idle_transaction_is_ended_and_commits_nothing() {
     let frozen = connect(&namespace).await;
     let successor = connect(&namespace).await;
 
+    // This transaction may be idle for 200 ms.
     frozen
         .sql("BEGIN; SELECT fence('a', 1, 200); INSERT INTO writes VALUES (1)")
         .await;
@@ -157,6 +165,7 @@ async fn the_idle_timeout_is_never_loosened_and_ends_with_the_transaction() {
     let client = connect(&installed().await).await;
     let timeout = "idle_in_transaction_session_timeout";
 
+    // Each row has the connection's own timeout, the argument in milliseconds (default 30 s), and the one that applies.
     for (own, third_argument, expected) in [("0", "", "30s"), ("1min", ", 40000", "40s"), ("20s", "", "20s")] {
         client.sql(&format!("SET {timeout} = '{own}'")).await;
         let during = client
@@ -198,6 +207,7 @@ async fn pruning_lets_no_stale_token_pass() {
     // The snapshot of this transaction has neither the row nor the pruning.
     early.sql("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1").await;
 
+    // Only "a" can be pruned. "counted" is no time, "huge" lies in the future, and "leader" is used again.
     let rows = format!(
         "SELECT fence('a', {OLD}), fence('counted', 7), fence('huge', {OLD} * 5), fence('leader', {OLD} - 9);
         UPDATE fence SET used_at = now() - interval '2 days'; SELECT fence('leader', {OLD} - 9)"
@@ -210,6 +220,7 @@ async fn pruning_lets_no_stale_token_pass() {
         assert_eq!(result, Err(STALE.to_owned()), "a stale token");
     }
 
+    // The floor is now `OLD`. It affects neither a name that still has its row, nor a token that is no time.
     let current =
         format!("SELECT fence('a', {OLD}), fence('leader', {OLD} - 9), fence('new', {OLD} + 1), fence('b', 1)");
     assert_eq!(attempt(&client, &current).await, Ok(()));
@@ -225,7 +236,8 @@ async fn the_floor_outlives_its_sequence() {
     client.sql(&format!("SELECT fence('b', {OLD})")).await;
     assert_eq!(client.sql("SELECT prune_fence('0')").await, ["1"]);
 
-    // Logical replication does not carry a sequence. A token of another store does not lift the floor either.
+    // The floor is stored in a sequence and in a row. The test resets the sequence, which logical replication does not
+    // copy. A small token of another store gives "b" a row again, which must not exempt it from the floor.
     client.sql("SELECT setval('fence_floor', 1), fence('b', 5)").await;
     for name in ["a", "b"] {
         let result = attempt(&client, &format!("SELECT fence('{name}', {OLD} - 1)")).await;

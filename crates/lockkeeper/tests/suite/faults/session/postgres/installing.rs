@@ -41,6 +41,7 @@ async fn a_publisher_gets_the_schema_only_after_its_subscriber() {
     let subscribe = format!("CREATE SUBSCRIPTION copy CONNECTION '{source}' PUBLICATION warehouse");
     subscriber.sql(&subscribe).await;
 
+    // While the publication would include the new tables, neither a keeper nor the script installs them.
     let install = schema(DEFAULT_SCHEMA).unwrap();
     for role in [OWNER, SUPERUSER] {
         assert_eq!(look_at(&database.url(role)).await.map(Result::unwrap), FREE);
@@ -51,11 +52,13 @@ async fn a_publisher_gets_the_schema_only_after_its_subscriber() {
     assert!(refusal.message.contains("warehouse"), "{refusal:?}");
     assert!(!database.has_schema().await);
 
+    // The subscriber gets the schema first, and a setting tells the publisher so.
     subscriber.sql(&install).await;
     publisher.sql("SET lockkeeper.subscribers_ready = on").await;
     publisher.sql(&install).await;
     database.lock_as(OWNER, "a").await.unwrap().unlock().await.unwrap();
 
+    // Once the subscription is in sync, replication still works.
     subscriber
         .wait_for_rows("SELECT srsubstate IN ('s', 'r') FROM pg_subscription_rel", &["t"])
         .await;

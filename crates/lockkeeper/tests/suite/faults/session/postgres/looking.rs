@@ -78,10 +78,12 @@ async fn rows_that_a_role_cannot_see_are_an_error(installer: &'static str) {
     let database = Database::start().await;
     let _guard = lock(&database.keeper(installer).await, "a").await;
 
+    // This role may not read the tables at all.
     for seen in look_at(&database.url(TENANT)).await {
         assert_refused(seen, Refusal::Permission, "");
     }
 
+    // Row-level security without a policy hides all rows from this one.
     for table in ["entry", "session"] {
         let switch = |verb| format!("ALTER TABLE lockkeeper.{table} {verb} ROW LEVEL SECURITY");
         database.admin.sql(&switch("ENABLE")).await;

@@ -48,7 +48,9 @@ async fn quiet(url: &str) -> Keeper {
     try_start(url).await.unwrap()
 }
 
-/// The hold of a new keeper in a short session. Only the heartbeats move its deadline.
+/// The hold of a new keeper, in a session with a timeout of `seconds`.
+///
+/// The hold is extended far beyond that, so its deadline is the session's, which only the heartbeats move.
 async fn beating(url: &str, name: &str, seconds: u64) -> MutexGuard {
     let lease = Lease::fixed(Duration::from_secs(seconds));
     let guard = mutex(&try_connect(url).await.unwrap(), name)
@@ -81,6 +83,7 @@ async fn is_busy(keeper: &Keeper, name: &str) -> bool {
     .await
 }
 
+/// Waits until the time that remains of a hold rises.
 async fn wait_for_heartbeat(guard: &MutexGuard) {
     let mut least = guard.remaining();
     wait_until("a heartbeat", LONG_TIMEOUT, async || {
@@ -106,6 +109,8 @@ impl RelayedNamespace {
     }
 
     /// Installs the schema with a spy, which shows in `pg_locks` whether a connection listened during its last call.
+    ///
+    /// The spy replaces a function that the procedures call. It holds an advisory lock while the connection listens.
     async fn spy_on_listeners(&self) {
         self.postgres()
             .sql(&lockkeeper::postgres::schema(&self.root).unwrap())
@@ -138,6 +143,8 @@ impl RelayedNamespace {
     }
 
     /// Stops each transaction that inserts into or updates `table`, until the returned client is dropped.
+    ///
+    /// A trigger waits for an advisory lock, which that client holds.
     async fn stall_writes(&self, table: &str) -> SqlClient {
         let client = self.postgres().client().await;
         let key = format!("hashtext('{}')", self.root);

@@ -50,6 +50,7 @@ async fn a_role_without_rights_is_told_the_statements_that_it_needs() {
     let command = format!("`lockkeeper schema {role}`");
     assert_refused(try_start(&url).await, Refusal::Permission, &command);
 
+    // With the schema installed, the error points to the grants in the script's header.
     namespace.postgres().sql(&schema(role).unwrap()).await;
     let message = try_start(&url).await.unwrap_err().to_string();
     assert!(
@@ -57,6 +58,7 @@ async fn a_role_without_rights_is_told_the_statements_that_it_needs() {
         "{message}"
     );
 
+    // Those grants are enough to lock and to wait.
     let sql = schema(role).unwrap();
     let grants = sql.lines().find_map(|line| line.strip_prefix("-- GRANT")).unwrap();
     namespace
@@ -75,6 +77,8 @@ async fn a_role_without_rights_is_told_the_statements_that_it_needs() {
 async fn a_schema_that_no_longer_serves_this_version_stays_untouched() {
     let namespace = namespace().await;
     namespace.postgres().sql(&schema(&namespace.root).unwrap()).await;
+
+    // A function `version_N` says that the schema serves clients of that version.
     namespace
         .sql("ALTER FUNCTION lockkeeper.version_1 RENAME TO version_2")
         .await;
@@ -91,6 +95,7 @@ async fn a_schema_that_no_longer_serves_this_version_stays_untouched() {
         "version 2 or later",
     );
 
+    // The install script does not bring version 1 back, and no keeper has opened a session.
     namespace.postgres().sql(&schema(&namespace.root).unwrap()).await;
     let state = "SELECT to_regproc('lockkeeper.version_1'), count(*) FROM lockkeeper.session";
     assert_eq!(namespace.sql(state).await, ["|0"]);
@@ -157,7 +162,7 @@ async fn names_with_any_bytes_stay_distinct_in_any_encoding() {
     assert_eq!(listed, names);
 }
 
-/// From symfony/symfony#58838.
+/// Names are hashed into *slots*, which share a counter of tokens. From symfony/symfony#58838.
 #[test(stores, multi_thread)]
 async fn names_of_one_slot_stay_distinct() {
     let namespace = namespace().await;
@@ -252,6 +257,8 @@ async fn no_step_scans_a_whole_table() {
 async fn a_waiter_reads_neither_its_whole_queue_nor_its_whole_session() {
     let namespace = namespace().await;
     namespace.postgres().sql(&schema(&namespace.root).unwrap()).await;
+
+    // The session 1 has a queue of 1,000 entries under one name.
     namespace
         .sql(
             "ALTER TABLE lockkeeper.entry SET (autovacuum_enabled = off);
@@ -261,10 +268,13 @@ async fn a_waiter_reads_neither_its_whole_queue_nor_its_whole_session() {
         )
         .await;
 
+    // The test reads the queue as the 500th waiter would, and counts the rows that this fetches.
     let read = r#"SELECT lockkeeper.enter(NULL);
         SELECT lockkeeper.snapshots('[{"name": "a", "owners": ["500"]}]', 1);
         SELECT idx_tup_fetch + seq_tup_read FROM pg_stat_xact_user_tables WHERE relid = 'lockkeeper.entry'::regclass"#;
     let rows: u32 = namespace.sql(read).await.pop().unwrap().parse().unwrap();
+
+    // It takes 17 rows to find that the queue has more than 16, which counts as long. The upper bound is generous.
     assert!((17..50).contains(&rows), "{rows}");
 }
 
@@ -303,14 +313,16 @@ async fn the_permits_of_others_are_counted_until_their_session_is_overdue() {
             .lease(lockkeeper::Lease::renewed(HOUR))
     };
 
+    // Of a live session's 50 permits, a read lists one and only counts the other 49.
     let _many = pool(&holder).acquire_many(50).await.unwrap();
     let counts = "SELECT cardinality(entries), older FROM lockkeeper.count_permits('pool', 1, '{}')";
     assert_eq!(namespace.sql(counts).await, ["1|49"]);
 
+    // Ten of the 60 permits are left.
     let tries = join_all((0..20).map(async |_| pool(&other).try_acquire().await)).await;
     assert_eq!(tries.iter().flatten().count(), 10, "two holders of a permit, or none");
 
-    // The holder falls silent, and its session runs out.
+    // The holder falls silent, and its session runs out. All of its permits become available.
     namespace.relay.hold();
     let run_out = "UPDATE lockkeeper.session SET expires_at = now()
         WHERE id = (SELECT session FROM lockkeeper.head('pool', true, 1))";

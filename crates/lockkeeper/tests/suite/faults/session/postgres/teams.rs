@@ -48,6 +48,7 @@ async fn no_grant_ends_the_holds_of_the_schemas_owner() {
     let guard = lock(&keeper, "a").await;
     assert_eq!(warning(&database.url(OWNER)).await, None);
 
+    // Each grant lets another role change the schema. The doctor names that role, but the owner's keepers go on.
     for (grant, named) in [
         (format!("ALL TABLES IN SCHEMA lockkeeper TO {TENANT}"), TENANT),
         (format!("SCHEMA lockkeeper TO {TENANT}"), TENANT),
@@ -96,7 +97,7 @@ async fn an_application_with_special_rights_locks_in_the_schema_of_its_migration
     }
 }
 
-/// Such a role looks with `COPY`, which Pgpool-II cannot carry.
+/// A role with special rights inspects with `COPY`, which Pgpool-II cannot carry. Locking, as `quiet` does, must work.
 #[test(stores, multi_thread)]
 async fn an_application_with_special_rights_locks_behind_a_load_balancer() {
     let database = Database::start().await;

@@ -1,4 +1,6 @@
 //! Tests that other roles of the database cannot gain privileges through a keeper.
+//!
+//! A lesser role plants code that calls `alarm()`, which logs who has run it. No privileged login may ever do so.
 
 use std::time::Duration;
 
@@ -52,6 +54,7 @@ impl Plant {
         Self::Triggers,
     ];
 
+    /// The SQL that plants calls of `alarm()`: as every function's body, or on each table. `@` stands for a table.
     fn statements(self) -> String {
         let for_each_table = match self {
             Self::Functions => {
@@ -86,6 +89,8 @@ impl Plant {
 #[test(stores = Plant::ALL.map(|plant| (OWNER, plant)), long = Plant::ALL.map(|plant| (TENANT, plant)), multi_thread)]
 async fn code_in_a_lesser_roles_schema_never_runs((author, plant): (&'static str, Plant)) {
     let database = Database::start().await;
+
+    // The lesser role installs the schema, and leaves a held lock behind.
     let relay = database.server.relay();
     let _guard = lock(&quiet(&url_for(author, relay.address())).await, "a").await;
     relay.hold();
@@ -108,11 +113,13 @@ async fn code_in_a_lesser_roles_schema_never_runs((author, plant): (&'static str
     }
     database.assert_no_alarm("looking");
 
+    // Each inspection finds the lock held. With views or policies in the way, it may fail instead.
     let may_fail = matches!(plant, Plant::Views | Plant::Policies);
     for seen in looks.as_flattened() {
         assert!(seen.clone().unwrap_or(may_fail), "{looks:?}");
     }
 
+    // The superuser's keeper refuses to write.
     let forced = early.force_unlock("a").await;
     let locked = early.mutex("b").try_lock().await;
     database.assert_no_alarm("writing");
@@ -151,6 +158,7 @@ async fn a_superuser_locks_in_no_schema_that_another_role_can_change() {
     let database = Database::start().await;
     let install = schema(DEFAULT_SCHEMA).unwrap();
 
+    // Each row has the statements that come first, and a change that gives the role `@` control over the schema.
     for (first, change) in [
         ("", "CREATE SCHEMA lockkeeper AUTHORIZATION @"),
         (&install, "ALTER SCHEMA lockkeeper OWNER TO pg_database_owner"),
@@ -198,6 +206,7 @@ async fn a_superuser_runs_no_code_that_has_outlived_its_grant() {
     let database = Database::start().await;
     database.sql_as(OWNER, ALARM).await;
 
+    // The owner plants each of these while it has all rights, and then loses the rights.
     for plant in [
         "CREATE TRIGGER planted BEFORE INSERT ON lockkeeper.entry EXECUTE FUNCTION public.alarm_trigger()",
         "CREATE TRIGGER planted BEFORE UPDATE ON lockkeeper.counter FOR EACH ROW WHEN (public.alarm())
@@ -272,6 +281,8 @@ async fn no_role_looks_with_code_that_any_role_can_change() {
 #[test(stores = [SUPERUSER], long = [TENANT], multi_thread)]
 async fn no_name_is_resolved_through_the_search_path(user: &'static str) {
     let database = Database::on(PostgresServer::builder().setting("max_locks_per_transaction", 256)).await;
+
+    // `shadows.sql` gives built-in names a namesake in `public` that raises the alarm.
     let search_path = "ALTER DATABASE postgres SET search_path = public, pg_catalog";
     for statements in [ALARM, include_str!("shadows.sql"), search_path] {
         database.sql_as(OWNER, statements).await;
@@ -329,6 +340,7 @@ async fn a_notification_with_all_that_the_table_shows_grants_nothing() {
     })
     .await;
 
+    // A role that may only read sends each channel several payloads, built from the entries.
     for _ in 0..10 {
         for rest in database.server.log().split("LISTEN ").skip(1) {
             let channel = rest.split([';', ' ', '\n']).next().unwrap().trim_matches('"');

@@ -34,7 +34,7 @@ async fn only_the_next_waiter_is_notified_and_never_in_a_flushed_commit() {
     let spy = &namespace.root;
     let url = namespace.url();
 
-    // The keepers find this function before the built-in one.
+    // The keepers find this `pg_notify` before the built-in one. It logs the channel, and whether the commit flushes.
     namespace
         .sql(&format!(
             "CREATE TABLE {spy}.sent (channel text, flush text);
@@ -46,6 +46,7 @@ async fn only_the_next_waiter_is_notified_and_never_in_a_flushed_commit() {
         ))
         .await;
 
+    // Releases without a waiter notify no keeper.
     let operator = quiet(&url).await;
     let next = quiet(&url).await;
     let last = quiet(&url).await;
@@ -58,11 +59,12 @@ async fn only_the_next_waiter_is_notified_and_never_in_a_flushed_commit() {
     let first = enqueue(&next, "a").await;
     let _second = enqueue(&last, "a").await;
 
-    // This removal is flushed before anyone sees it.
+    // A forced unlock is flushed, so its notification needs a commit of its own.
     let holder = operator.inspect("a").await.unwrap().holders.remove(0).owner;
     assert!(last.force_unlock_holder("a", &holder).await.unwrap());
     let _granted = first.await.unwrap().unwrap();
 
+    // There was one notification, unflushed, on the new holder's channel: the upper 32 bits of its session's id.
     let sent = format!(
         "SELECT channel = 'lockkeeper_' || (session >> 32), flush FROM {spy}.sent, lockkeeper.exclusive_holder('a')"
     );
@@ -106,6 +108,7 @@ async fn a_thousand_holds_and_a_thousand_waiters_use_four_connections() {
         waiters.push(spawn(async move { mutex.lock().await }));
     }
 
+    // Each wanted name has a holder and a waiter.
     let waiting = "SELECT count(*) FROM lockkeeper.entry WHERE name LIKE 'wanted%'";
     namespace.wait_for_rows(waiting, &["2000"]).await;
     namespace.wait_for_rows(&namespace.listeners(), &["1"]).await;

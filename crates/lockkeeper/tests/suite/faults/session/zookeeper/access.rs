@@ -53,6 +53,7 @@ async fn new_nodes_get_the_acl_of_the_root() {
         client.auth("digest", login.as_bytes()).await.unwrap();
     }
 
+    // Both users may do everything, and any other client may only read.
     let acl = [
         Acl::new(Permission::ALL, AuthId::authed()),
         Acl::new(Permission::READ, AuthId::anyone()),
@@ -144,6 +145,7 @@ async fn tls_checks_both_certificates() {
         );
     }
 
+    // The authority is missing, the expected name is wrong, the URL is for plain text, or the server is.
     let plain = eager_namespace().await.0.ensemble().address(0).to_string();
     for (url, advice) in [
         (ensemble.url(), "tls-ca"),

@@ -39,26 +39,28 @@ async fn enqueue_waiters() {
     let _guard = keeper.fair_mutex(&name).lock().await.unwrap();
 
     let children = async || client.check_stat(&path).await.unwrap().unwrap().num_children;
-    let first = children().await;
-    let before = heap_kib();
+    let children_before = children().await;
+    let kib_before = heap_kib();
 
     for count in 1..=WAITERS {
         let mutex = keeper.fair_mutex(&name);
         spawn(async move { mutex.lock().await });
         wait_until("the next waiter", LONG_TIMEOUT, async || {
-            children().await == first + count
+            children().await == children_before + count
         })
         .await;
     }
 
-    println!("{}", (heap_kib() - before) / WAITERS);
+    println!("{}", (heap_kib() - kib_before) / WAITERS);
 }
 
 /// Other tests share the memory of this process, so the waiters get one of their own.
 #[test(stores)]
 async fn waiters_keep_no_copy_of_the_queue() {
     let namespace = RelayedNamespace::on(Store::ZooKeeper).await;
-    // With an entry at the last sequence number, each waiter reads the whole queue instead of an excerpt.
+
+    // A waiter usually gets only the few entries that matter to it, chosen by their sequence numbers. A node with the
+    // highest possible number means that those have overflowed, so each waiter gets the whole queue, and must drop it.
     let last = namespace.path(&format!("{}/z-lock-2147483647", long_name()));
     let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
     namespace.zookeeper_client().await.mkdir(&last, &options).await.unwrap();

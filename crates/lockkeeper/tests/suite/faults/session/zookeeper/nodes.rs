@@ -12,6 +12,7 @@ async fn wait_for_no_nodes(namespace: &RelayedNamespace, client: &Client) {
     wait_until("the root is empty", LONG_TIMEOUT, is_empty).await;
 }
 
+/// Waits until `count` nodes are watched. A waiter watches its own node and the one ahead of it.
 async fn wait_for_watches(namespace: &RelayedNamespace, count: usize) {
     let agrees = async || {
         let watches = namespace.ensemble().ask(0, "wchp").await;
@@ -42,6 +43,8 @@ async fn tokens_rise_although_a_deleted_container_restarts_its_numbers() {
     }
 }
 
+/// The keeper's first node had the number 0, and its second gets 1, as if no other client had come between. But the
+/// container is new, and its node 0 belongs to the other keeper.
 #[test(stores)]
 async fn the_next_number_under_a_new_container_does_not_grant_the_lock() {
     let (namespace, client) = eager_namespace().await;
@@ -108,6 +111,7 @@ async fn waiters_and_observers_leave_no_watch_and_no_node() {
     granted.await.unwrap().unlock().await.unwrap();
     wait_for_watches(&namespace, 0).await;
 
+    // An observer of an election has one watch, which ends with it.
     let mut observation = other.election("b").observe();
     let observer = tokio::spawn(async move { (observation.changed().await, observation.changed().await) });
     wait_for_watches(&namespace, 1).await;
@@ -135,6 +139,8 @@ async fn a_node_of_another_program_keeps_its_data_and_children() {
 #[test(stores)]
 async fn nodes_past_the_last_sequence_number_are_ordered_by_creation() {
     let (namespace, client) = eager_namespace().await;
+
+    // The nodes are created in this order. From the second on, the counter has overflowed. The first is the holder.
     let children = [
         "z-lock-2147483646",
         "y-lock-2147483647",

@@ -46,12 +46,15 @@ async fn a_session_survives_its_connection_and_is_replaced_once_it_expires() {
 #[test(stores)]
 async fn a_short_session_timeout_is_raised_to_six_ticks() {
     let namespace = RelayedNamespace::on(Store::ZooKeeper).await;
+
+    // The URL claims a tick of 500 s. After a long extension, the deadline is the session's, just under six ticks away.
     let keeper = Keeper::connect(&(namespace.url() + "?tick=500s")).await;
     let guard = keeper.unwrap().mutex("a").lock().await.unwrap();
     guard.extend(Duration::from_secs(7_200)).await.unwrap();
     let remaining = guard.remaining();
     assert_eq!(remaining.as_secs().div_ceil(500), 6, "{remaining:?}");
 
+    // A session needs at least four ticks, and this server grants at most an hour.
     let error = Keeper::connect(&(namespace.url() + "?tick=1800s")).await.unwrap_err();
     assert!(error.to_string().contains("maxSessionTimeout"), "{error}");
 }
@@ -64,6 +67,7 @@ async fn the_tick_is_found_and_the_shortest_session_holds_steadily() {
         .await;
     let keeper = Keeper::connect(&ensemble.url()).await.unwrap();
 
+    // The session of 2 s is raised to six ticks. After the extension, the hold's deadline is the session's.
     let guard = keeper
         .mutex("a")
         .lease(Lease::fixed(Duration::from_secs(2)))
@@ -74,7 +78,8 @@ async fn the_tick_is_found_and_the_shortest_session_holds_steadily() {
 
     for round in 0..100 {
         sleep(Duration::from_millis(100)).await;
-        // The latest heartbeat, which is less than a tick old, must not count.
+        // A heartbeat counts only once the next one, a tick later, is answered. So after the first second, less
+        // than five of the six ticks remain.
         assert!(round < 10 || guard.remaining() < Duration::from_secs(5));
         assert_eq!(guard.state(), HoldState::Held);
     }
