@@ -150,6 +150,7 @@ fn owner_ids_and_control_characters_never_reach_a_log() {
         assert!(text.contains(word), "no {word} in:\n{text}");
     }
 
+    // Three owner ids come from `exercise_the_library`, and two from the refused subscription.
     assert_eq!(owners.len(), 5);
     for owner in &owners {
         let (uuid, number) = owner.split_once(':').unwrap();

@@ -14,6 +14,7 @@ mod commands;
 mod consensus;
 #[cfg(feature = "console")]
 mod console;
+mod exit;
 mod operations;
 mod usage;
 

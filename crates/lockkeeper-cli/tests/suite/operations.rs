@@ -5,6 +5,8 @@ use std::process::{Command, Output, Stdio};
 use lockkeeper_testkit::{Authority, RedisServer};
 use serde_json::Value;
 
+use crate::exit;
+
 fn run(url: &str, words: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_lockkeeper"))
         .env("LOCKKEEPER_URL", url)
@@ -32,10 +34,11 @@ fn text(output: &Output) -> String {
 
 #[test(timed)]
 fn doctor_reports_guarantee_findings_and_exit_code() {
+    // A server without persistence weakens the guarantees.
     let weak = RedisServer::start();
 
     let output = run(&weak.url(), &["doctor"]);
-    assert_eq!(code(&output), 80, "{output:?}");
+    assert_eq!(code(&output), exit::WEAKENED, "{output:?}");
 
     let printed = text(&output);
     assert!(printed.contains("one server, nothing on disk (P1)"), "{printed}");
@@ -46,13 +49,14 @@ fn doctor_reports_guarantee_findings_and_exit_code() {
     assert!(printed.contains("Set appendonly yes."), "{printed}");
     assert!(printed.contains("  works       mutex  "), "{printed}");
 
+    // A server that may evict locks breaks them.
     let broken = RedisServer::builder()
         .max_memory(100_000_000)
         .config("maxmemory-policy", "allkeys-lru")
         .start();
 
     let output = run(&broken.url(), &["doctor", "--json"]);
-    assert_eq!(code(&output), 81, "{output:?}");
+    assert_eq!(code(&output), exit::BROKEN, "{output:?}");
 
     let json: Value = serde_json::from_slice(&output.stdout).unwrap();
     let server = &json["servers"][0];
@@ -60,9 +64,13 @@ fn doctor_reports_guarantee_findings_and_exit_code() {
     assert_eq!(server["findings"][0]["id"], "eviction");
     assert_eq!(server["findings"][0]["severity"], "serious");
 
+    // Without a connection there is no verdict: the first server is down, and the second URL lacks its password.
     weak.kill();
-    assert_eq!(code(&run(&weak.url(), &["doctor"])), 69);
-    assert_eq!(code(&run("redis://cache.example?require-auth=true", &["doctor"])), 64);
+    assert_eq!(code(&run(&weak.url(), &["doctor"])), exit::UNREACHABLE);
+    assert_eq!(
+        code(&run("redis://cache.example?require-auth=true", &["doctor"])),
+        exit::USAGE
+    );
 }
 
 #[test(long)]
@@ -73,24 +81,27 @@ fn doctor_checks_a_quorum_and_each_of_its_nodes() {
 
     // The nodes have just started, so they may have lost earlier grants.
     let output = run(&url, &["doctor", "--json"]);
-    assert_eq!(code(&output), 81, "{output:?}");
+    assert_eq!(code(&output), exit::BROKEN, "{output:?}");
 
     let json: Value = serde_json::from_slice(&output.stdout).unwrap();
+
+    // The first entry is the quorum as a whole. P7 is its row in the guide's table of guarantees.
     assert_eq!(json["servers"].as_array().unwrap().len(), 4);
     assert_eq!(json["servers"][0]["guarantee"]["id"], "P7");
     assert_eq!(json["servers"][0]["findings"][0]["id"], "no-quorum");
     assert_eq!(json["servers"][1]["server"], *hosts[0]);
 
+    // One node dies, and the other two must vote. A new node votes only once it is older than the URL's quarantine and
+    // the lease of the lock. The doctor's trial locks have the default lease of 30 seconds.
     let url = format!("{url}?quarantine=1ms");
     servers[2].kill();
-    // The trials have the default lease of 30 seconds, for which a new node does not count.
     let uptime = async |server: &RedisServer| server.info_field("server", "uptime_in_seconds").await.parse::<u64>();
     let has_aged = async || uptime(&servers[1]).await.unwrap() > 31;
     let aged = lockkeeper_testkit::wait_until("the nodes count", std::time::Duration::from_secs(60), has_aged);
     tokio::runtime::Runtime::new().unwrap().block_on(aged);
 
     let output = run(&url, &["doctor"]);
-    assert_eq!(code(&output), 80, "{output:?}");
+    assert_eq!(code(&output), exit::WEAKENED, "{output:?}");
     let printed = text(&output);
     assert!(printed.contains("three independent masters"), "{printed}");
     assert!(printed.contains("warning: 2 of 3 nodes count now"), "{printed}");
@@ -115,6 +126,7 @@ fn each_node_of_a_quorum_may_have_its_own_password() {
     let hosts: Vec<_> = hosts.collect();
     let url = format!("quorum://{}?durable=true", hosts.join(","));
 
+    // The URL works both in the environment and as `--url`.
     for words in [&["run", "job", "--", "true"][..], &["show", "job"], &["ls"]] {
         let output = run(&url, words);
         assert_eq!(code(&output), 0, "{output:?}");
@@ -138,7 +150,7 @@ fn an_administrator_loads_the_scripts_for_a_user_who_may_not() {
     let app = format!("redis://app:hunter2@{}", server.address());
 
     let output = run(&app, &["run", "job", "--", "true"]);
-    assert_eq!(code(&output), 1, "{output:?}");
+    assert_eq!(code(&output), exit::FAILURE, "{output:?}");
     let printed = text(&output);
     assert!(printed.contains("lockkeeper scripts load"), "{printed}");
     assert!(!printed.contains("hunter2"), "{printed}");
@@ -180,6 +192,6 @@ fn a_command_runs_under_a_lock_over_tls() {
     assert_eq!(code(&run(&trusted, &["run", "job", "--", "true"])), 0);
 
     let output = run(&address, &["run", "job", "--", "true"]);
-    assert_eq!(code(&output), 69, "{output:?}");
+    assert_eq!(code(&output), exit::UNREACHABLE, "{output:?}");
     assert!(text(&output).contains("tls-ca=FILE"), "{output:?}");
 }

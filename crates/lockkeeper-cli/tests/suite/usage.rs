@@ -4,6 +4,11 @@
 
 use std::process::{Command, Output};
 
+use crate::exit;
+
+/// Runs the CLI with colours forced on, and with a URL at which no server listens.
+///
+/// In all URLs of this file the password is "canary", which no output may contain.
 fn lockkeeper(words: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_lockkeeper"))
         .args(words)
@@ -22,17 +27,22 @@ fn text(bytes: &[u8]) -> String {
 fn bad_usage_is_64_on_standard_error() {
     for words in [
         &[][..],
+        // An unknown subcommand.
         &["fly"],
+        // No command.
         &["run", "name"],
+        // A duration without a unit.
         &["run", "--wait", "5", "name", "--", "true"],
+        // No `--force`.
         &["unlock", "name"],
         &["run", "--lease", "0", "job", "--", "true"],
+        // A job cannot have another kind of lock.
         &["run", "--as", "fair", "--once-per", "2s", "job", "--", "true"],
         &["run", "--wait", "soon", "job", "--", "true"],
         &["run", "--url", "http://127.0.0.1", "job", "--", "true"],
     ] {
         let output = lockkeeper(words);
-        assert_eq!(output.status.code(), Some(64), "{words:?}");
+        assert_eq!(output.status.code(), Some(exit::USAGE), "{words:?}");
         assert!(output.stdout.is_empty(), "{words:?}");
         assert!(!output.stderr.is_empty(), "{words:?}");
     }
@@ -46,7 +56,7 @@ fn options_that_do_not_suit_several_names_are_bad_usage() {
         (&["--any", "--as", "fair"], "leave out --as"),
     ] {
         let output = lockkeeper(&[&["run"], words, &["a", "b", "--", "true"]].concat());
-        assert_eq!(output.status.code(), Some(64), "{output:?}");
+        assert_eq!(output.status.code(), Some(exit::USAGE), "{output:?}");
         assert!(text(&output.stderr).contains(printed), "{output:?}");
     }
 }
@@ -61,7 +71,7 @@ fn an_unreachable_server_is_69() {
         &["unlock", "--force", "job"],
     ] {
         let output = lockkeeper(words);
-        assert_eq!(output.status.code(), Some(69), "{output:?}");
+        assert_eq!(output.status.code(), Some(exit::UNREACHABLE), "{output:?}");
     }
 }
 
@@ -110,12 +120,14 @@ fn a_misplaced_url_is_not_quoted() {
             let line = line.replace("URL", url);
             let output = lockkeeper(&line.split(' ').collect::<Vec<_>>());
             let message = text(&output.stderr);
-            assert_eq!(output.status.code(), Some(64), "{line}: {message}");
+            assert_eq!(output.status.code(), Some(exit::USAGE), "{line}: {message}");
             assert!(!message.contains("canary"), "{line}: {message}");
         }
     }
 }
 
+/// Each row is a URL and a part of its error. The first three have the password among the hosts, which are printed.
+/// In the others, an empty parameter would replace a strict variable such as `PGSSLMODE` with the weak default.
 #[test(model = [
     ("redis+cluster://127.0.0.1:1,password=canary,ssl=True", "PASSWORD@"),
     ("redis+sentinel://127.0.0.1:1,Password=canary/master", "PASSWORD@"),
@@ -128,7 +140,7 @@ fn a_misplaced_url_is_not_quoted() {
 fn a_url_that_would_expose_its_password_is_rejected((url, advice): (&str, &str)) {
     let output = lockkeeper(&["ls", "--url", url]);
     let message = text(&output.stderr);
-    assert_eq!(output.status.code(), Some(64), "{message}");
+    assert_eq!(output.status.code(), Some(exit::USAGE), "{message}");
     assert!(message.contains(advice), "{message}");
     assert!(!message.contains("canary"), "{message}");
 }
@@ -175,7 +187,7 @@ fn the_schema_is_printed_without_a_server() {
 
     let output = lockkeeper(&["schema", "postgres://u:canary@host"]);
     let message = text(&output.stderr);
-    assert_eq!(output.status.code(), Some(64));
+    assert_eq!(output.status.code(), Some(exit::USAGE));
     assert_eq!(output.stdout.len(), 0);
     assert!(message.contains("a-z"), "{message}");
     assert!(!message.contains("canary"), "{message}");
@@ -190,7 +202,7 @@ fn commands_that_need_redis_say_so() {
     ] {
         let output = lockkeeper(&["scripts", "load", "--url", url]);
         let message = text(&output.stderr);
-        assert_eq!(output.status.code(), Some(64), "{message}");
+        assert_eq!(output.status.code(), Some(exit::USAGE), "{message}");
         assert!(message.contains("Redis"), "{message}");
         assert!(!message.contains("canary"), "{message}");
     }
@@ -206,7 +218,7 @@ fn a_store_is_either_unreachable_or_its_feature_is_named() {
         for command in ["ls", "doctor"] {
             let output = lockkeeper(&[command, "--url", &format!("{store}://u:canary@127.0.0.1:1")]);
             let message = text(&output.stderr);
-            let expected_code = if is_built { 69 } else { 64 };
+            let expected_code = if is_built { exit::UNREACHABLE } else { exit::USAGE };
             assert_eq!(output.status.code(), Some(expected_code), "{message}");
             assert_eq!(
                 message.contains(&format!("feature \"{store}\"")),
@@ -232,7 +244,7 @@ fn there_is_no_default_server() {
             let mut program = Command::new(env!("CARGO_BIN_EXE_lockkeeper"));
             program.env_remove("LOCKKEEPER_URL").envs(empty);
             let output = program.args(line.split(' ')).output().expect("the CLI");
-            assert_eq!(output.status.code(), Some(64), "{line}");
+            assert_eq!(output.status.code(), Some(exit::USAGE), "{line}");
             assert_eq!(output.stdout.len(), 0, "{line}");
             assert!(text(&output.stderr).contains("set LOCKKEEPER_URL"), "{output:?}");
         }
@@ -260,12 +272,15 @@ fn a_common_mistake_gets_a_tip() {
     ] {
         let output = lockkeeper(&line.split(' ').collect::<Vec<_>>());
         let message = text(&output.stderr);
-        assert_eq!(output.status.code(), Some(64), "{line}");
+        assert_eq!(output.status.code(), Some(exit::USAGE), "{line}");
         assert!(message.contains(tip), "{line}, {message}");
+
+        // Clap would suggest `unlock` for `lock`. That is dangerous advice, because it frees another client's lock.
         assert!(!message.contains("unlock"), "{line}, {message}");
     }
 }
 
+/// The columns are the subcommand, its flag, the most lines (a screen has 24), and an option that must be listed.
 #[test(model = [
     ("run", "-h", 24, "--wait"),
     ("elect", "-h", 24, "--once"),

@@ -6,6 +6,7 @@ use lockkeeper_testkit::RedisServer;
 use nix::sys::signal::Signal;
 
 use super::fixture::{Background, Program, code, lockkeeper, run, show, wait_for, wait_for_subscriber};
+use crate::exit;
 
 fn candidate(server: &RedisServer, options: &[&str], name: &str) -> Background {
     let options = [options, &["--candidate", name]].concat();
@@ -29,7 +30,7 @@ fn the_command_runs_while_leading_and_the_next_one_takes_over() {
 
     // The signal is forwarded to the command, and the CLI exits with the command.
     first.signal(Signal::SIGTERM);
-    assert_eq!(first.wait_for_exit_code(), Some(143));
+    assert_eq!(first.wait_for_exit_code(), Some(exit::BY_SIGTERM));
     let second = second.wait_for_start();
 
     let found = show(&server, "jobs");
@@ -37,7 +38,7 @@ fn the_command_runs_while_leading_and_the_next_one_takes_over() {
     assert!(found["token"].as_u64().unwrap() > term, "the token fell: {found}");
 
     second.signal(Signal::SIGTERM);
-    assert_eq!(second.wait_for_exit_code(), Some(143));
+    assert_eq!(second.wait_for_exit_code(), Some(exit::BY_SIGTERM));
     assert_eq!(show(&server, "jobs")["state"], "free");
 }
 
@@ -45,6 +46,8 @@ fn the_command_runs_while_leading_and_the_next_one_takes_over() {
 fn the_command_runs_again_at_the_next_term() {
     let server = RedisServer::start();
     let folder = tempfile::tempdir().unwrap();
+
+    // In each term, the command logs its token and fails. The CLI reports that, and advises `--once`.
     let [terms, messages] = ["terms", "messages"].map(|name| folder.path().join(name));
     let script = format!("echo $LOCKKEEPER_TOKEN >> {}; exit 3", terms.display());
 
@@ -73,13 +76,14 @@ fn the_command_runs_again_at_the_next_term() {
 
     // Between terms the signal ends the CLI. During a term it goes to the command.
     let ended = status.unwrap().code();
-    assert!(ended == Some(143) || ended == Some(3), "{status:?}");
+    assert!(ended == Some(exit::BY_SIGTERM) || ended == Some(3), "{status:?}");
 
     let terms: Vec<u64> = logged_terms().lines().map(|line| line.parse().unwrap()).collect();
     assert!(terms.is_sorted_by(|one, next| one < next), "a token fell: {terms:?}");
     wait_for("nobody leads", || show(&server, "jobs")["state"] == "free");
 }
 
+/// SIGHUP, SIGUSR1 and SIGUSR2 usually ask a service to reload, so `elect` does not take them as requests to stop.
 #[test(wire)]
 fn a_reload_ends_neither_the_leader_nor_a_standby() {
     let server = RedisServer::start();
@@ -87,11 +91,13 @@ fn a_reload_ends_neither_the_leader_nor_a_standby() {
     let standby = candidate(&server, &["--verbose"], "two");
     wait_for("the standby's start", || standby.errors().contains("connecting"));
 
+    // The exit code shows that the standby has outlived the first three signals.
     for signal in [Signal::SIGHUP, Signal::SIGUSR1, Signal::SIGUSR2, Signal::SIGTERM] {
         standby.signal(signal);
     }
-    assert_eq!(standby.wait_for_exit_code(), Some(143));
+    assert_eq!(standby.wait_for_exit_code(), Some(exit::BY_SIGTERM));
 
+    // The leader's command ends, but the CLI campaigns again.
     leader.signal(Signal::SIGHUP);
     leader.finish_command();
     wait_for("another term", || {
@@ -147,7 +153,7 @@ fn once_ends_with_79_if_the_leader_is_deposed() {
 
     assert_eq!(code(&run(&server, &["unlock", "--force", "jobs"])), 0);
     let (status, text) = deposed.wait_for_exit();
-    assert_eq!(status.code(), Some(79), "{text}");
+    assert_eq!(status.code(), Some(exit::LOST), "{text}");
     assert!(text.contains("the leadership of \"jobs\" was lost"), "{text}");
 }
 
@@ -158,13 +164,18 @@ fn once_ends_with_the_commands_code() {
     assert_eq!(code(&output), 7, "{output:?}");
 
     let output = run(&server, &["elect", "jobs", "--", "no-such-command-anywhere"]);
-    assert_eq!(code(&output), 127, "a missing command is not retried: {output:?}");
+    assert_eq!(
+        code(&output),
+        exit::NOT_FOUND,
+        "a missing command is not retried: {output:?}"
+    );
 
+    // A candidate's name may have at most 1,024 bytes.
     let output = run(
         &server,
         &["elect", "--candidate", &"x".repeat(2_000), "jobs", "--", "true"],
     );
-    assert_eq!(code(&output), 64, "{output:?}");
+    assert_eq!(code(&output), exit::USAGE, "{output:?}");
 }
 
 #[test(long)]
@@ -177,11 +188,13 @@ fn a_killed_leader_takes_its_command_along_and_costs_its_lease() {
     let killed = Instant::now();
     first.signal(Signal::SIGKILL);
     let second = second.wait_for_start();
+
+    // The bound is generous for a lease of 2 s, but far below the default lease of 30 s.
     assert_in_time!(killed.elapsed() < Duration::from_secs(10), "{:?}", killed.elapsed());
 
     assert_eq!(show(&server, "jobs")["holders"][0]["candidate"], "two");
     second.signal(Signal::SIGTERM);
-    assert_eq!(second.wait_for_exit_code(), Some(143));
+    assert_eq!(second.wait_for_exit_code(), Some(exit::BY_SIGTERM));
 }
 
 #[test(long)]
@@ -194,7 +207,7 @@ fn a_standby_outlives_an_outage_of_the_server() {
     // The outage outlasts the ten seconds for which a waiting call tolerates an unreachable server.
     server.freeze();
     let (status, text) = leader.wait_for_exit();
-    assert_eq!(status.code(), Some(79), "{text}");
+    assert_eq!(status.code(), Some(exit::LOST), "{text}");
     wait_for("the standby reports the error and retries", || {
         standby.errors().contains("retrying")
     });
@@ -204,5 +217,5 @@ fn a_standby_outlives_an_outage_of_the_server() {
     assert_eq!(show(&server, "jobs")["holders"][0]["candidate"], "two");
 
     standby.signal(Signal::SIGTERM);
-    assert_eq!(standby.wait_for_exit_code(), Some(143));
+    assert_eq!(standby.wait_for_exit_code(), Some(exit::BY_SIGTERM));
 }

@@ -7,6 +7,8 @@ use std::time::Duration;
 use lockkeeper_testkit::{RedisServer, block_until};
 use serde_json::Value;
 
+use crate::exit;
+
 pub(crate) fn lockkeeper(server: &RedisServer) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_lockkeeper"));
     command
@@ -52,7 +54,7 @@ pub(crate) fn assert_ran(output: &Output) {
 #[track_caller]
 pub(crate) fn assert_busy(output: &Output) -> String {
     assert_ne!(code(output), 0, "two holders: {output:?}");
-    assert_eq!(code(output), 75, "{output:?}");
+    assert_eq!(code(output), exit::NOT_ACQUIRED, "{output:?}");
     stderr(output)
 }
 

@@ -1,5 +1,8 @@
 //! Tests `run --once-per` on Redis. `consensus/jobs.rs` tests it on every store, under the events that a deployment
 //! causes.
+//!
+//! A successful run stores the job's *mark*, which is the scheduled time that has run. Later calls for that time skip
+//! the command, and exit with 0.
 
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
@@ -9,6 +12,7 @@ use nix::sys::signal::Signal;
 use redis::cmd;
 
 use super::fixture::{Background, assert_ran, code, run, show, wait_for};
+use crate::exit;
 
 /// A period that no test is likely to cross.
 const ONCE: &str = "--once-per=400d";
@@ -48,13 +52,15 @@ fn a_job_is_retried_until_it_succeeds_and_then_skipped_in_silence(layout: &str) 
     let server = RedisServer::start();
     let call = |script| outcome(&call(&server, &["--layout", layout], script));
 
+    // Three kinds of failure, none of which counts as a run.
     let failed = call("exit 3");
     assert_eq!(failed.code, 3);
     assert_eq!(failed.printed, "");
-    assert_eq!(call("kill -9 $$").code, 137);
+    assert_eq!(call("kill -9 $$").code, exit::BY_SIGKILL);
     let unknown = run(&server, &["run", ONCE, "job", "--", "no-such-command-anywhere"]);
-    assert_eq!(code(&unknown), 127, "{unknown:?}");
+    assert_eq!(code(&unknown), exit::NOT_FOUND, "{unknown:?}");
 
+    // The first success runs the command, with the variables of its hold. The next call skips it.
     let variables = "test -n \"$LOCKKEEPER_TOKEN\" -a -n \"$LOCKKEEPER_OWNER\" && echo ran";
     assert_eq!(call(variables), success("ran\n"));
     assert_eq!(call("echo ran"), success(""));
@@ -69,6 +75,8 @@ fn the_mark_is_shown_and_only_unlock_mark_clears_it() {
     assert_eq!(found["kind"], "job");
     assert_eq!(found["state"], "free");
     let mark = found["mark"].as_str().unwrap();
+
+    // Periods are counted from 1970 in UTC, so one of whole days begins at midnight.
     assert!(mark.ends_with("T00:00:00Z"), "{mark}");
 
     let unlock = |option| outcome(&run(&server, &["unlock", option, "job"]));
@@ -94,27 +102,32 @@ async fn a_cron_job_needs_its_zone_and_reports_a_mark_in_the_future() {
     };
 
     for mistake in [
+        // A cron expression without a zone.
         &["0 3 29 2 *"][..],
+        // February 30.
         &["0 3 30 2 *", "--time-zone=UTC"],
+        // An unknown zone.
         &["0 3 29 2 *", "--time-zone=Berlin"],
+        // A zone for a duration.
         &["1h", "--time-zone=UTC"],
     ] {
-        assert_eq!(call(mistake).code, 64, "{mistake:?}");
+        assert_eq!(call(mistake).code, exit::USAGE, "{mistake:?}");
     }
 
+    // The job is due at 03:00 in Berlin on each February 29, which is 02:00 in UTC.
     let leap_days = ["0 3 29 2 *", "--time-zone=Europe/Berlin"];
     assert_eq!(call(&leap_days), success("ran\n"));
     assert_eq!(call(&leap_days), success(""));
     let found = show(&server, "job");
     assert!(found["mark"].as_str().unwrap().ends_with("-02-29T02:00:00Z"));
 
-    // This mark lies in the year 2255.
+    // A mark is stored in Unix milliseconds. This one lies in the year 2255.
     server
         .query::<()>(cmd("SET").arg("lockkeeper_mark:{job}").arg(9_000_000_000_000_u64))
         .await;
 
     let Outcome { code, printed } = call(&leap_days);
-    assert_eq!(code, 1, "{code}");
+    assert_eq!(code, exit::FAILURE, "{code}");
     assert!(printed.contains("unlock --mark"), "{printed}");
 
     assert_ran(&run(&server, &["unlock", "--mark", "job"]));
@@ -129,6 +142,7 @@ async fn a_forced_unlock_keeps_the_mark_of_a_holder_that_has_just_finished() {
     // This also loads the script.
     assert_eq!(show(&server, "job")["state"], "held");
 
+    // `unlock` inspects the name before it releases. The proxy holds that reply back, while the job finishes.
     let inspection = proxy
         .on(Matcher::scripts().containing("lockkeeper_mark"))
         .nth(1)
@@ -156,10 +170,11 @@ fn at_most_once_does_not_retry_a_failed_run() {
 #[test(wire)]
 fn a_command_that_exits_with_0_after_a_stop_signal_has_not_succeeded() {
     let server = RedisServer::start();
-    // The CLI is the command's grandparent.
+    // The command sends SIGTERM to the CLI, which forwards it. The CLI is the command's grandparent, and field 4 of
+    // `stat` is a process's parent.
     let stopped = "trap 'exit 0' TERM; kill -TERM $(cut -d ' ' -f 4 /proc/$PPID/stat); while :; do sleep 0.02; done";
     let Outcome { code, printed } = outcome(&call(&server, &[], stopped));
-    assert_eq!(code, 1, "{code}");
+    assert_eq!(code, exit::FAILURE, "{code}");
     assert!(printed.contains("does not count"), "{printed}");
     assert_eq!(outcome(&call(&server, &[], "echo ran")), success("ran\n"));
 }
@@ -169,11 +184,12 @@ async fn a_success_that_is_not_recorded_is_reported() {
     let server = RedisServer::start();
     let job = Background::start(&server, &[ONCE], "job").wait_for_start();
 
+    // The server now refuses `SET`, so the mark cannot be written.
     let () = server.query(cmd("ACL").arg(("SETUSER", "default", "-set"))).await;
     job.finish_command();
 
     let (status, printed) = job.wait_for_exit();
-    assert_eq!(status.code(), Some(74), "{printed}");
+    assert_eq!(status.code(), Some(exit::UNRECORDED), "{printed}");
     assert!(printed.contains("has finished, but may run again"), "{printed}");
 }
 
@@ -183,6 +199,7 @@ async fn a_stop_signal_ends_the_wait_for_the_record() {
     let server = RedisServer::start();
     let job = Background::start(&server, &[ONCE, "--lease", "1h"], "job").wait_for_start();
 
+    // The server is now out of memory, and refuses to write the mark.
     let () = server.query(cmd("CONFIG").arg(("SET", "maxmemory", 1))).await;
     job.finish_command();
 
@@ -194,7 +211,7 @@ async fn a_stop_signal_ends_the_wait_for_the_record() {
 
     job.signal(Signal::SIGTERM);
     let (status, printed) = job.wait_for_exit();
-    assert_eq!(status.code(), Some(74), "{status}");
+    assert_eq!(status.code(), Some(exit::UNRECORDED), "{status}");
     assert!(printed.contains("may run again"), "{printed}");
 }
 
@@ -264,7 +281,9 @@ async fn one_machine_runs_the_job_after_a_master_was_frozen() {
 #[test(long)]
 async fn one_machine_runs_the_job_after_writes_were_paused() {
     let server = RedisServer::start();
-    let () = server.query(cmd("CLIENT").arg(("PAUSE", 4_000, "WRITE"))).await;
+    let () = server
+        .query(cmd("CLIENT").arg(("PAUSE", OUTAGE.as_millis().to_string(), "WRITE")))
+        .await;
     assert_one_run(&server.url(), 3, async {}).await;
 }
 

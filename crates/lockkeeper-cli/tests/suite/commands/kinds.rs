@@ -5,6 +5,7 @@ use lockkeeper_testkit::RedisServer;
 use super::fixture::{
     Background, assert_busy, assert_ran, code, run, show, side_by_side, stderr, stdout, try_run, wait_for,
 };
+use crate::exit;
 
 #[test(wire)]
 fn a_fair_lock_is_taken_in_order_and_shows_who_waits() {
@@ -53,6 +54,8 @@ fn readers_run_together_and_a_writer_alone() {
     assert_eq!(holders.len(), 2);
     for holder in holders {
         assert_eq!(holder["mode"], "read");
+
+        // Most of the default lease of 30 s is left.
         assert!(holder["ttl_ms"].as_u64() > Some(20_000));
     }
 
@@ -123,7 +126,7 @@ fn unset_permits_are_reported_at_once() {
         &["run", "--as", "permit", "--wait", "0", "workers", "--", "true"],
     );
     let printed = stderr(&output);
-    assert_eq!(code(&output), 75, "{printed}");
+    assert_eq!(code(&output), exit::NOT_ACQUIRED, "{printed}");
     assert_eq!(printed.matches(unset).count(), 1, "{printed}");
 
     // Setting the permits unblocks the waiter. There are enough for both processes, in either order.
@@ -131,7 +134,7 @@ fn unset_permits_are_reported_at_once() {
     waiting.assert_finishes();
 }
 
-/// The server has only the last moments of a wait to confirm that it is still there.
+/// Shortly before a wait ends, the CLI checks that the server still replies. Otherwise it would not report "busy".
 #[test(wire = ["0"], timed = ["2s"])]
 fn each_kind_explains_why_it_is_busy(wait: &str) {
     let server = RedisServer::start();
@@ -157,13 +160,14 @@ fn each_kind_explains_why_it_is_busy(wait: &str) {
         (&["--once-per", "400d"], &["--once-per", "400d"], "held by"),
     ];
 
-    side_by_side(cases.into_iter().enumerate(), |(place, (held, asked, printed))| {
-        let name = format!("name-{place}");
+    side_by_side(cases.into_iter().enumerate(), |(index, (held, asked, printed))| {
+        let name = format!("name-{index}");
         let holder = Background::start(&server, held, &name).wait_for_start();
 
         let words = [&["run", "--wait", wait], asked, &[&name, "--", "true"]].concat();
         let text = assert_busy(&run(&server, &words));
 
+        // Apart from the reports of the wait, there is exactly one line.
         let errors: Vec<_> = text
             .lines()
             .filter(|line| !line.starts_with("lockkeeper: waiting for"))
@@ -218,7 +222,7 @@ fn a_name_of_another_kind_is_reported() {
 
     for kind in ["read", "write", "permit"] {
         let output = run(&server, &["run", "--as", kind, "mine", "--", "true"]);
-        assert_eq!(code(&output), 1, "{output:?}");
+        assert_eq!(code(&output), exit::FAILURE, "{output:?}");
         let text = stderr(&output);
         assert!(text.contains("must use the same kind"), "{text}");
     }
@@ -241,6 +245,6 @@ async fn beside_a_key_of_set_nx_the_plain_layout_is_advised_and_shares_it() {
 
         let output = attempt(&["--layout", "plain"]);
         assert!(!output.status.success(), "two holders");
-        assert_eq!(code(&output), 75, "{output:?}");
+        assert_eq!(code(&output), exit::NOT_ACQUIRED, "{output:?}");
     }
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use lockkeeper_testkit::{RedisFeature, RedisServer};
 
 use super::fixture::{Background, code, run, show, wait_for};
+use crate::exit;
 
 #[test(timed)]
 fn a_waiter_names_the_holder_and_verbose_reports_each_stage() {
@@ -29,9 +30,10 @@ fn a_waiter_names_the_holder_and_verbose_reports_each_stage() {
     let (_, printed) = several.wait_for_exit();
     assert_eq!(printed.lines().count(), 1);
     let (_, printed) = verbose.wait_for_exit();
-    let verbs: Vec<_> = printed.lines().filter_map(|line| line.split(' ').nth(1)).collect();
+    // Each line begins with "lockkeeper:", so this is the first word of each message.
+    let first_words: Vec<_> = printed.lines().filter_map(|line| line.split(' ').nth(1)).collect();
     assert_eq!(
-        verbs,
+        first_words,
         ["connecting", "waiting", "acquired", "the", "released"],
         "{printed}"
     );
@@ -68,15 +70,16 @@ fn the_busy_code_applies_only_if_another_client_came_first() {
     let server = RedisServer::start();
     let _holder = Background::start(&server, &[], "held").wait_for_start();
 
+    // The columns are the options, the exit code, and whether standard error stays empty. The name "job" is free.
     for (options, expected, is_silent) in [
         ("--busy-code 3 --wait 0 held", 3, false),
         ("--busy-code 0 --quiet --wait 0 held", 0, true),
         ("--busy-code 3 --once-per 5m --wait 0 held", 3, false),
-        // The command's own code.
-        ("--busy-code 0 --once-per 5m job", 75, true),
+        // The command runs, and its own code is not replaced although it equals the CLI's code for a busy lock.
+        ("--busy-code 0 --once-per 5m job", exit::NOT_ACQUIRED, true),
         (
             "--busy-code 0 --quiet --wait 0 --url redis://127.0.0.1:1 job",
-            69,
+            exit::UNREACHABLE,
             false,
         ),
     ] {
@@ -102,10 +105,14 @@ fn a_server_that_freezes_late_in_the_wait_is_not_busy() {
     });
 
     server.freeze();
-    // On a slow machine, the server may already have confirmed the holder at the end of the wait.
+    // The CLI checks that the server still replies 400 ms before the wait of 2 s ends. On a slow machine, the freeze
+    // may have come after that check.
     let is_late = started.elapsed() > Duration::from_millis(1_550);
     for (status, printed) in waiters.map(Background::wait_for_exit) {
-        assert!(status.code() == Some(69) || is_late, "{status:?}: {printed}");
+        assert!(
+            status.code() == Some(exit::UNREACHABLE) || is_late,
+            "{status:?}: {printed}"
+        );
     }
 
     server.thaw();

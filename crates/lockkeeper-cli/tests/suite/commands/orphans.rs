@@ -10,7 +10,8 @@ use super::fixture::{Program, lockkeeper, stdout, wait_for};
 
 #[test(wire)]
 fn orphans_are_reaped_and_the_command_keeps_its_exit_code() {
-    // Each orphan prints its id. Half of them die of a real-time signal.
+    // Each of the 25 rounds starts two orphans, which print their ids. The second dies of the real-time signal 40.
+    // The script then waits until its input is closed.
     const SCRIPT: &str = "for n in $(seq 25); do (sh -c 'echo $$' &); (sh -c 'echo $$; kill -40 $$' &); done; \
                           read line; exit 7";
     let server = RedisServer::start();
@@ -27,6 +28,8 @@ fn orphans_are_reaped_and_the_command_keeps_its_exit_code() {
         wait_for("no zombie is left", || {
             !orphans.iter().any(|orphan| Path::new(orphan).exists())
         });
+
+        // `wait` closes the input.
         assert_eq!(program.0.wait().unwrap().code(), Some(7));
     }
 }
@@ -37,13 +40,15 @@ fn only_a_successful_run_leaves_a_daemon() {
     // The daemon exits when the server's folder is removed.
     let daemon = "while [ -e \"$1\" ]; do sleep 0.05; done";
 
+    // The columns are the CLI's arguments, the command's exit code, and whether the daemon survives.
     for (words, code, survives) in [
         ("run job", 0, true),
         ("run job", 3, false),
         ("elect --once chief", 0, false),
     ] {
-        let mut command = lockkeeper(&server);
+        // The command starts the daemon without its output, prints the daemon's id, and exits.
         let script = format!("({daemon}) >&- 2>&- & echo $!; exit {code}");
+        let mut command = lockkeeper(&server);
         command.args(words.split(' ')).args(["--shell", "--", &script]);
         let output = command.arg(server.folder()).output().unwrap();
 

@@ -5,6 +5,7 @@ use redis::cmd;
 use tempfile::NamedTempFile;
 
 use super::fixture::{Background, code, run, wait_for};
+use crate::exit;
 
 /// A server with the user `job`, and the file with its password.
 struct Login {
@@ -13,6 +14,7 @@ struct Login {
 }
 
 impl Login {
+    /// `rules` are the user's permissions, in the syntax of Redis's ACL.
     fn new(rules: &str) -> Self {
         let server = RedisServer::builder()
             .user("job", &format!("on >first {rules}"))
@@ -34,6 +36,7 @@ impl Login {
         Background::start_as(&self.server, subcommand, &[&url, &file], &["job"])
     }
 
+    /// Changes the password, and closes the user's connections so that the CLI must log in again.
     async fn change_on_the_server(&self) {
         let change = ["SETUSER", "job", "resetpass", ">second"];
         self.server.query::<()>(cmd("ACL").arg(&change)).await;
@@ -86,8 +89,10 @@ fn a_wrong_password_at_the_start_and_a_missing_permission_are_errors(subcommand:
     let [url, file] = login.options();
     let words = [subcommand, &url, &file, "job", "--", "true"];
 
-    assert_eq!(code(&run(&login.server, &words)), 1);
+    // The password is right, but the user may not access the name.
+    assert_eq!(code(&run(&login.server, &words)), exit::FAILURE);
 
+    // Now the password is wrong, because only the file has the new one.
     login.change_in_the_file();
-    assert_eq!(code(&run(&login.server, &words)), 1);
+    assert_eq!(code(&run(&login.server, &words)), exit::FAILURE);
 }

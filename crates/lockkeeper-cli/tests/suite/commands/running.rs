@@ -11,6 +11,7 @@ use super::fixture::{
     Background, assert_busy, assert_ran, code, lockkeeper, run, show, side_by_side, stderr, stdout, try_run, wait_for,
     wait_for_subscriber,
 };
+use crate::exit;
 
 #[test(wire)]
 fn the_command_runs_under_the_lock_and_its_code_comes_back() {
@@ -32,6 +33,8 @@ fn the_command_runs_under_the_lock_and_its_code_comes_back() {
 
     let holder = &held["holders"][0];
     assert_eq!(holder["holds"], 1);
+
+    // Most of the default lease of 30 s is left.
     assert!(holder["ttl_ms"].as_u64().unwrap() > 25_000);
 
     let printed = format!("job {} {}", held["token"], holder["owner"].as_str().unwrap());
@@ -42,19 +45,24 @@ fn the_command_runs_under_the_lock_and_its_code_comes_back() {
 #[test(wire)]
 fn a_command_that_cannot_run_frees_the_lock() {
     let server = RedisServer::start();
-    for (command, expected) in [("no-such-command-anywhere", 127), ("/etc/passwd", 126)] {
+    for (command, expected) in [
+        ("no-such-command-anywhere", exit::NOT_FOUND),
+        ("/etc/passwd", exit::NOT_EXECUTABLE),
+    ] {
         let output = run(&server, &["run", "job", "--", command]);
         assert_eq!(code(&output), expected, "{output:?}");
         assert_eq!(show(&server, "job")["state"], "free");
     }
 
     let output = run(&server, &["run", "job", "--", "sh", "-c", "kill -TERM $$"]);
-    assert_eq!(code(&output), 143);
+    assert_eq!(code(&output), exit::BY_SIGTERM);
 }
 
 #[test(wire = [0_u8], timed = [2_u8])]
 fn a_held_lock_is_not_acquired_in_time(seconds: u64) {
     let server = RedisServer::start();
+
+    // Each layout uses its own name as the name of the lock.
     side_by_side(["redisson", "plain"], |layout| {
         let holder = Background::start(&server, &["--layout", layout], layout).wait_for_start();
 
@@ -89,7 +97,7 @@ fn a_signal_while_waiting_leaves_nothing() {
     wait_for_subscriber(&server);
 
     waiting.signal(Signal::SIGTERM);
-    assert_eq!(waiting.wait_for_exit_code(), Some(143));
+    assert_eq!(waiting.wait_for_exit_code(), Some(exit::BY_SIGTERM));
 
     holder.assert_finishes();
     assert_eq!(show(&server, "job")["state"], "free");
@@ -102,7 +110,7 @@ fn a_signal_is_forwarded_and_the_lock_released() {
     let server = RedisServer::start();
     let holder = Background::start(&server, &[], "job").wait_for_start();
     holder.signal(Signal::SIGTERM);
-    assert_eq!(holder.wait_for_exit_code(), Some(143));
+    assert_eq!(holder.wait_for_exit_code(), Some(exit::BY_SIGTERM));
     assert_eq!(show(&server, "job")["state"], "free");
 }
 
@@ -120,13 +128,17 @@ fn a_force_unlock_is_reported_to_the_operator_and_to_the_holder() {
 
     holder.finish_command();
     let (status, text) = holder.wait_for_exit();
-    assert_eq!(status.code(), Some(79), "{text}");
+    assert_eq!(status.code(), Some(exit::LOST), "{text}");
     assert!(text.contains("on \"job\" was lost"), "{text}");
 
     let again = run(&server, &["unlock", "--force", "--json", "job"]);
     let report: Value = serde_json::from_slice(&again.stdout).unwrap();
     assert_eq!(report["freed"], false);
-    assert_eq!(code(&run(&server, &["unlock", "job"])), 64, "never without --force");
+    assert_eq!(
+        code(&run(&server, &["unlock", "job"])),
+        exit::USAGE,
+        "never without --force"
+    );
 }
 
 #[test(timed = [&["job"][..], &["other", "job"]])]
@@ -138,7 +150,7 @@ fn a_force_unlock_stops_the_holder(names: &[&str]) {
 
     // The test never lets the command finish. The next renewal detects the loss and stops it.
     let (status, text) = holder.wait_for_exit();
-    assert_eq!(status.code(), Some(79), "{text}");
+    assert_eq!(status.code(), Some(exit::LOST), "{text}");
     assert!(text.contains("\"job\" was lost while the command ran"), "{text}");
     assert_eq!(
         show(&server, "other")["state"],
@@ -157,7 +169,7 @@ fn a_frozen_server_ends_the_command_before_its_key_can_expire() {
     let (status, text) = holder.wait_for_exit();
     server.thaw();
 
-    assert_eq!(status.code(), Some(79), "{text}");
+    assert_eq!(status.code(), Some(exit::LOST), "{text}");
     // The CLI does not spend its five-second release timeout on a lock that has expired.
     assert_in_time!(frozen.elapsed() < Duration::from_secs(5), "{:?}", frozen.elapsed());
 }
@@ -199,11 +211,13 @@ fn a_server_that_is_down_at_the_start_is_waited_for() {
     let server = RedisServer::start();
     server.stop();
 
+    // A wait with a timeout lasts that long, and then gives up.
     let started = Instant::now();
     let given_up = run(&server, &["run", "--wait", "1200ms", "job", "--", "true"]);
-    assert_eq!(code(&given_up), 69, "{given_up:?}");
+    assert_eq!(code(&given_up), exit::UNREACHABLE, "{given_up:?}");
     assert!(started.elapsed() >= Duration::from_millis(1_200), "{given_up:?}");
 
+    // Each of these calls starts while the server is down, and gets the lock once it is up.
     for (command, options) in [("run", &[][..]), ("run", &["--wait", "20s"]), ("elect", &[])] {
         let waiter = Background::start_as(&server, command, options, &["job"]);
         wait_for("a first failure", || waiter.errors().contains("retrying"));
@@ -227,7 +241,7 @@ fn a_server_that_is_down_at_the_start_is_waited_for() {
     let standby = Background::start_as(&server, "elect", &[], &["job"]);
     wait_for("a first failure", || standby.errors().contains("retrying"));
     standby.signal(Signal::SIGTERM);
-    assert_eq!(standby.wait_for_exit_code(), Some(143));
+    assert_eq!(standby.wait_for_exit_code(), Some(exit::BY_SIGTERM));
 }
 
 #[test(wire)]
@@ -302,6 +316,7 @@ fn the_command_does_not_inherit_the_servers_password() {
     let in_url = format!("--url={secret}");
 
     for command in [&["run"][..], &["elect", "--once"]] {
+        // The password is in its own variable, in the URL's variable, in `--url`, or in all three.
         for (options, url, password) in [
             (&[][..], &plain, CANARY),
             (&[], &secret, ""),
@@ -324,6 +339,7 @@ fn the_command_does_not_inherit_the_servers_password() {
     }
 }
 
+/// A login without a colon is a user name, which the command may need. It could also be a misplaced password.
 #[test(wire)]
 fn a_login_without_a_colon_is_inherited_but_not_printed() {
     let server = RedisServer::builder().user("canary", "on >first ~* &* +@all").start();
@@ -380,9 +396,9 @@ fn assert_escaped(bytes: &[u8]) -> String {
 #[test(wire)]
 fn server_data_cannot_control_the_terminal() {
     let url = start_hostile_server();
-
     let server = RedisServer::start();
 
+    // The server's error is printed, but escaped.
     for words in [
         &["show", "x"][..],
         &["ls"],
@@ -415,7 +431,8 @@ fn server_data_cannot_control_the_terminal() {
         }
     }
 
+    // So is an argument that a usage error quotes.
     let usage = run(&server, &["run", "--wait", STRANGE, "x", "--", "true"]);
-    assert_eq!(code(&usage), 64);
+    assert_eq!(code(&usage), exit::USAGE);
     assert_escaped(&usage.stderr);
 }

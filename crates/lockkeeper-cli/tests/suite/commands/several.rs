@@ -3,6 +3,7 @@
 use lockkeeper_testkit::RedisServer;
 
 use super::fixture::{Background, assert_busy, assert_ran, code, run, show, side_by_side, stdout, try_run, wait_for};
+use crate::exit;
 
 const KINDS: [&[&str]; 6] = [
     &["--as", "mutex"],
@@ -34,6 +35,7 @@ fn several_names_are_taken_together() {
     let server = RedisServer::start();
     let holder = Background::start_as(&server, "run", &[], &["b", "a"]).wait_for_start();
 
+    // An owner id begins with the id of its process, followed by a colon. Both names have the same process.
     let processes = ["a", "b"].map(|name| {
         let found = show(&server, name);
         assert_eq!(found["kind"], "mutex");
@@ -55,7 +57,7 @@ fn several_names_are_taken_together() {
     // If one lock is force-unlocked, all count as lost.
     assert_eq!(code(&run(&server, &["unlock", "--force", "c"])), 0);
     next.finish_command();
-    assert_eq!(next.wait_for_exit_code(), Some(79));
+    assert_eq!(next.wait_for_exit_code(), Some(exit::LOST));
     wait_for("the other name to be free", || show(&server, "a")["state"] == "free");
 }
 
@@ -128,6 +130,7 @@ fn callers_in_any_order_never_deadlock(kind: &[&str]) {
     let server = RedisServer::start();
     let sets = [["a", "b"], ["b", "c"], ["c", "a"]];
 
+    // Three callers for each set. The sets form a cycle, and each command ends as soon as it has started.
     let mut callers = Vec::new();
     for names in sets.iter().cycle().take(9) {
         let caller = Background::start_as(&server, "run", kind, names);
@@ -143,7 +146,8 @@ fn callers_in_any_order_never_deadlock(kind: &[&str]) {
 #[test(wire)]
 fn each_name_has_its_own_variables() {
     let server = RedisServer::start();
-    // Redisson's token keys give each name other tokens, and show the last one after the release.
+    // Where Redisson's token key exists, a name's tokens rise from its value, and `show` reports the last one even
+    // after the release. These two values keep the tokens of the two names apart.
     let floors = [
         ("redisson_lock_token:{one}", 1_u64 << 51),
         ("redisson_lock_token:{two}", 1 << 52),
@@ -185,9 +189,11 @@ fn any_takes_the_name_that_is_free_or_waits_for_one() {
         )
     };
 
+    // One name is held, so the call gets the other.
     let first = Background::start(&server, &[], "gpu:0").wait_for_start();
     assert_eq!(any("0").stdout, b"gpu:1 token\n");
 
+    // Both names are held, so a call that does not wait is busy.
     let second = Background::start_as(&server, "run", &["--any"], &names).wait_for_start();
     assert_eq!(show(&server, "gpu:1")["state"], "held");
 
@@ -197,6 +203,7 @@ fn any_takes_the_name_that_is_free_or_waits_for_one() {
         "{message}"
     );
 
+    // A call that waits gets the name that is released.
     std::thread::scope(|scope| {
         let waiting = scope.spawn(|| any("20s"));
         wait_for("the wait", || names.iter().any(|name| is_awaited(&server, name)));

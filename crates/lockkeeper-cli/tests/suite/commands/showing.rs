@@ -3,6 +3,7 @@
 use lockkeeper_testkit::RedisServer;
 
 use super::fixture::{Background, assert_ran, code, run, show, stderr, stdout, try_run, wait_for};
+use crate::exit;
 
 #[test(wire)]
 fn show_lists_the_participants_of_a_barrier() {
@@ -24,10 +25,12 @@ fn show_lists_the_participants_of_a_barrier() {
     assert_eq!(found["state"], "set");
     let waiters = found["waiters"].as_array().unwrap();
     assert_eq!(waiters.len(), 1, "{found}");
+
+    // The participant's entry has the default lease of 30 s. The bound is generous.
     assert!(waiters[0]["ttl_ms"].as_u64() > Some(10_000), "{found}");
 
     // A barrier cannot be force-unlocked.
-    assert_eq!(code(&run(&server, &["unlock", "--force", "step"])), 1);
+    assert_eq!(code(&run(&server, &["unlock", "--force", "step"])), exit::FAILURE);
 
     waiting.abort();
     wait_for("a broken barrier", || show(&server, "step")["counts"]["broken"] == 1);
@@ -50,6 +53,7 @@ fn show_reports_objects_without_holders() {
         let _: () = server.query(redis::cmd("RPUSH").arg("list").arg("x")).await;
     });
 
+    // Each object is named after its kind. The last column is a field of its counts, with the expected value.
     for (kind, state, count) in [
         ("latch", "set", Some(("count", 3))),
         ("counting semaphore", "set", Some(("available", 4))),
@@ -77,6 +81,7 @@ fn force_unlock_releases_permits_and_rejects_objects_without_holders() {
     let permit = ["--as", "permit", "--permits", "2"];
     let holders = [(); 2].map(|()| Background::start(&server, &permit, "workers").wait_for_start());
 
+    // A forced unlock ends the holds of both processes.
     let output = run(&server, &["unlock", "--force", "--json", "workers"]);
     assert_eq!(code(&output), 0, "{output:?}");
     let printed: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
@@ -87,6 +92,7 @@ fn force_unlock_releases_permits_and_rejects_objects_without_holders() {
     assert_ran(&try_run(&server, &permit, &["workers"]));
     drop(holders);
 
+    // These objects have no holders. The error names the method that changes them instead.
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         let keeper = lockkeeper::Keeper::connect(&server.url()).await.unwrap();
@@ -95,20 +101,21 @@ fn force_unlock_releases_permits_and_rejects_objects_without_holders() {
         let _: () = server.query(redis::cmd("SET").arg("number").arg("5")).await;
     });
 
-    for (name, way) in [
+    for (name, method) in [
         ("plain", "add_permits"),
         ("latch", "count_down"),
         ("number", "add_permits"),
     ] {
         let before = show(&server, name);
         let output = run(&server, &["unlock", "--force", name]);
-        assert_eq!(code(&output), 1, "{output:?}");
+        assert_eq!(code(&output), exit::FAILURE, "{output:?}");
         let text = stderr(&output);
-        assert!(text.contains(way), "{text}");
+        assert!(text.contains(method), "{text}");
         assert_eq!(show(&server, name), before);
     }
 }
 
+/// The key that Redisson leaves behind for one unlock of `name`. It adds a hash tag unless the name has one.
 fn unlock_latch(name: &str, number: usize) -> String {
     if name.contains('{') {
         format!("redisson_unlock_latch:{name}:{number:032x}")
@@ -123,20 +130,22 @@ fn show_skips_the_unlock_latches_of_redisson() {
     let server = RedisServer::start();
     let kinds = ["mutex", "fair", "read", "write", "permit"];
 
+    // Each kind has a name without a hash tag, and one with a tag.
     let names: Vec<String> = kinds
         .iter()
         .flat_map(|kind| [(*kind).to_owned(), format!("{{{kind}}}:2")])
         .collect();
 
+    // Each of these names and the name "free" get a thousand such keys, whose values are 0 or 1.
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         let mut all = redis::pipe();
         for name in names.iter().map(String::as_str).chain(["free"]) {
             for number in 0..1_000 {
-                let is_last = usize::from(number % 3 > 0);
+                let value = usize::from(number % 3 > 0);
                 all.cmd("SET")
                     .arg(unlock_latch(name, number))
-                    .arg(is_last)
+                    .arg(value)
                     .arg("PX")
                     .arg(600_000)
                     .ignore();
@@ -166,7 +175,7 @@ fn show_skips_the_unlock_latches_of_redisson() {
     // Such a key is no name.
     assert_eq!(
         code(&run(&server, &["unlock", "--force", &unlock_latch("mutex", 0)])),
-        64
+        exit::USAGE
     );
     let left = runtime.block_on(server.keys());
     let latches = left.iter().filter(|key| key.starts_with("redisson_unlock_latch:"));

@@ -6,6 +6,7 @@ use lockkeeper_testkit::{Matcher, Need, Proxy, RedisServer};
 use nix::sys::signal::Signal;
 
 use super::fixture::{Background, code, lockkeeper, preloadable, side_by_side, wait_for};
+use crate::exit;
 
 /// The delay that a busy machine may add to a timeout. The faults under test add at least five seconds.
 const LEEWAY: Duration = Duration::from_millis(2_500);
@@ -48,7 +49,10 @@ fn a_server_that_freezes_meanwhile_does_not_outlast_the_wait() {
         let (status, printed) = waiter.wait_for_exit();
         let took = started.elapsed();
         assert_in_time!(took < WAIT + LEEWAY, "{options:?} {names:?} took {took:?}: {printed}");
-        assert!(matches!(status.code(), Some(69 | 75)), "{status:?}: {printed}");
+        assert!(
+            matches!(status.code(), Some(exit::UNREACHABLE | exit::NOT_ACQUIRED)),
+            "{status:?}: {printed}"
+        );
 
         // At most three lines: the report of the wait, the error, and the warning about the incomplete clean-up.
         assert!(printed.contains("expires"), "{options:?} {names:?}: {printed}");
@@ -77,7 +81,7 @@ fn a_frozen_server_adds_nothing_to_the_wait() {
         server.thaw();
 
         note!("{status} after {took:?}: {printed}");
-        status.code() == Some(69) && took < WAIT + Duration::from_millis(200)
+        status.code() == Some(exit::UNREACHABLE) && took < WAIT + Duration::from_millis(200)
     };
 
     assert!((0..5).any(is_on_time));
@@ -120,7 +124,7 @@ fn a_server_that_answers_nothing_does_not_outlast_the_wait() {
         let words = [&["run", "--wait", wait], options, &["job", "--", "true"]].concat();
         let output = lockkeeper(&server).env("LOCKKEEPER_URL", &url).args(words).output();
         let output = output.unwrap();
-        assert_eq!(code(&output), 69, "{output:?}");
+        assert_eq!(code(&output), exit::UNREACHABLE, "{output:?}");
         (started.elapsed(), output)
     };
 
@@ -129,6 +133,7 @@ fn a_server_that_answers_nothing_does_not_outlast_the_wait() {
     side_by_side(
         [&[][..], &["--as", "permit"], &["--as", "permit", "--permits", "2"]],
         |options| {
+            // A single attempt may take 2 s. A wait of 500 ms may be followed by 500 ms of clean-up.
             for (wait, timeout) in [("0", 2), ("500ms", 1)] {
                 let (took, output) = try_run(wait, options);
                 assert_in_time!(took < Duration::from_secs(timeout) + LEEWAY, "{took:?}: {output:?}");
@@ -136,7 +141,7 @@ fn a_server_that_answers_nothing_does_not_outlast_the_wait() {
         },
     );
 
-    // Now even connecting gets no answer.
+    // Now even connecting gets no answer. The bounds allow about 1.5 s beyond `--wait`, for a busy machine.
     drop(hole);
     proxy.clear();
     let _hole = proxy.on(Matcher::any()).black_hole();
@@ -160,9 +165,13 @@ fn a_name_lookup_that_hangs_does_not_outlast_the_wait() {
     let output = lockkeeper(&server).env("LD_PRELOAD", library).args(words).output();
     // The first connection may still acquire the lock. Its release then has five seconds.
     assert_in_time!(started.elapsed() < Duration::from_secs(7) + LEEWAY, "{output:?}");
-    assert!(matches!(code(&output.unwrap()), 0 | 69 | 75));
+    assert!(matches!(
+        code(&output.unwrap()),
+        0 | exit::UNREACHABLE | exit::NOT_ACQUIRED
+    ));
 }
 
+/// The guardian is the helper process that starts the command. The CLI starts it before it has the lock.
 #[test(wire)]
 fn a_guardian_that_is_killed_during_the_wait_is_replaced() {
     let server = RedisServer::start();
@@ -173,6 +182,8 @@ fn a_guardian_that_is_killed_during_the_wait_is_replaced() {
     for pid in waiter.children() {
         nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), Signal::SIGKILL).unwrap();
         let state = || std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
+
+        // The state "Z" means that the process has exited.
         wait_for("the helper's end", || state().contains(") Z "));
     }
 

@@ -23,7 +23,7 @@ async fn wait_for_report(url: &str, parts: &[&str]) -> String {
 async fn a_single_member_is_a_warning(store: Store) {
     let url = fresh_url(SessionStore::Consensus(store)).await;
 
-    let report = assert_exit(80, &url, "doctor");
+    let report = assert_exit(exit::WEAKENED, &url, "doctor");
     for part in [
         "1 voting member, session timeout 30s",
         "[too-few-members]",
@@ -33,6 +33,7 @@ async fn a_single_member_is_a_warning(store: Store) {
     }
     assert!(!report.contains("note: "), "{report}");
 
+    // ZooKeeper's sessions should last six ticks, which is more than the default lease if a tick has 10 s.
     if store == Store::ZooKeeper {
         wait_for_report(&format!("{url}?tick=10s"), &["a session of 60s [session-limits]"]).await;
     }
@@ -43,7 +44,8 @@ async fn a_lock_is_tried_and_nothing_is_left(store: Store) {
     let ensemble = Ensemble::shared(store).await;
     let root = ensemble.fresh_root();
 
-    let report: Value = serde_json::from_str(&assert_exit(80, &(ensemble.url() + &root), "doctor --json")).unwrap();
+    let report: Value =
+        serde_json::from_str(&assert_exit(exit::WEAKENED, &(ensemble.url() + &root), "doctor --json")).unwrap();
     let trials = report["servers"][0]["trials"].as_array().unwrap();
     let verdicts: Vec<_> = trials.iter().map(|trial| &trial["verdict"]).collect();
     assert_eq!(verdicts, ["works"; 2], "{report:#}");
@@ -77,15 +79,18 @@ async fn failed_members_are_counted(store: Store) {
     assert!(!report.contains("[too-few-members]"), "{report}");
     assert!(!report.contains("[separate-"), "{report}");
 
+    // A URL that mixes the members of two ensembles.
     let mixed = [ensemble.addresses(), Ensemble::shared(store).await.addresses()].concat();
     wait_for_report(&ensemble.url_of(&mixed), &["[separate-ensembles]"]).await;
 
+    // Without one follower, the other two members still have a majority.
     let leader = ensemble.leader().await;
     ensemble.kill((leader + 1) % 3);
     wait_for_report(&url, &["[no-member-to-spare]", "[member-unavailable]"]).await;
 
+    // Without the leader too, they have none.
     ensemble.kill(leader);
-    assert_contains(&assert_exit(81, &url, "doctor"), "[no-quorum]");
+    assert_contains(&assert_exit(exit::BROKEN, &url, "doctor"), "[no-quorum]");
     let report = wait_for_report(&url, &["[no-quorum]", "[no-leader]"]).await;
     assert_eq!(report.matches("[member-unavailable]").count(), 2, "{report}");
     assert!(!report.contains("Restart"), "{report}");
@@ -114,10 +119,17 @@ async fn a_restricted_user_of_etcd_is_tested_with_a_lock() {
         etcdctl(&ensemble, line);
     }
 
+    // The user may lock names that begin with "order:". The single member still weakens the guarantees.
     let url = ensemble.url().replace("://", "://app:canary@");
-    assert!(!assert_exit(80, &url, "doctor --name order:1").contains("forbidden"));
-    assert_contains(&assert_exit(81, &url, "doctor --name invoice:1"), "[permissions]");
-    assert_contains(&assert_exit(1, &url.replace("canary", "wrong"), "doctor"), "password");
+    assert!(!assert_exit(exit::WEAKENED, &url, "doctor --name order:1").contains("forbidden"));
+    assert_contains(
+        &assert_exit(exit::BROKEN, &url, "doctor --name invoice:1"),
+        "[permissions]",
+    );
+    assert_contains(
+        &assert_exit(exit::FAILURE, &url.replace("canary", "wrong"), "doctor"),
+        "password",
+    );
 
     assert_exit(0, &url, "ls order:*");
     wait_for_healthy_console(&url).await;
@@ -128,6 +140,7 @@ async fn a_restricted_user_of_zookeeper_is_tested_with_a_lock() {
     let ensemble = Ensemble::shared(Store::ZooKeeper).await;
     let root = ensemble.fresh_root();
 
+    // Only the user "app" may write below the root. Everybody may read the root itself.
     let client = zookeeper_client(ensemble).await;
     client.auth("digest", b"app:canary").await.unwrap();
     let private = CreateMode::Persistent.with_acls(Acls::creator_all());
@@ -136,8 +149,8 @@ async fn a_restricted_user_of_zookeeper_is_tested_with_a_lock() {
     client.set_acl(&root, &readable, None).await.unwrap();
 
     let url = ensemble.url() + &root;
-    assert_exit(80, &url.replace("://", "://app:canary@"), "doctor");
-    assert_contains(&assert_exit(81, &url, "doctor"), "[permissions]");
+    assert_exit(exit::WEAKENED, &url.replace("://", "://app:canary@"), "doctor");
+    assert_contains(&assert_exit(exit::BROKEN, &url, "doctor"), "[permissions]");
     wait_for_healthy_console(&url).await;
 }
 
@@ -148,6 +161,7 @@ async fn an_alarm_of_etcd_is_serious() {
         .start()
         .await;
 
+    // This value exceeds the quota, which raises the alarm.
     ensemble
         .etcdctl()
         .args(["put", "large", &"x".repeat(100_000)])

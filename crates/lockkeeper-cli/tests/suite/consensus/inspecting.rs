@@ -11,6 +11,7 @@ use crate::console::watching::{next_change, start_watch};
 
 #[test(multi_thread, wire = SessionStore::ALL)]
 async fn a_lock_is_watched_and_unlocked_in_the_console(store: SessionStore) {
+    // The URL gets the password "canary", which the console must not show.
     let url = match store {
         SessionStore::Consensus(_) => fresh_url(store).await.replace("://", "://app:canary@"),
         SessionStore::Postgres => fresh_url(store).await.replace('@', ":canary@") + "&password=canary",
@@ -43,7 +44,7 @@ async fn a_lock_is_watched_and_unlocked_in_the_console(store: SessionStore) {
     assert_eq!(change, "removed");
 
     holder.close_input();
-    assert_eq!(wait_for_exit_code(holder).await, Some(79));
+    assert_eq!(wait_for_exit_code(holder).await, Some(exit::LOST));
 }
 
 #[test(multi_thread, stores = SessionStore::ALL)]
@@ -66,7 +67,11 @@ async fn assert_shown_and_unlocked(url: &str, holder: &str) {
     })
     .await;
 
-    for (code, line) in [(0, "show job"), (0, "ls"), (75, "run --wait 0 job -- true")] {
+    for (code, line) in [
+        (0, "show job"),
+        (0, "ls"),
+        (exit::NOT_ACQUIRED, "run --wait 0 job -- true"),
+    ] {
         let printed = assert_exit(code, url, line);
         assert!(printed.contains(holder), "{printed}");
         assert!(!printed.contains("no expiry"), "{printed}");
@@ -75,6 +80,8 @@ async fn assert_shown_and_unlocked(url: &str, holder: &str) {
     let console = Console::at(url, &[], &[]).await;
     let page = console.open();
     let request = unlock_request(&console, "job").await;
+
+    // The first request frees the holder, and the waiter takes over. The same request must not free that one too.
     assert_eq!(send_unlock(&console, &page, &request).status, 200);
     let repeated = send_unlock(&console, &page, &request);
     assert_eq!(repeated.status, 409, "the next holder looks different");
@@ -94,6 +101,7 @@ async fn etcdctl_is_shown_with_its_lease() {
         Process::from_command(command).unwrap()
     };
 
+    // `etcdctl lock` prints its key, which ends with its lease id in hexadecimal.
     let mut holder = lock();
     let lease = holder
         .line_starting_with(&format!("{root}/job/"), TIMEOUT)
@@ -109,6 +117,7 @@ async fn the_nodes_of_curator_are_shown_with_session_and_address() {
     let root = ensemble.fresh_root();
     let client = zookeeper_client(ensemble).await;
 
+    // The nodes that Curator creates: a holder and a waiter of the mutex "job", and a permit of the semaphore "pool".
     for (parent, label) in [("job", "lock"), ("job", "lock"), ("pool/leases", "lease")] {
         let parent = format!("{root}/{parent}");
         let options = |mode: CreateMode| mode.with_acls(Acls::anyone_all());

@@ -1,5 +1,7 @@
 //! Tests `run --once-per` on every store. Several replicas call one job while the events of a deployment disturb them.
 //!
+//! Each test checks the log of the job's command. A run adds "start", and "end" unless it is cut short.
+//!
 //! `LOCKKEEPER_ROUNDS` repeats each event, and `LOCKKEEPER_REPLICAS` sets the size of the crowd.
 
 use std::fs::{self, File};
@@ -114,12 +116,14 @@ impl Job {
         self.folder.path().join(name)
     }
 
+    /// Starts one replica. The job is named after the path of its folder, so no other job shares its lock or its mark.
     fn call(&self, options: &str) -> Process {
         let mut command = lockkeeper(&self.url);
         let errors = File::options().create(true).append(true).open(self.file("errors"));
         command.current_dir(&self.folder).stderr(errors.unwrap());
 
-        command.arg("run").args(options.split(' ')).arg(self.folder.path());
+        let job_name = self.folder.path();
+        command.arg("run").args(options.split(' ')).arg(job_name);
         let script = "echo start >>log; while [ ! -e go ]; do sleep 0.02; done; echo end >>log";
         command.args(["--", "sh", "-c", script]);
         Process::from_command(command).unwrap()
@@ -172,7 +176,7 @@ async fn another_replica_finishes_the_job_after_sigterm_and_a_late_one_skips(bac
         let others = [job.call(ONCE), job.call(ONCE)];
 
         stopped.terminate();
-        assert_eq!(wait_for_exit_code(stopped).await, Some(143));
+        assert_eq!(wait_for_exit_code(stopped).await, Some(exit::BY_SIGTERM));
         job.let_finish();
 
         job.assert_done(others, "start start end").await;
@@ -206,6 +210,7 @@ async fn the_job_gets_done_if_a_replica_is_stopped_during_an_outage(backend: Bac
         let job = Job::new(&deployment.url_through(relay.address()));
         let [stopped, others @ ..] = [(); 3].map(|()| job.call(ONCE));
 
+        // An outage of four seconds begins at a random point of the calls. One replica is stopped halfway through.
         sleep(Duration::from_millis(fastrand::u64(..100))).await;
         relay.hold();
         sleep(Duration::from_secs(2)).await;
@@ -220,6 +225,8 @@ async fn the_job_gets_done_if_a_replica_is_stopped_during_an_outage(backend: Bac
             let status = call.wait(CALL_TIMEOUT).await.unwrap();
             assert!(status.success(), "{}", job.read("errors"));
         }
+
+        // The stopped replica may have started the command before the outage.
         assert!(["start end", "start start end"].contains(&&*job.log()), "{}", job.log());
     })
     .await;
@@ -228,7 +235,7 @@ async fn the_job_gets_done_if_a_replica_is_stopped_during_an_outage(backend: Bac
 #[test(multi_thread, long = BACKENDS)]
 async fn the_job_gets_done_if_each_reply_takes_a_second(backend: Backend) {
     in_rounds(backend, async |deployment| {
-        // This creates the schema.
+        // On PostgreSQL, this first run creates the schema while the connection is still fast.
         assert_exit(0, &deployment.url, "run first -- true");
 
         let job = Job::quick(&deployment.url_through(delayed(deployment.address, Duration::from_secs(1))));
@@ -237,13 +244,17 @@ async fn the_job_gets_done_if_each_reply_takes_a_second(backend: Backend) {
     .await;
 }
 
-/// If the write of the mark outlasted the lock, the mark would be stored although nobody had started the job.
+/// With `--at-most-once`, the mark that records the run is written before the command starts. If that write outlasted
+/// the lock, the mark would be stored although nobody had started the job.
 #[test(multi_thread, long = BACKENDS)]
 async fn at_most_once_starts_on_a_slow_server_that_has_an_earlier_mark(backend: Backend) {
     in_rounds(backend, async |deployment| {
+        // This run leaves a mark at the start of the current period of 400 days.
         let mut job = Job::quick(&deployment.url);
         job.assert_done([job.call(ONCE)], "start end").await;
 
+        // The current minute began later than that, so with a period of a minute the job is due again. Each request now
+        // takes a second, so the lease has room for fewer than ten of them.
         job.url = deployment.url_through(delayed(deployment.address, Duration::from_secs(1)));
         let call = job.call("--once-per 1m --at-most-once --lease 10s");
         job.assert_done([call], "start end start end").await;
@@ -251,16 +262,26 @@ async fn at_most_once_starts_on_a_slow_server_that_has_an_earlier_mark(backend: 
     .await;
 }
 
+/// The milliseconds until the start of a period: the first start that is more than half a period away.
+fn ms_until_a_later_period(period_ms: u64) -> u64 {
+    let now_ms = u64::try_from(UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
+    let until_next_ms = period_ms - now_ms % period_ms;
+    if until_next_ms > period_ms / 2 {
+        until_next_ms
+    } else {
+        until_next_ms + period_ms
+    }
+}
+
+/// A timer starts three replicas at the beginning of a period, three times over. The job must run each time.
 #[test(multi_thread, long = BACKENDS)]
 async fn a_schedule_with_exactly_the_period_misses_no_run(backend: Backend) {
-    const PERIOD_MS: u128 = 3_000;
-    let now_ms = || UNIX_EPOCH.elapsed().unwrap().as_millis();
+    const PERIOD_MS: u64 = 3_000;
     in_rounds(backend, async |deployment| {
         let job = Job::quick(&deployment.url);
         for runs in 1..=3 {
-            // This sleeps until the next period begins, or slightly less, because a timer may fire early.
-            let left_ms = PERIOD_MS * 3 / 2 - (now_ms() + PERIOD_MS / 2) % PERIOD_MS;
-            let pause_ms = u64::try_from(left_ms).unwrap() - fastrand::u64(..100);
+            // The timer fires up to 100 ms early. A call counts for the next period if it is early by at most a tenth.
+            let pause_ms = ms_until_a_later_period(PERIOD_MS) - fastrand::u64(..100);
             sleep(Duration::from_millis(pause_ms)).await;
 
             let calls = [(); 3].map(|()| job.call("--once-per 3s --wait 1m"));
@@ -276,9 +297,14 @@ async fn a_run_that_outlasts_its_period_excludes_the_next(backend: Backend) {
         let job = Job::new(&deployment.url);
         let slow = job.call_and_wait_for_start("--once-per 1s").await;
 
-        assert_eq!(wait_for_exit_code(job.call("--once-per 1s")).await, Some(75));
+        // Without `--wait`, a call waits for one period and then gives up.
+        assert_eq!(
+            wait_for_exit_code(job.call("--once-per 1s")).await,
+            Some(exit::NOT_ACQUIRED)
+        );
         assert_contains(&job.read("errors"), "held by");
 
+        // That has taken a second, so this call belongs to a later period than the slow run.
         let next = job.call("--once-per 1s --wait 1m");
         job.let_finish();
         job.assert_done([slow, next], "start end start end").await;

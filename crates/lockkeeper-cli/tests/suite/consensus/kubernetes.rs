@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::{assert_contains, assert_exit, show, start, wait_for_exit_code, wait_for_token};
 use crate::console::fixture::{TIMEOUT, lockkeeper, text};
+use crate::exit;
 
 const GUIDE: &str = include_str!("../../../../lockkeeper/src/guide/kubernetes.md");
 
@@ -46,6 +47,7 @@ async fn the_guides_manifest_elects_one_leader() {
     let url = cluster.url_of(cluster.address(), &namespace, &account_token);
 
     let report = assert_exit(0, &url, "doctor --name janitor");
+    // P14 is the row for Kubernetes in the guide's table of guarantees.
     assert!(report.contains("P14"), "{report}");
     assert!(!report.contains("cannot watch"), "{report}");
 
@@ -65,7 +67,7 @@ async fn the_guides_manifest_elects_one_leader() {
     assert_contains(&text(&listed.unwrap().stdout), process["host"].as_str().unwrap());
 
     first.terminate();
-    assert_eq!(wait_for_exit_code(first).await, Some(143));
+    assert_eq!(wait_for_exit_code(first).await, Some(exit::BY_SIGTERM));
     assert!(wait_for_token(&mut second).await > term, "a token has fallen");
 }
 
@@ -94,10 +96,17 @@ async fn an_operator_lists_watches_and_frees_a_lease_of_another_library() {
     assert_contains(&watch.next_line(TIMEOUT).await.unwrap(), "removed");
     assert_eq!(show(&url, "janitor")["state"], "free");
 
-    assert_contains(&assert_exit(64, &url, "run janitor -- true"), "lockkeeper elect");
-    assert_contains(&assert_exit(64, &url, "elect lock:janitor -- true"), "lower-case");
+    // Usage errors: Kubernetes has only elections, it restricts the names, and a bare URL works only in a pod.
     assert_contains(
-        &assert_exit(64, "kubernetes://", "elect janitor -- true"),
+        &assert_exit(exit::USAGE, &url, "run janitor -- true"),
+        "lockkeeper elect",
+    );
+    assert_contains(
+        &assert_exit(exit::USAGE, &url, "elect lock:janitor -- true"),
+        "lower-case",
+    );
+    assert_contains(
+        &assert_exit(exit::USAGE, "kubernetes://", "elect janitor -- true"),
         "kubectl proxy",
     );
 }
@@ -106,9 +115,11 @@ async fn an_operator_lists_watches_and_frees_a_lease_of_another_library() {
 async fn the_doctor_names_what_is_missing_and_stores_nothing() {
     let cluster = KubernetesCluster::shared().await;
     let namespace = cluster.fresh_namespace();
+
+    // The columns are the account, the verbs that it may use, and the doctor's exit code and finding.
     for (account, verbs, code, finding) in [
-        ("reader", &["get", "watch", "list"][..], 81, "permissions"),
-        ("updater", &["get", "update"], 81, "permissions"),
+        ("reader", &["get", "watch", "list"][..], exit::BROKEN, "permissions"),
+        ("updater", &["get", "update"], exit::BROKEN, "permissions"),
         ("poller", &["get", "create", "update"], 0, "no-signals"),
     ] {
         let account_token = cluster.account(&namespace, account, verbs, &[]).await;
@@ -116,7 +127,10 @@ async fn the_doctor_names_what_is_missing_and_stores_nothing() {
         assert_contains(&assert_exit(code, &url, "doctor --json"), finding);
     }
 
-    assert_contains(&assert_exit(81, &cluster.url("absent"), "doctor"), "does not exist");
+    assert_contains(
+        &assert_exit(exit::BROKEN, &cluster.url("absent"), "doctor"),
+        "does not exist",
+    );
     let leases = format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases");
     assert_eq!(cluster.request("GET", &leases, &Value::Null)["items"], json!([]));
 }

@@ -4,6 +4,7 @@ use lockkeeper_testkit::{Ensemble, PostgresServer, Process, Relay, SessionStore,
 use serde_json::Value;
 
 use crate::console::fixture::{TIMEOUT, lockkeeper, run, text};
+use crate::exit;
 
 mod doctor;
 mod inspecting;
@@ -35,7 +36,10 @@ async fn relayed_url(store: SessionStore) -> (String, Relay) {
 #[track_caller]
 fn assert_exit(code: i32, url: &str, line: &str) -> String {
     let output = run(url, &line.split(' ').collect::<Vec<_>>());
-    assert!(code != 75 || !output.status.success(), "two holders: {line}");
+    assert!(
+        code != exit::NOT_ACQUIRED || !output.status.success(),
+        "two holders: {line}"
+    );
     assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
     text(&output.stdout) + &text(&output.stderr)
 }

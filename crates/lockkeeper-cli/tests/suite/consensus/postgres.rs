@@ -17,17 +17,20 @@ async fn a_role_that_may_not_create_works_after_the_printed_sql_and_grants() {
     ] {
         let job = "run job -- true";
         let advice = format!("`lockkeeper schema {name}`");
-        let refusal = assert_exit(1, &url, job);
+        let refusal = assert_exit(exit::FAILURE, &url, job);
         assert_contains(&refusal, "permission denied for database");
         assert_contains(&refusal, &advice);
-        assert_contains(&assert_exit(81, &url, "doctor"), "[missing-rights]");
+        assert_contains(&assert_exit(exit::BROKEN, &url, "doctor"), "[missing-rights]");
 
         // An administrator creates the schema, and then runs the GRANTs that its first lines suggest.
         let statement = assert_exit(0, &url, &format!("schema {name}"));
         server.sql(&statement).await;
         let grants = statement.lines().find(|line| line.starts_with("-- GRANT")).unwrap();
-        assert_contains(&assert_exit(1, &url, job), "its first lines list the GRANTs");
-        server.sql(&grants[3..]).await;
+        assert_contains(
+            &assert_exit(exit::FAILURE, &url, job),
+            "its first lines list the GRANTs",
+        );
+        server.sql(grants.strip_prefix("-- ").unwrap()).await;
 
         let holder = start_holding(&url, "run job").await;
         assert_contains(&assert_exit(0, &url, "ls"), &format!("(pid {})", holder.pid()));
@@ -48,7 +51,7 @@ async fn a_missing_right_is_the_first_thing_reported() {
     let url = server.url().replace("postgres@", "app@");
 
     for line in ["run job -- true", "elect job -- true"] {
-        let printed = assert_exit(1, &url, line);
+        let printed = assert_exit(exit::FAILURE, &url, line);
         assert_contains(printed.lines().next().unwrap(), "permission denied for database");
     }
 }
@@ -58,7 +61,7 @@ async fn a_password_is_used_but_neither_printed_nor_inherited() {
     let rules = "host all all 127.0.0.1/32 scram-sha-256";
     let server = PostgresServer::builder().access_rules(rules).start().await;
     server.sql("ALTER ROLE postgres PASSWORD 'canary'").await;
-    assert_contains(&assert_exit(1, &server.url(), "ls"), "password");
+    assert_contains(&assert_exit(exit::FAILURE, &server.url(), "ls"), "password");
 
     for url in [server.url().replace('@', ":canary@"), server.url() + "?password=canary"] {
         // The command prints the arguments of the guardian and the CLI, and its own environment.
@@ -73,9 +76,11 @@ async fn a_password_is_used_but_neither_printed_nor_inherited() {
         assert!(printed.contains("--verbose"), "{printed}");
 
         let wrong = url.replace("canary", "canary2");
-        let refusals = assert_exit(1, &wrong, "ls") + &assert_exit(1, &wrong, "doctor");
+        let refusals = assert_exit(exit::FAILURE, &wrong, "ls") + &assert_exit(exit::FAILURE, &wrong, "doctor");
         assert_contains(&refusals, "password authentication failed");
-        let all = printed + &refusals + &assert_exit(81, &url, "doctor --json");
+
+        // The doctor's verdict is about the test server, which does not sync its writes.
+        let all = printed + &refusals + &assert_exit(exit::BROKEN, &url, "doctor --json");
         assert!(!all.contains("canary"), "{all}");
     }
 }
@@ -84,6 +89,7 @@ async fn a_password_is_used_but_neither_printed_nor_inherited() {
 async fn the_doctor_tries_a_lock_and_warns_of_an_asynchronous_standby() {
     let server = PostgresServer::builder().setting("fsync", "on").start().await;
 
+    // The doctor creates no schema, so it skips its trials until a run has created one.
     assert_contains(&assert_exit(0, &server.url(), "doctor"), "[trials-skipped]");
     assert_exit(0, &server.url(), "run job -- true");
 
@@ -94,12 +100,13 @@ async fn the_doctor_tries_a_lock_and_warns_of_an_asynchronous_standby() {
     let verdicts: Vec<_> = trials.iter().map(|trial| &trial["verdict"]).collect();
     assert_eq!(verdicts, ["works"; 2], "{report:#}");
 
+    // The trials have left nothing behind.
     let rows = "SELECT name FROM lockkeeper.entry UNION ALL SELECT name FROM lockkeeper.record";
     assert_eq!(server.sql(rows).await, [""; 0]);
 
     let standby = server.start_standby(Replication::Asynchronous).await;
     let url = PostgresServer::url_of(&[standby.address(), server.address()]);
-    assert_contains(&assert_exit(80, &url, "doctor"), "[asynchronous-standby]");
+    assert_contains(&assert_exit(exit::WEAKENED, &url, "doctor"), "[asynchronous-standby]");
     assert_exit(0, &url, "run job -- true");
 }
 
@@ -131,16 +138,18 @@ async fn a_variable_that_names_a_server_is_followed_or_rejected() {
             .unwrap()
     };
 
+    // With this URL, the CLI cannot follow these variables of libpq, so it rejects them.
     for variable in [
         ("PGSERVICE", "shop"),
         ("PGHOSTADDR", "10.0.0.1"),
         ("PGGSSENCMODE", "require"),
     ] {
         let output = list(&url, &[variable]);
-        assert_eq!(output.status.code(), Some(64), "{output:?}");
+        assert_eq!(output.status.code(), Some(exit::USAGE), "{output:?}");
         assert_contains(&text(&output.stderr), variable.0);
     }
 
+    // Without a host in the URL, it connects to `PGHOSTADDR`.
     let output = list(
         &url.replace("127.0.0.1", ""),
         &[("PGHOST", "db.invalid"), ("PGHOSTADDR", "127.0.0.1")],

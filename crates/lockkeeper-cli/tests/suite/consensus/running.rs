@@ -13,6 +13,7 @@ use crate::console::watching::{next_change, start_watch};
 async fn every_kind_of_lock_excludes_names_its_holder_and_can_be_unlocked(store: SessionStore) {
     let url = fresh_url(store).await;
 
+    // The columns are the name, and the further arguments of the holder and of its rival: options, or a second name.
     for (name, first, second) in [
         ("a/b", "--as mutex", "--as fair"),
         ("multi", "other", "another"),
@@ -24,17 +25,20 @@ async fn every_kind_of_lock_excludes_names_its_holder_and_can_be_unlocked(store:
         let pid = format!("(pid {})", holder.pid());
         let rival = format!("run --wait 0 {second} {name} -- true");
 
-        assert_contains(&assert_exit(75, &url, &rival), &pid);
+        assert_contains(&assert_exit(exit::NOT_ACQUIRED, &url, &rival), &pid);
         assert_contains(&assert_exit(0, &url, &format!("ls {name}")), &pid);
 
         assert_contains(&assert_exit(0, &url, &format!("unlock --force {name}")), &pid);
         assert_exit(0, &url, &rival);
 
         holder.close_input();
-        assert_eq!(wait_for_exit_code(holder).await, Some(79), "{name}");
+        assert_eq!(wait_for_exit_code(holder).await, Some(exit::LOST), "{name}");
     }
 
-    assert_contains(&assert_exit(64, &url, "run --layout plain job -- true"), "Redis");
+    assert_contains(
+        &assert_exit(exit::USAGE, &url, "run --layout plain job -- true"),
+        "Redis",
+    );
 }
 
 #[test(multi_thread, stores = SessionStore::ALL)]
@@ -80,6 +84,8 @@ async fn a_killed_leader_is_replaced_after_its_lease(store: SessionStore) {
     leader.kill().unwrap();
     let killed = Instant::now();
     assert!(wait_for_token(&mut standby).await > term, "the token fell");
+
+    // The bound is generous for a lease of 4 s, but below the default lease of 30 s.
     assert!(killed.elapsed().as_secs() < 20, "the default lease was used");
     assert_eq!(show(&url, "lasting")["state"], "held", "a long lease lasts");
 
@@ -93,7 +99,7 @@ async fn the_command_is_stopped_when_the_server_goes_silent(store: SessionStore)
     let holder = start_holding(&url, "run --lease 3s job").await;
 
     relay.hold();
-    assert_eq!(wait_for_exit_code(holder).await, Some(79));
+    assert_eq!(wait_for_exit_code(holder).await, Some(exit::LOST));
 }
 
 #[test(multi_thread, stores = [SessionStore::Postgres], long = Store::ALL)]
@@ -101,16 +107,17 @@ async fn an_orderly_end_leaves_the_mark_but_no_session(store: SessionStore) {
     let SessionStore::Consensus(store) = store else {
         let server = PostgresServer::start().await;
         let sessions = async || server.sql("SELECT id FROM lockkeeper.session").await.len();
-        return assert_ends_orderly(&server.url(), 81, sessions).await;
+        return assert_ends_orderly(&server.url(), exit::BROKEN, sessions).await;
     };
 
     let ensemble = Ensemble::start(store, 1).await;
     let sessions = async || match store {
         // One line is the heading, and one lease is the mark's.
         Store::Etcd => etcdctl(&ensemble, "lease list").lines().count() - 2,
+        // ZooKeeper's dump lists each session on a line that begins with a tab and its id.
         Store::ZooKeeper => ensemble.ask(0, "dump").await.matches("\n\t0x").count(),
     };
-    assert_ends_orderly(&ensemble.url(), 80, sessions).await;
+    assert_ends_orderly(&ensemble.url(), exit::WEAKENED, sessions).await;
 }
 
 /// `verdict` is the doctor's exit code for the test server, which is alone or does not sync.
@@ -127,6 +134,7 @@ async fn assert_ends_orderly(url: &str, verdict: i32, sessions: impl AsyncFn() -
         assert_exit(0, url, line);
     }
 
+    // The mark has outlasted its session, so the second call of the job is skipped in silence.
     assert_eq!(assert_exit(0, url, job), "");
     assert_exit(verdict, url, "doctor");
 

@@ -41,6 +41,7 @@ async fn clients_that_never_read_shut_nobody_out() {
     let console = Console::start(&server, &[]).await;
     assert!(is_answered(console.authority()));
 
+    // The console accepts at most 128 connections.
     let _crowd: Vec<_> = (0..140).map(|_| never_reads(console.authority())).collect();
     wait_until("an answer", TIMEOUT, async || is_answered(console.authority())).await;
 }
@@ -81,6 +82,7 @@ async fn wrong_tokens_do_not_fill_the_log() {
     });
 
     let printed = console.errors();
+    // The console logs one wrong token a minute, and only counts the others.
     assert_eq!(printed.lines().count(), 1, "{printed}");
     assert!(
         printed.contains("The token is wrong") || printed.contains("Too many attempts"),
@@ -101,6 +103,8 @@ async fn wrong_tokens_do_not_fill_the_log() {
 #[test(long, multi_thread)]
 async fn huge_strings_are_truncated_before_they_are_sent() {
     let server = RedisServer::start();
+
+    // Two mutexes with huge owner ids, and an election with a huge candidate, in their stored formats.
     let long = "x".repeat(300_000);
     for (name, owner) in [("one", &format!("{JAVA}{long}")), ("two", &format!("{JAVA}:{long}"))] {
         execute(&server, &["HSET", name, owner, "1"]).await;

@@ -40,7 +40,7 @@ fn assert_reported(lock: &Value, guard: &MutexGuard, owner: &str) {
 
     let left = holders[0]["ttl_ms"].as_u64().expect("a time left");
     let lease = u64::try_from(LEASE.as_millis()).expect("short");
-    // The key of a fixed lease lives slightly longer than the lease.
+    // The key of a fixed lease lives slightly longer than the lease. Both bounds are generous.
     assert!((lease / 2..=lease + lease / 50).contains(&left), "{left} of {lease} ms");
 }
 

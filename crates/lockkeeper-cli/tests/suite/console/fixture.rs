@@ -51,9 +51,11 @@ pub(crate) async fn write_redisson_objects(server: &RedisServer) {
     let in_ten_minutes = ((seconds + 600) * 1_000).to_string();
 
     for words in [
+        // A mutex that its owner holds twice, with the token 7.
         &["HSET", "order:1", JAVA, "2"][..],
         &["PEXPIRE", "order:1", "600000"],
         &["SET", "redisson_lock_token:{order:1}", "7"],
+        // A fair mutex with two waiters.
         &["HSET", "queue", JAVA, "1"],
         &["PEXPIRE", "queue", "600000"],
         &[
@@ -69,13 +71,17 @@ pub(crate) async fn write_redisson_objects(server: &RedisServer) {
             "9000000000001",
             "9d0c5b1e-21a4-4be0-9cf1-0c8a5c2d7e11:7",
         ],
+        // A read-write lock with one reader.
         &["HSET", "prices", "mode", "read", JAVA, "1"],
         &["PEXPIRE", "prices", "600000"],
         &["SET", &reader, "1", "PX", "600000"],
+        // A semaphore with two available permits and one that is held.
         &["SET", "permits", "2"],
         &["ZADD", "{permits}:timeout", &in_ten_minutes, "0123456789abcdef"],
+        // A mutex whose name is markup.
         &["HSET", MARKUP, JAVA, "1"],
         &["PEXPIRE", MARKUP, "600000"],
+        // A lock of `SET NX`, which is listed only with `--foreign`.
         &[
             "SET",
             "hand-written",
@@ -83,6 +89,7 @@ pub(crate) async fn write_redisson_objects(server: &RedisServer) {
             "PX",
             "600000",
         ],
+        // Data that is no lock.
         &["HSET", "user:7", "name", "Ann"],
     ] {
         execute(server, words).await;

@@ -4,6 +4,7 @@ use lockkeeper_testkit::RedisServer;
 
 use super::fixture::{execute, exists, holder, run, text};
 use super::listing::listed;
+use crate::exit;
 
 const SECRET: &str = "4242424242";
 
@@ -41,6 +42,7 @@ async fn foreign_strings_are_listed_only_on_request() {
         ["code", "counter", "hash", "job", "pair", "plain", "session"]
     );
 
+    // A foreign string may be the application's data, so its value is never printed.
     for words in [
         &["ls", "--json", "--foreign", "session"][..],
         &["show", "--json", "--foreign", "session"],
@@ -56,14 +58,16 @@ async fn foreign_strings_are_listed_only_on_request() {
 async fn unlock_removes_only_what_show_calls_a_lock() {
     let server = server_with_data().await;
     for name in DATA.map(|words| words[1]) {
+        // By default, each key is data.
         let shown = text(&run(&server.url(), &["show", "--json", name]).stdout);
         assert!(shown.contains(r#""state":"set""#), "{shown}");
         assert!(!shown.contains(SECRET), "{shown}");
 
         let rejected = run(&server.url(), &["unlock", "--force", name]);
-        assert_eq!(rejected.status.code(), Some(1), "{rejected:?}");
+        assert_eq!(rejected.status.code(), Some(exit::FAILURE), "{rejected:?}");
         assert!(exists(&server, name).await, "{name}");
 
+        // With `--foreign`, each counts as a mutex and is removed, except the plain number without an expiry.
         let shown = text(&run(&server.url(), &["show", "--foreign", name]).stdout);
         let is_lock = shown.contains("kind    mutex");
         run(&server.url(), &["unlock", "--force", "--foreign", name]);

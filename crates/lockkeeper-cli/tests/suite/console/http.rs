@@ -1,6 +1,7 @@
 //! The console's access control and its HTTP API.
 
 use super::fixture::{Console, JAVA, JAVA_SHOWN, MARKUP, TIMEOUT, begin, execute, run, text, write_redisson_objects};
+use crate::exit;
 use lockkeeper_testkit::RedisServer;
 use std::io::{BufRead, BufReader};
 
@@ -38,12 +39,15 @@ async fn every_kind_is_listed_without_full_owner_ids() {
         ]
     );
 
-    assert_eq!(locks[2]["holders"][0]["owner"], JAVA_SHOWN);
-    assert_eq!(locks[5]["waiters"][0]["owner"], "8f0c5b1e…:43");
+    let order = &locks[2];
+    let queue = &locks[5];
+    assert_eq!(order["holders"][0]["owner"], JAVA_SHOWN);
+    assert_eq!(queue["waiters"][0]["owner"], "8f0c5b1e…:43");
     assert!(!response.body.contains(JAVA), "{response:?}");
     assert!(!response.body.contains("0c8a5c2d7e11"), "{response:?}");
     assert!(!response.body.contains("b5d1c9c04c0f11ef"), "{response:?}");
 
+    // A pattern filters the list, and may have at most 1,024 bytes.
     let some = console.get("/api/locks?pattern=order:*").json();
     assert_eq!(some["locks"].as_array().expect("locks").len(), 1);
     let none = console.get(&format!("/api/locks?pattern={}", "x".repeat(2_000)));
@@ -96,6 +100,7 @@ async fn other_sites_are_rejected() {
     let server = RedisServer::start();
     let console = Console::start(&server, &["--host", "ops.example"]).await;
 
+    // The console serves only loopback hosts and those of `--host`. Others get 421, "Misdirected Request".
     for host in ["evil.example", "127.0.0.1.evil.example", "10.1.2.3", ""] {
         for path in ["/", "/api/locks", "/assets/console.js"] {
             let response = console.request("GET", path, &[("host", host)], None);
@@ -111,6 +116,7 @@ async fn other_sites_are_rejected() {
     let twice = console.request("GET", "/", &[("host", "localhost"), ("host", "evil.example")], None);
     assert!([400, 421].contains(&twice.status), "{twice:?}");
 
+    // The API is forbidden to requests from another site or origin.
     for site in ["cross-site", "same-site"] {
         let headers = [("sec-fetch-site", site)];
         assert_eq!(console.request("GET", "/api/locks", &headers, None).status, 403);
@@ -151,6 +157,7 @@ async fn the_password_protects_every_path() {
     let right = [("authorization", "Basic YW55Ym9keTpjYW5hcnktYmlyZC03")];
     assert_eq!(console.request("GET", "/", &right, None).status, 200);
 
+    // A client may guess wrong four times in half a second. After that it gets 429, "Too Many Requests".
     lockkeeper_testkit::wait_until("the throttle hides that a guess is right", TIMEOUT, async || {
         let _guesses = [(); 5].map(|()| begin(console.authority(), "GET", "/", &wrong, None));
         console.request("GET", "/", &right, None).status == 429
@@ -178,43 +185,45 @@ fn a_public_address_requires_a_password_and_tls() {
 
     for address in ["0.0.0.0:8377", "192.0.2.7:8377", "[::]:8377"] {
         let (code, printed) = run_console(&["--listen", address], None);
-        assert_eq!(code, Some(64), "{printed}");
+        assert_eq!(code, Some(exit::USAGE), "{printed}");
         assert!(printed.contains("needs a password"), "{printed}");
 
         let (code, printed) = run_console(&["--listen", address, "--insecure-plain-http"], None);
-        assert_eq!(code, Some(64), "{printed}");
+        assert_eq!(code, Some(exit::USAGE), "{printed}");
         assert!(printed.contains("needs a password"), "{printed}");
 
         let (code, printed) = run_console(&["--listen", address], Some("canary-bird-7"));
-        assert_eq!(code, Some(64), "{printed}");
+        assert_eq!(code, Some(exit::USAGE), "{printed}");
         assert!(printed.contains("needs TLS"), "{printed}");
         assert!(!printed.contains("canary"), "{printed}");
 
         let (code, printed) = run_console(&["--listen", address, "--insecure-plain-http"], Some("canary-bird-7"));
-        assert_eq!(code, Some(64), "{printed}");
+        assert_eq!(code, Some(exit::USAGE), "{printed}");
         assert!(printed.contains("TOKEN is shorter"), "{printed}");
     }
 
+    // A loopback address needs neither a password nor TLS.
     for address in ["127.0.0.1:0", "[::1]:0"] {
         let (_, printed) = run_console(&["--listen", address], None);
         assert!(printed.contains("TOKEN is shorter"));
     }
 
     let (code, _) = run_console(&["--console-password-file", "/nowhere"], None);
-    assert_eq!(code, Some(64));
+    assert_eq!(code, Some(exit::USAGE));
 }
 
 #[test(wire)]
 fn short_secrets_and_missing_files_are_rejected() {
     let server = RedisServer::start();
 
+    // A secret must have at least twelve characters.
     for variable in ["LOCKKEEPER_CONSOLE_PASSWORD", "LOCKKEEPER_CONSOLE_TOKEN"] {
         let mut command = super::fixture::lockkeeper(&server.url());
         command
             .env(variable, "canary")
             .args(["console", "--listen", "127.0.0.1:0"]);
         let output = command.output().expect("the CLI");
-        assert_eq!(output.status.code(), Some(64), "{output:?}");
+        assert_eq!(output.status.code(), Some(exit::USAGE), "{output:?}");
         assert!(!text(&output.stderr).contains("canary"), "{output:?}");
     }
 
@@ -227,7 +236,7 @@ fn short_secrets_and_missing_files_are_rejected() {
             &server.url(),
             &[&["console", "--listen", "127.0.0.1:0"], options].concat(),
         );
-        assert_eq!(output.status.code(), Some(64), "{output:?}");
+        assert_eq!(output.status.code(), Some(exit::USAGE), "{output:?}");
     }
 }
 

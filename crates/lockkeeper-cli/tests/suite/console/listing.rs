@@ -1,6 +1,7 @@
 //! `lockkeeper ls`.
 
 use super::fixture::{JAVA, JAVA_SHOWN, MARKUP, TIMEOUT, execute, holder, run, text, write_redisson_objects};
+use crate::exit;
 use lockkeeper::Keeper;
 use lockkeeper_testkit::{Matcher, Proxy, RedisCluster, RedisServer, wait_until};
 use serde_json::Value;
@@ -110,11 +111,13 @@ async fn redisson_objects_are_listed_with_their_kind() {
     assert_eq!(listed(&server.url(), &["--limit", "2"]).len(), 2);
     assert!(listed(&server.url(), &["nobody:*"]).is_empty());
 
+    // Without `--foreign`, the lock "hand-written" is left out.
     let table = text(&run(&server.url(), &["ls"]).stdout);
     for part in [JAVA_SHOWN, "(2 holds)", "8f0c5b1e…:43", "1 acquired", "5 in total"] {
         assert!(table.contains(part), "{part} in {table}");
     }
 
+    // The fixture's keys expire after 600 s.
     // untimed: the range grows with the elapsed time
     let mut seconds_left = 600 - started.elapsed().as_secs()..=600;
     assert!(
@@ -124,8 +127,11 @@ async fn redisson_objects_are_listed_with_their_kind() {
     assert!(!table.contains(JAVA), "the table shows no full owner id: {table}");
 
     assert!(text(&run(&server.url(), &["ls", "--limit", "2"]).stdout).contains("there are more (--limit)"));
-    assert_eq!(run("redis://127.0.0.1:1", &["ls"]).status.code(), Some(69));
-    assert_eq!(run(&server.url(), &["ls", ""]).status.code(), Some(64));
+    assert_eq!(
+        run("redis://127.0.0.1:1", &["ls"]).status.code(),
+        Some(exit::UNREACHABLE)
+    );
+    assert_eq!(run(&server.url(), &["ls", ""]).status.code(), Some(exit::USAGE));
 }
 
 #[test(wire, multi_thread)]
@@ -157,6 +163,7 @@ fn a_holder_is_named_by_its_command_without_the_arguments() {
     let server = RedisServer::start();
     let show = format!("{} show --json job", env!("CARGO_BIN_EXE_lockkeeper"));
 
+    // The columns are the URL's query, the command, and the program name that `show` must report.
     for (query, words, expected) in [
         ("", &["--", "/usr/bin/env", "sh", "-c", &show][..], "env"),
         ("", &["--shell", "--", &format!("nice {show}")], "nice"),
@@ -195,6 +202,8 @@ async fn the_server_never_matches_the_wildcards_of_a_search() {
         execute(&server, &["HSET", name, JAVA, "1"]).await;
     }
     let proxy = Proxy::start(server.address());
+
+    // If a `SCAN` had the wildcards, it would get no reply, and the listing would fail.
     let _wildcards = proxy.on(Matcher::command("SCAN").containing("?")).hold_replies();
 
     let found = listed(&proxy.url(), &["order:*?*?*?!"]);

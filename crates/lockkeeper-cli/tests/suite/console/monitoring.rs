@@ -19,6 +19,7 @@ async fn probes_need_no_password_and_follow_the_server() {
     server.kill();
     let console = Console::with_environment(&server, &[], &password).await;
 
+    // The host is unknown to the console. That is an error (421) for the metrics, but not for the probes.
     let status = |path| console.request("GET", path, &[("host", "pod.example")], None).status;
     assert_eq!(status("/metrics"), 421);
     assert_eq!(status("/health"), 503);
@@ -43,6 +44,8 @@ async fn metrics_are_totals_per_pattern_and_scrapes_share_a_scan() {
     let after_grant = Instant::now();
 
     let proxy = Proxy::start(server.address());
+
+    // Four distinct patterns, of which one needs escaping. Only "*" matches more objects than the limit of 3.
     let patterns = ["*", "order:*", "queue", "\\\"", "queue"].map(|pattern| ["--metrics-pattern", pattern]);
     let options = [patterns.as_flattened(), &["--limit", "3", "--every", "1h"]].concat();
     let console = Console::at(&proxy.url(), &options, &[]).await;
@@ -65,12 +68,19 @@ async fn metrics_are_totals_per_pattern_and_scrapes_share_a_scan() {
     let age = gauge(&text, "oldest_hold_seconds", "order:*").expect("an age");
     // untimed: the range grows with the elapsed time
     let most = before_grant.elapsed().as_secs_f64();
+    // The tolerance of 5 ms is for rounding.
     assert!((least - 0.005..most + 0.005).contains(&age), "{text}");
 
     // A second scrape sends no request, and cannot add a pattern.
     let scans = proxy.requests_of("SCAN") + proxy.requests_of("EVALSHA");
     let again = console.get("/metrics?pattern=other").body;
-    assert_eq!(again.matches("{pattern=").count(), 6 * 4, "{again}");
+    let metrics_per_pattern = 6;
+    let distinct_patterns = 4;
+    assert_eq!(
+        again.matches("{pattern=").count(),
+        metrics_per_pattern * distinct_patterns,
+        "{again}"
+    );
     assert_eq!(proxy.requests_of("SCAN") + proxy.requests_of("EVALSHA"), scans);
 
     // The README describes each metric in the same words.
@@ -90,6 +100,8 @@ async fn a_failed_scan_does_not_look_like_a_server_without_locks() {
 
     let text = console.get("/metrics").body;
     assert_eq!(gauge(&text, "scan_success", "*"), Some(0.0), "{text}");
+
+    // No other metric is reported for the pattern.
     assert_eq!(text.matches("{pattern=").count(), 1, "{text}");
 
     wait_until("the probe succeeds for a restricted user", TIMEOUT, async || {
@@ -111,6 +123,7 @@ async fn metrics_have_the_marks_of_the_named_jobs() {
     let console = Console::at(&server.url(), &["--metrics-job=report", "--metrics-job=new"], &[]).await;
     let text = console.get("/metrics").body;
 
+    // The mark is the time at which the run was due: two hours after the epoch. The job "new" has none.
     let marks: Vec<_> = text.lines().filter(|line| line.starts_with("lockkeeper_job")).collect();
     assert_eq!(marks, [r#"lockkeeper_job_mark_timestamp_seconds{name="report"} 7200"#]);
 }

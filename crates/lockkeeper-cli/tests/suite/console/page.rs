@@ -1,6 +1,7 @@
 //! Tests the console's web page in a headless browser.
 
 use super::fixture::{Console, JAVA, JAVA_SHOWN, MARKUP, TIMEOUT, execute, exists, holder, write_redisson_objects};
+use crate::exit;
 use lockkeeper_testkit::browser::{Browser, Window};
 use lockkeeper_testkit::{Authority, RedisServer, wait_until};
 use serde_json::json;
@@ -90,11 +91,13 @@ async fn locks_are_seen_as_they_change_and_markup_is_text() {
     assert_eq!(browser.text("#unlock-name").await, MARKUP);
     browser.click("#unlock-cancel").await;
 
+    // A lock appears and disappears without a reload.
     execute(&server, &["HSET", "order:2", JAVA, "1"]).await;
     wait_for_text(&browser, &row("order:2"), "no expiry").await;
     execute(&server, &["DEL", "order:2"]).await;
     wait_until_gone(&browser, &row("order:2")).await;
 
+    // Each sort order, with the two names that must come first.
     let _older = holder(&server, &[], "z-older").await;
     let _newer = holder(&server, &[], "z-newer").await;
     for (order, first) in [
@@ -107,10 +110,12 @@ async fn locks_are_seen_as_they_change_and_markup_is_text() {
         wait_for_text(&browser, "tbody:nth-of-type(2) th", first[1]).await;
     }
 
+    // The filter takes a pattern.
     browser.fill("#pattern", "order:*").await;
     browser.click("#filter button").await;
     wait_for_text(&browser, "#count", "1 in total, 1 held").await;
 
+    // It also takes a part of a name, in which brackets are literal.
     let _bracketed = holder(&server, &[], "cart[7]:items").await;
     for (part, name) in [("newe", "z-newer"), ("t[7]", "cart[7]:items")] {
         browser.fill("#pattern", part).await;
@@ -163,7 +168,7 @@ async fn a_lock_of_another_process_is_freed_by_force() {
     assert!(!is_dialog_open(&browser).await);
 
     let ended = victim.wait(TIMEOUT).await.expect("the holder notices the loss");
-    assert_eq!(ended.code(), Some(79));
+    assert_eq!(ended.code(), Some(exit::LOST));
     assert!(
         console.errors().contains("\"reason\":\"its machine is gone\""),
         "{}",
@@ -253,6 +258,7 @@ async fn an_open_page_follows_a_restart_with_another_server() {
 async fn ten_thousand_locks_are_sorted_filtered_and_paged() {
     let server = RedisServer::start();
 
+    // Ten thousand mutexes, of which one has a thousand waiters, and one more whose holder has crashed.
     let fill = "for n = 10000, 19999 do redis.call('HSET', 'order:' .. n, ARGV[1], 1) end";
     execute(&server, &["EVAL", fill, "0", JAVA]).await;
     let queue = "for n = 1, 1000 do redis.call('RPUSH', 'redisson_lock_queue:{order:17777}', ARGV[1] .. n) end";
@@ -293,6 +299,7 @@ async fn ten_thousand_locks_are_sorted_filtered_and_paged() {
     browser.click("#next").await;
     wait_for_page("order:10050", "51–100 of 10,001").await;
 
+    // A page beyond the end gives the last one. Pages have 50 rows and count from 0.
     let last = console.get("/api/locks?page=999").json();
     assert_eq!(last["page"], 200);
     assert_eq!(last["locks"][0]["name"], "report");
@@ -303,10 +310,13 @@ async fn ten_thousand_locks_are_sorted_filtered_and_paged() {
     // Between two scans, only the visible rows are refreshed. A scan may come in between, so this is repeated.
     let mut was_partial = false;
     for round in 0..5 {
+        // The first of these two names is on the visible page, and the second is not.
         let names = [10_001 + round, 15_000 + round].map(|number| format!("order:{number}"));
         execute(&server, &["DEL", &names[0], &names[1]]).await;
         wait_until_gone(&browser, &row(&names[0])).await;
-        was_partial |= console.get("/api/locks").json()["matching"] != 9_999 - 2 * round;
+
+        let count_after_a_full_scan = 10_001 - 2 * (round + 1);
+        was_partial |= console.get("/api/locks").json()["matching"] != count_after_a_full_scan;
         if was_partial {
             break;
         }

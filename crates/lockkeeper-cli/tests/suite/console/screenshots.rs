@@ -30,6 +30,7 @@ struct Service {
 impl Service {
     /// `name` is `program@host:pid`.
     async fn start(server: &RedisServer, name: &str) -> Self {
+        // The server's count of `SET` commands gives each service another id.
         let id = format!("{:012x}", server.calls("set").await);
         let name = format!("{name}:lockkeeper-{id}");
         execute(
@@ -55,6 +56,7 @@ impl Service {
 
     /// Holds a mutex since `age` seconds ago, for another `left` seconds.
     async fn holds(&self, server: &RedisServer, name: &str, age: u64, left: u64) {
+        // The field `OWNER:token` records the grant, in microseconds. The console computes the hold's age from it.
         let since = now_ms() * 1_000 - age * 1_000_000 + 4_211;
         let field = format!("{}:token", self.owner);
         let grant = format!("{since} 1 {since}");
@@ -62,6 +64,7 @@ impl Service {
         execute(server, &["EXPIRE", name, &left.to_string()]).await;
     }
 
+    /// Joins the mutex's queue, and subscribes as a waiter does. The count of `ZADD` commands gives the order.
     async fn waits_for(&mut self, server: &RedisServer, name: &str) {
         let queue = format!("lockkeeper_queue:{{{name}}}");
         let entry = format!("10000 1 {}", self.owner);
@@ -108,6 +111,7 @@ async fn write_shop_locks(server: &RedisServer) -> impl Sized + use<> {
     )
     .await;
 
+    // A mutex with three waiters.
     web[1].holds(server, "stock:sku-4471", 1, 300).await;
     for waiter in [3, 0, 2] {
         web[waiter].waits_for(server, "stock:sku-4471").await;
@@ -120,9 +124,12 @@ async fn write_shop_locks(server: &RedisServer) -> impl Sized + use<> {
         (&workers[1], "invoice:20931", 12),
         (&workers[0], "scheduler", 4 * 86_400),
     ] {
-        service.holds(server, name, age, 60 - age % 17).await;
+        // The remainder only makes the rows differ.
+        let left = 60 - age % 17;
+        service.holds(server, name, age, left).await;
     }
 
+    // This turns the hold of "scheduler" into a leadership.
     execute(
         server,
         &["HSET", "scheduler", "mode", "election", &workers[0].owner, "worker-1"],
@@ -149,6 +156,7 @@ async fn write_shop_locks(server: &RedisServer) -> impl Sized + use<> {
     )
     .await;
 
+    // A semaphore with eight available permits, and one for each worker. A permit's id ends with that of its process.
     execute(server, &["SET", "payment-gateway", "8"]).await;
     for worker in &workers {
         let permit = u128::from_str_radix(&format!("5e0c5b1e21a44be06c6b{}", worker.id), 16).expect("digits");
@@ -158,6 +166,7 @@ async fn write_shop_locks(server: &RedisServer) -> impl Sized + use<> {
         server.query::<()>(&add).await;
     }
 
+    // A job that has run for 2026-10-01T09:00:00Z, and a latch.
     execute(
         server,
         &["SET", "lockkeeper_mark:{report:hourly}", "1790845200000", "EX", "2220"],

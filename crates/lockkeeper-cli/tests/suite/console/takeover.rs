@@ -8,6 +8,7 @@ use tokio::task::spawn_blocking;
 
 use super::fixture::{Console, run, text};
 use super::unlock::{send_unlock, unlock_request};
+use crate::exit;
 
 const NAME: &str = "contested";
 
@@ -97,7 +98,7 @@ async fn the_cli_spares_the_next_holder(takeover: Takeover) {
     let output = lock
         .assert_spared_during(next, move || run(&url, &["unlock", "--force", NAME]))
         .await;
-    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert_eq!(output.status.code(), Some(exit::FAILURE), "{output:?}");
     assert!(text(&output.stderr).contains("has changed"), "{output:?}");
 }
 

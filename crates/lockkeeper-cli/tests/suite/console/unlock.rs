@@ -3,6 +3,7 @@
 use super::fixture::{
     Console, JAVA, JAVA_SHOWN, Page, Response, TIMEOUT, execute, exists, holder, write_redisson_objects,
 };
+use crate::exit;
 use lockkeeper_testkit::{RedisServer, wait_until};
 use serde_json::{Value, json};
 
@@ -74,7 +75,7 @@ async fn a_lock_of_another_process_is_freed_and_the_reason_recorded() {
 
     victim.close_input();
     let ended = victim.wait(TIMEOUT).await.expect("the holder notices the loss");
-    assert_eq!(ended.code(), Some(79));
+    assert_eq!(ended.code(), Some(exit::LOST));
 
     let [record] = &records(&console)[..] else {
         panic!("{}", console.errors())
@@ -125,6 +126,7 @@ async fn a_foreign_string_is_neither_listed_nor_freed_by_default() {
     write_redisson_objects(&server).await;
     let console = Console::start(&server, &[]).await;
 
+    // Only a console with `--foreign` lists the lock, so a second one builds the request.
     let mut request = unlock_request(&Console::start(&server, &["--foreign"]).await, "hand-written").await;
     request["token"] = console.token.clone().into();
 
@@ -152,6 +154,8 @@ async fn an_invalid_request_unlocks_nothing() {
         unlock_request
     };
 
+    // Each row spoils one field. The statuses mean: 400 bad name, 403 wrong token, 409 the lock differs from the
+    // request, 422 invalid form. A reason may have at most 500 bytes.
     for (unlock_request, status) in [
         (with("token", "0".repeat(32).into()), 403),
         (with("token", "".into()), 403),
@@ -171,7 +175,7 @@ async fn an_invalid_request_unlocks_nothing() {
         assert_eq!(response.headers["content-type"], "application/problem+json");
     }
 
-    // Each of these headers is replaced, or with `None` left out.
+    // Each of these headers is replaced, or with `None` left out. 415 is a wrong media type, and 421 a wrong host.
     for (name, value, status) in [
         ("x-lockkeeper-page", None, 403),
         ("x-lockkeeper-page", Some("0"), 403),
@@ -193,6 +197,7 @@ async fn an_invalid_request_unlocks_nothing() {
         assert_eq!(response.status, status, "{response:?}");
     }
 
+    // The body may have at most 8 KiB.
     let response = send_unlock(&console, &page, &with("reason", "x".repeat(10_000).into()));
     assert_eq!(response.status, 413, "{response:?}");
     assert!(exists(&server, "job").await, "no refused request unlocked it");

@@ -36,6 +36,7 @@ async fn each_change_is_printed_until_an_interrupt() {
     assert_eq!(change, "changed");
     assert_eq!(lock["holders"][0]["holds"], 2);
 
+    // The name "other" does not match the pattern, so the next line is the removal.
     execute(&server, &["HSET", "other", JAVA, "1"]).await;
     execute(&server, &["DEL", "order:1"]).await;
     let (change, lock) = next_change(&mut watch).await;
@@ -100,6 +101,7 @@ async fn a_terminal_is_redrawn_and_restored() {
     let server = RedisServer::start();
     execute(&server, &["HSET", "order:1", JAVA, "1"]).await;
 
+    // A pseudo-terminal. The test keeps it open too, so that the reader below ends only when the test closes it.
     let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
     grantpt(&master).and_then(|()| unlockpt(&master)).expect("a terminal");
     let name = ptsname(&master, Vec::new())

@@ -1,13 +1,16 @@
 //! The lock covers every process that the command starts, whatever its group or session.
+//!
+//! In each test, the command's *main process* starts a *worker*. In the names of the tests, "they" are such workers.
 
-use super::launcher::{LONG_LEASE, Launcher, Lease, Running};
+use super::exit;
+use super::launcher::{LONG_LEASE, Launcher, Lease, MARGIN_MS, Running};
 use super::processes::{guardian, is_reaped, is_running, is_stopped, wait_for};
 use super::screen::{INTERRUPT, SUSPEND, Screen};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::time::{Duration, Instant};
 
-/// It logs the signals that it gets, and stops only when the file `go` appears or its folder is removed.
+/// The worker logs the signals that it gets, and stops only when the file `go` appears or its folder is removed.
 const WORKER: &str = r#"
 for name in HUP INT TERM; do trap "echo $name >>signals" $name; done
 echo $$ >worker
@@ -37,6 +40,7 @@ fn wait_for_both(launcher: &Launcher) -> (i32, i32) {
     )
 }
 
+/// Starts a supervisor. Returns it with the ids of the main process and of the worker.
 fn start(launcher: &Launcher, how: &str) -> (Running, i32, i32) {
     let running = launcher.script(&script(launcher, how));
     let (main, worker) = wait_for_both(launcher);
@@ -54,7 +58,7 @@ fn wait_for_signals(launcher: &Launcher, names: &str) {
 #[test]
 fn each_stop_signal_reaches_them_once_and_they_are_awaited() {
     for how in [IN_SESSION, AS_ORPHAN] {
-        let launcher = Launcher::new(LONG_LEASE, 100);
+        let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
         let (running, main, worker) = start(&launcher, how);
 
         running.signal(Signal::SIGTERM);
@@ -68,7 +72,7 @@ fn each_stop_signal_reaches_them_once_and_they_are_awaited() {
         wait_for_signals(&launcher, "TERM\nINT\n");
 
         launcher.touch("go");
-        assert_eq!(running.wait_for_exit_code(), Some(143));
+        assert_eq!(running.wait_for_exit_code(), Some(exit::BY_SIGTERM));
         assert!(!is_running(worker), "two holders");
         assert_eq!(launcher.read("signals"), "TERM\nINT\n");
     }
@@ -79,19 +83,20 @@ fn after_a_loss_none_remains() {
     // The last one keeps starting processes while it is being killed.
     let forking = "setsid sh -c 'trap \"\" TERM; sh work & while [ -e work ]; do sleep 9 & kill -9 $!; done' &";
     for how in [IN_SESSION, AS_ORPHAN, UNDER_TIMEOUT, forking] {
-        let launcher = Launcher::new(LONG_LEASE, 100);
+        let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
         let (running, _, worker) = start(&launcher, how);
 
-        launcher.touch("lose");
-        assert_eq!(running.wait_for_exit_code(), Some(79));
+        launcher.lose_lock();
+        assert_eq!(running.wait_for_exit_code(), Some(exit::LOST));
         assert!(!is_running(worker), "two holders: {how}");
     }
 }
 
 #[test]
 fn they_are_stopped_if_the_main_process_fails() {
+    // The main process dies of a signal, or with `None` exits with the code 3.
     for ending in [Some(Signal::SIGKILL), Some(Signal::SIGTERM), None] {
-        let launcher = Launcher::new(LONG_LEASE, 100);
+        let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
         let (mut running, main, worker) = start(&launcher, IN_SESSION);
 
         match ending {
@@ -101,10 +106,7 @@ fn they_are_stopped_if_the_main_process_fails() {
         wait_for_signals(&launcher, "TERM\n");
 
         launcher.touch("go");
-        assert_eq!(
-            running.wait_for_exit_code(),
-            Some(ending.map_or(3, |ending| 128 + ending as i32))
-        );
+        assert_eq!(running.wait_for_exit_code(), Some(ending.map_or(3, exit::by_signal)));
         let explanation = format!("stopping process {worker} (sh)");
         assert!(launcher.read("stderr").contains(&explanation));
         assert!(!is_running(worker), "two holders");
@@ -113,7 +115,7 @@ fn they_are_stopped_if_the_main_process_fails() {
 
 #[test(timed)]
 fn those_that_outlast_sigterm_are_killed_after_ten_seconds() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     let (mut running, _, worker) = start(&launcher, IN_SESSION);
 
     let failed = Instant::now();
@@ -127,7 +129,7 @@ fn those_that_outlast_sigterm_are_killed_after_ten_seconds() {
 
 #[test]
 fn a_command_that_exits_with_0_on_request_leaves_no_daemon() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     let (running, main, worker) = start(&launcher, &format!("trap 'exit 0' TERM; {AS_ORPHAN}"));
 
     running.signal(Signal::SIGTERM);
@@ -145,14 +147,14 @@ fn a_command_that_exits_with_0_on_request_leaves_no_daemon() {
 /// A start script can leave children to the supervisor, such as the reader of its log.
 #[test]
 fn a_child_that_the_command_did_not_start_is_left_alone() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     let script = script(&launcher, "");
     let start_script = "env --default-signal=INT sh work & exec \"$@\"";
     let running = launcher.start_through(&["sh", "-c", start_script, "sh"], &["sh", "-c", &script]);
     let (_, stranger) = wait_for_both(&launcher);
 
     signal(guardian(running.number()).expect("a guardian"), Signal::SIGKILL);
-    assert_eq!(running.wait_for_exit_code(), Some(137));
+    assert_eq!(running.wait_for_exit_code(), Some(exit::BY_SIGKILL));
 
     signal(stranger, Signal::SIGINT);
     wait_for_signals(&launcher, "INT\n");
@@ -161,7 +163,7 @@ fn a_child_that_the_command_did_not_start_is_left_alone() {
 #[test]
 fn a_killed_supervisor_leaves_none() {
     for how in [IN_SESSION, AS_ORPHAN, UNDER_TIMEOUT, WITHOUT_VARIABLES] {
-        let launcher = Launcher::new(LONG_LEASE, 100);
+        let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
         let (running, _, worker) = start(&launcher, how);
         wait_for("the guardian", || guardian(running.number()).is_some());
 
@@ -173,42 +175,42 @@ fn a_killed_supervisor_leaves_none() {
 #[test]
 fn a_killed_guardian_leaves_none() {
     for how in [IN_SESSION, UNDER_TIMEOUT, WITHOUT_VARIABLES] {
-        let launcher = Launcher::new(LONG_LEASE, 100);
+        let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
         let (running, _, worker) = start(&launcher, how);
 
         signal(guardian(running.number()).expect("a guardian"), Signal::SIGKILL);
-        assert_eq!(running.wait_for_exit_code(), Some(137));
+        assert_eq!(running.wait_for_exit_code(), Some(exit::BY_SIGKILL));
         assert!(!is_running(worker), "two holders: {how}");
     }
 }
 
 #[test]
 fn a_process_that_is_adopted_later_gets_the_request_too() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     let (running, _, _) = start(&launcher, "sh -c 'sh work; exit' &");
 
     running.signal(Signal::SIGTERM);
     wait_for_signals(&launcher, "TERM\n");
     launcher.touch("go");
-    assert_eq!(running.wait_for_exit_code(), Some(143));
+    assert_eq!(running.wait_for_exit_code(), Some(exit::BY_SIGTERM));
 }
 
 #[test(timed)]
 fn a_stalled_supervisor_leaves_none() {
-    let launcher = Launcher::new(Lease::Renewed(600), 100);
+    let launcher = Launcher::new(Lease::Renewed(600), MARGIN_MS);
     let (running, _, worker) = start(&launcher, AS_ORPHAN);
 
     running.signal(Signal::SIGSTOP);
     wait_for("the worker's end", || !is_running(worker));
 
     running.signal(Signal::SIGCONT);
-    assert_eq!(running.wait_for_exit_code(), Some(79));
+    assert_eq!(running.wait_for_exit_code(), Some(exit::LOST));
 }
 
 /// The terminal signals only the supervisor's group.
 #[test]
 fn the_keys_of_the_terminal_reach_them() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     std::fs::write(launcher.path("script"), script(&launcher, IN_SESSION)).expect("written");
     let mut screen = Screen::shell();
     let words = launcher.words(&["sh", "script"]).join(" ");
@@ -231,5 +233,5 @@ fn the_keys_of_the_terminal_reach_them() {
     wait_for_signals(&launcher, "INT\nINT\n");
 
     launcher.touch("go");
-    screen.assert_exit_code(130);
+    screen.assert_exit_code(exit::BY_SIGINT);
 }

@@ -1,11 +1,15 @@
-//! Tests what happens to the command when SIGKILL ends the supervisor or its helper process, the guardian.
+//! Tests what happens to the command when SIGKILL ends the supervisor, which is "it" in the names of the tests.
+//!
+//! The *guardian* is the supervisor's helper process and the command's parent. It kills the command's processes if the
+//! supervisor cannot. One test suspends the guardian instead.
 
-use super::launcher::{LONG_LEASE, Launcher, Running};
+use super::launcher::{LONG_LEASE, Launcher, MARGIN_MS, Running};
 use super::processes::{children, guardian, is_running, parent, wait_for};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-/// A process tree that ignores SIGTERM, SIGHUP and SIGINT.
+/// A shell, its child `sleep`, and a second shell with a `sleep` of its own. All ignore SIGTERM, SIGHUP and SIGINT.
+/// The file `ready` gets the ids of the two shells and of the last `sleep`.
 const FAMILY: &str = "trap '' TERM HUP INT; sleep 300 & sh -c 'sleep 300 & echo $! >deep; wait' & \
                       while [ ! -s deep ]; do sleep 0.01; done; echo $$ $! $(cat deep) >ready; wait";
 
@@ -27,7 +31,7 @@ fn wait_for_end(processes: &[i32]) {
 
 #[test]
 fn killed_it_leaves_neither_child_nor_grandchild() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     let (running, processes) = start_family(&launcher);
     let guardian = guardian(running.number()).expect("a guardian");
 
@@ -38,7 +42,7 @@ fn killed_it_leaves_neither_child_nor_grandchild() {
 
 #[test]
 fn killed_with_its_group_it_leaves_nothing_either() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
 
     // `setsid` forks if it already leads a group, so the script reports the guardian's process id.
     let script = format!("echo $PPID >guardian; {FAMILY}");
@@ -47,6 +51,7 @@ fn killed_with_its_group_it_leaves_nothing_either() {
     let supervisor = parent(launcher.wait_for_processes("guardian")[0]);
     wait_for("the guardian", || guardian(supervisor).is_some());
 
+    // A negative id stands for the process group.
     kill(Pid::from_raw(-supervisor), Signal::SIGKILL).expect("killed");
     wait_for_end(&processes);
 }
@@ -54,7 +59,7 @@ fn killed_with_its_group_it_leaves_nothing_either() {
 /// `pkill` searches the name of each process, and `pkill -f` its arguments.
 #[test]
 fn a_kill_by_name_spares_the_guardian() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     let (running, processes) = start_family(&launcher);
 
     let guardian = guardian(running.number()).expect("a guardian");
@@ -64,6 +69,7 @@ fn a_kill_by_name_spares_the_guardian() {
         assert!(!shown.contains("sleep"), "{shown:?}");
     }
 
+    // A kill by name would hit the command and the supervisor. The guardian must then end the other processes.
     kill(Pid::from_raw(processes[0]), Signal::SIGKILL).expect("killed");
     running.signal(Signal::SIGKILL);
     wait_for_end(&processes);
@@ -71,7 +77,7 @@ fn a_kill_by_name_spares_the_guardian() {
 
 #[test]
 fn a_suspended_guardian_does_not_keep_the_lock() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     assert_eq!(
         launcher.script("kill -STOP $PPID; exit 6").wait_for_exit_code(),
         Some(6)
@@ -81,7 +87,7 @@ fn a_suspended_guardian_does_not_keep_the_lock() {
 #[test]
 fn killed_at_any_moment_of_the_start_it_leaves_nothing() {
     for microseconds in (0..40).map(|step| step * 250) {
-        let launcher = Launcher::new(LONG_LEASE, 100);
+        let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
         let running = launcher.script("echo $$ >began; sleep 300 & echo $! >grandchild; wait");
         let supervisor = running.number();
 

@@ -1,5 +1,6 @@
 //! The fixture that starts a supervisor with a command and observes both.
 
+use super::exit;
 use super::processes::wait_for;
 use super::stand_in;
 use nix::sys::signal::{Signal, kill};
@@ -20,6 +21,9 @@ pub(crate) enum Lease {
 
 /// Longer than any test.
 pub(crate) const LONG_LEASE: Lease = Lease::Renewed(120_000);
+
+/// The usual margin, which is the time from the loss of the lock until the command gets SIGKILL.
+pub(crate) const MARGIN_MS: u64 = 100;
 
 /// Starts supervisors with one lease, in a temporary folder where their commands leave files for the test.
 pub(crate) struct Launcher {
@@ -43,6 +47,27 @@ impl Launcher {
 
     pub(crate) fn touch(&self, name: &str) {
         fs::write(self.path(name), "").expect("written");
+    }
+
+    /// Makes the simulated lock busy, so that a supervisor waits for it.
+    pub(crate) fn make_lock_busy(&self) {
+        self.touch("busy");
+    }
+
+    /// Waits until a supervisor has found the lock busy.
+    #[track_caller]
+    pub(crate) fn wait_for_busy_attempt(&self) {
+        wait_for("the wait", || self.path("waiting").exists());
+    }
+
+    /// Makes the supervisor lose its simulated lock.
+    pub(crate) fn lose_lock(&self) {
+        self.touch("lose");
+    }
+
+    /// Whether the supervisor has counted a signal as a request to stop. It records that when the command has ended.
+    pub(crate) fn was_asked_to_end(&self) -> bool {
+        self.path("asked-to-end").exists()
     }
 
     pub(crate) fn read(&self, name: &str) -> String {
@@ -160,7 +185,7 @@ impl Running {
         let status = self.wait_for_output().status;
         status
             .code()
-            .or((status.signal() == Some(Signal::SIGINT as i32)).then_some(130))
+            .or((status.signal() == Some(Signal::SIGINT as i32)).then_some(exit::BY_SIGINT))
     }
 }
 

@@ -1,6 +1,7 @@
-//! A lost lock stops the command.
+//! A lost lock stops the command. It gets SIGTERM at once, and SIGKILL when the margin has passed.
 
-use super::launcher::{LONG_LEASE, Launcher, Lease, text};
+use super::exit;
+use super::launcher::{LONG_LEASE, Launcher, Lease, MARGIN_MS, text};
 use super::processes::{is_running, wait_for};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, Uid, chown};
@@ -9,16 +10,19 @@ use std::os::unix::fs::PermissionsExt;
 use std::panic::catch_unwind;
 use std::time::{Duration, Instant};
 
+/// So long that a command which ends earlier was ended by SIGTERM.
+const LONG_MARGIN_MS: u64 = 15_000;
+
 #[test]
 fn a_loss_sends_term_and_ends_with_79() {
-    let launcher = Launcher::new(LONG_LEASE, 15_000);
+    let launcher = Launcher::new(LONG_LEASE, LONG_MARGIN_MS);
     let running = launcher.script("trap 'echo cleaned; exit 0' TERM; echo >ready; while :; do sleep 0.02; done");
     launcher.wait_for_file("ready");
 
-    launcher.touch("lose");
+    launcher.lose_lock();
     let output = running.wait_for_output();
     assert_eq!(text(&output.stdout), "cleaned\n");
-    assert_eq!(output.status.code(), Some(79));
+    assert_eq!(output.status.code(), Some(exit::LOST));
 }
 
 #[test]
@@ -29,9 +33,9 @@ fn a_command_that_ignores_term_is_killed_before_the_key_expires() {
     let processes = launcher.wait_for_processes("ready");
 
     let start = Instant::now();
-    launcher.touch("lose");
+    launcher.lose_lock();
 
-    assert_eq!(running.wait_for_exit_code(), Some(79));
+    assert_eq!(running.wait_for_exit_code(), Some(exit::LOST));
     assert!(
         start.elapsed() >= Duration::from_millis(margin),
         "killed before its time: {:?}",
@@ -42,7 +46,7 @@ fn a_command_that_ignores_term_is_killed_before_the_key_expires() {
 
 #[test]
 fn the_rest_of_the_group_goes_with_the_command() {
-    let launcher = Launcher::new(LONG_LEASE, 15_000);
+    let launcher = Launcher::new(LONG_LEASE, LONG_MARGIN_MS);
 
     // The grandchild ignores TERM, and its parent ends long before the time for KILL.
     let script = "sh -c 'trap \"\" TERM; echo >grandchild; exec sleep 300' & echo $! >ready; wait";
@@ -50,16 +54,16 @@ fn the_rest_of_the_group_goes_with_the_command() {
     launcher.wait_for_file("grandchild");
     let grandchild = launcher.wait_for_processes("ready")[0];
 
-    launcher.touch("lose");
-    assert_eq!(running.wait_for_exit_code(), Some(79));
+    launcher.lose_lock();
+    assert_eq!(running.wait_for_exit_code(), Some(exit::LOST));
     wait_for("the grandchild's end", || !is_running(grandchild));
 }
 
 #[test(timed)]
 fn a_fixed_lease_ends_the_command_without_any_notice() {
-    let launcher = Launcher::new(Lease::Fixed(400), 15_000);
+    let launcher = Launcher::new(Lease::Fixed(400), LONG_MARGIN_MS);
     let start = Instant::now();
-    assert_eq!(launcher.start(&["sleep", "300"]).wait_for_exit_code(), Some(79));
+    assert_eq!(launcher.start(&["sleep", "300"]).wait_for_exit_code(), Some(exit::LOST));
     assert!(start.elapsed() >= Duration::from_millis(400));
     assert_in_time!(
         start.elapsed() < Duration::from_secs(10),
@@ -70,7 +74,7 @@ fn a_fixed_lease_ends_the_command_without_any_notice() {
 
 #[test(timed)]
 fn a_renewed_hold_outlives_many_leases() {
-    let launcher = Launcher::new(Lease::Renewed(800), 100);
+    let launcher = Launcher::new(Lease::Renewed(800), MARGIN_MS);
     let start = Instant::now();
     assert_eq!(launcher.start(&["sleep", "2"]).wait_for_exit_code(), Some(0));
     assert!(start.elapsed() >= Duration::from_secs(2));
@@ -78,7 +82,7 @@ fn a_renewed_hold_outlives_many_leases() {
 
 #[test(timed)]
 fn the_guardian_kills_the_command_of_a_stalled_supervisor() {
-    let launcher = Launcher::new(Lease::Renewed(600), 100);
+    let launcher = Launcher::new(Lease::Renewed(600), MARGIN_MS);
     let running = launcher.script("sleep 300 & echo $$ $! >ready; wait");
     let processes = launcher.wait_for_processes("ready");
 
@@ -92,12 +96,16 @@ fn the_guardian_kills_the_command_of_a_stalled_supervisor() {
     );
 
     running.signal(Signal::SIGCONT);
-    assert_eq!(running.wait_for_exit_code(), Some(79));
+    assert_eq!(running.wait_for_exit_code(), Some(exit::LOST));
 }
 
+/// The guardian kills the command at the last deadline that it has received. The supervisor must report a loss, even
+/// if it then finds the hold renewed.
 #[test(timed)]
 fn a_kill_on_a_stale_deadline_is_a_loss() {
-    let launcher = Launcher::new(Lease::Renewed(600), 100);
+    let launcher = Launcher::new(Lease::Renewed(600), MARGIN_MS);
+
+    // From now on, the simulated hold always reports a whole lease left.
     launcher.touch("just-renewed");
     let running = launcher.script("echo $$ >ready; exec sleep 300");
     let command = launcher.wait_for_processes("ready")[0];
@@ -106,7 +114,7 @@ fn a_kill_on_a_stale_deadline_is_a_loss() {
     wait_for("killed by the guardian", || !is_running(command));
 
     running.signal(Signal::SIGCONT);
-    assert_eq!(running.wait_for_exit_code(), Some(79));
+    assert_eq!(running.wait_for_exit_code(), Some(exit::LOST));
 }
 
 /// Only root can signal a process of another user. Such a command keeps running, and the supervisor warns about it.
@@ -118,7 +126,8 @@ fn a_command_that_became_another_user_is_reported() {
         return lockkeeper_testkit::lanes::skip("only root can prepare a command that changes its user");
     }
 
-    let launcher = Launcher::new(LONG_LEASE, 300);
+    let margin_ms = 300;
+    let launcher = Launcher::new(LONG_LEASE, margin_ms);
     fs::set_permissions(launcher.path("."), Permissions::from_mode(0o777)).expect("a folder for all");
 
     // A setuid program of another user, like sudo.
@@ -145,7 +154,7 @@ fn a_command_that_became_another_user_is_reported() {
     let ran_on = catch_unwind(|| {
         running.signal(Signal::SIGTERM);
         wait_for_message("SIGTERM");
-        launcher.touch("lose");
+        launcher.lose_lock();
         wait_for_message("continues without the lock");
         is_running(process)
     });
@@ -155,7 +164,7 @@ fn a_command_that_became_another_user_is_reported() {
     let output = running.wait_for_output();
     let stderr = text(&output.stderr);
     assert!(ran_on, "{output:?}");
-    assert_eq!(output.status.code(), Some(79), "{output:?}");
+    assert_eq!(output.status.code(), Some(exit::LOST), "{output:?}");
 
     let process = process.to_string();
     let lines: Vec<_> = stderr.lines().filter(|line| line.contains(&process)).collect();

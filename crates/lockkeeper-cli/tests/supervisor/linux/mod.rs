@@ -4,6 +4,7 @@
 //! runs: a helper, a stand-in for `lockkeeper run`, the leader of a terminal session, or the tests.
 
 mod descendants;
+mod exit;
 mod guardian;
 mod launcher;
 mod loss;
@@ -55,7 +56,7 @@ fn handle_interrupts() -> std::io::Result<()> {
                 _ = quits.recv() => {}
             }
         });
-        std::process::exit(130)
+        std::process::exit(exit::BY_SIGINT)
     });
     Ok(())
 }

@@ -40,6 +40,7 @@ fn a_password_moves_from_the_command_line_to_the_environment() {
     let number = child.id();
     let output = text(&child.wait_with_output().expect("output").stdout);
 
+    // The process keeps its id and its name, which Linux cuts to 15 bytes. The URL has moved to the environment.
     let expected = format!(
         "{number} {} {SUBCOMMAND} name -- kept \nredis://user:ca%2Fnary@host:1/2\n{:.15}\n",
         program.display(),

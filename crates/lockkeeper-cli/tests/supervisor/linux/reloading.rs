@@ -1,6 +1,7 @@
 //! Tests SIGHUP on a terminal under the rules of `elect`, where it otherwise means "reload".
 
-use super::launcher::{LONG_LEASE, Launcher};
+use super::exit;
+use super::launcher::{LONG_LEASE, Launcher, MARGIN_MS};
 use super::processes::{is_running, wait_for};
 use super::screen::Screen;
 use nix::sys::signal::{Signal, kill};
@@ -8,8 +9,9 @@ use nix::unistd::Pid;
 
 /// Starts a standby as a background job. Returns the ids of the shell and of the standby.
 fn start_standby(launcher: &Launcher, screen: &mut Screen) -> (Pid, Pid) {
+    // This file makes the supervisor follow the rules of `elect`.
     launcher.touch("elect");
-    launcher.touch("busy");
+    launcher.make_lock_busy();
 
     let folder = launcher.path("");
     let words = launcher.words(&["true"]).join(" ");
@@ -19,22 +21,24 @@ fn start_standby(launcher: &Launcher, screen: &mut Screen) -> (Pid, Pid) {
     ));
 
     let ids = launcher.wait_for_processes("ids");
-    wait_for("the wait", || launcher.path("waiting").exists());
+    launcher.wait_for_busy_attempt();
     (Pid::from_raw(ids[0]), Pid::from_raw(ids[1]))
 }
 
 #[test]
 fn a_standby_ignores_sighup_while_its_terminal_is_open() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     let mut screen = Screen::shell();
     start_standby(&launcher, &mut screen);
+
+    // The exit code shows that SIGTERM has ended the standby, and not the earlier SIGHUP.
     screen.command("kill -HUP $!; kill -TERM $!; wait $!");
-    screen.assert_exit_code(143);
+    screen.assert_exit_code(exit::BY_SIGTERM);
 }
 
 #[test]
 fn a_standby_obeys_sighup_after_its_terminal_has_closed() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     let mut screen = Screen::shell();
     let (shell, standby) = start_standby(&launcher, &mut screen);
 

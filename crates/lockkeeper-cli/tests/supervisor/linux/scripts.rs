@@ -1,20 +1,22 @@
 //! Tests a supervised shell script that has started a service. A signal ends the script at once, but the service needs
 //! time to stop. The lock must stay held until the service has ended too.
 
-use super::launcher::{LONG_LEASE, Launcher, Running};
+use super::exit;
+use super::launcher::{LONG_LEASE, Launcher, MARGIN_MS, Running};
 use super::processes::{is_reaped, is_running, is_stopped, parent, wait_for};
 use super::screen::{INTERRUPT, Screen};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-/// It logs the signals that it gets, and stops only when the file `go` appears or its folder is removed.
+/// The service logs the signals that it gets, and stops only when the file `go` appears or its folder is removed.
+/// The file `ready` gets the ids of its parent and of itself.
 const SERVICE: &str = r#"
 for name in HUP INT TERM USR1 USR2; do trap "echo $name >>signals" $name; done
 echo $PPID $$ >ready
 while [ -e ready ] && [ ! -e go ]; do sleep 0.02; done
 "#;
 
-/// Shells differ in whether they outlast SIGINT, so `sleep` takes the place of this one.
+/// Starts the service. Shells differ in whether they outlast SIGINT, so the script then replaces itself with `sleep`.
 const SCRIPT: &str = "env --default-signal=INT sh service & exec sleep 300";
 
 /// Starts the script, and returns the ids of the script and of the service.
@@ -43,7 +45,7 @@ fn assert_supervised(launcher: &Launcher, running: &Running) {
 #[test]
 fn the_lock_is_held_until_the_service_has_ended() {
     for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGUSR1] {
-        let launcher = Launcher::new(LONG_LEASE, 100);
+        let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
         let (running, script, service) = start(&launcher);
 
         running.signal(signal);
@@ -59,7 +61,7 @@ fn the_lock_is_held_until_the_service_has_ended() {
 /// A service manager signals all processes, so the script may have exited before the supervisor reads its own signal.
 #[test]
 fn a_signal_counts_even_if_the_script_has_exited_first() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     let (running, script, _) = start(&launcher);
 
     running.signal(Signal::SIGSTOP);
@@ -73,12 +75,12 @@ fn a_signal_counts_even_if_the_script_has_exited_first() {
     assert_supervised(&launcher, &running);
 
     launcher.touch("go");
-    assert_eq!(running.wait_for_exit_code(), Some(137));
+    assert_eq!(running.wait_for_exit_code(), Some(exit::BY_SIGKILL));
 }
 
 #[test]
 fn the_wait_is_explained_and_a_second_signal_does_not_end_it() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     let (running, script, service) = start(&launcher);
 
     running.signal(Signal::SIGTERM);
@@ -91,25 +93,25 @@ fn the_wait_is_explained_and_a_second_signal_does_not_end_it() {
     assert_supervised(&launcher, &running);
 
     launcher.touch("go");
-    assert_eq!(running.wait_for_exit_code(), Some(143));
+    assert_eq!(running.wait_for_exit_code(), Some(exit::BY_SIGTERM));
 }
 
 #[test]
 fn a_loss_during_the_wait_kills_the_service() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     let (running, script, service) = start(&launcher);
 
     running.signal(Signal::SIGTERM);
     wait_for("the script's end", || is_reaped(script));
 
-    launcher.touch("lose");
-    assert_eq!(running.wait_for_exit_code(), Some(79));
+    launcher.lose_lock();
+    assert_eq!(running.wait_for_exit_code(), Some(exit::LOST));
     wait_for("the service's end", || !is_running(service));
 }
 
 #[test]
 fn a_command_that_succeeds_may_leave_a_daemon() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     std::fs::write(launcher.path("service"), SERVICE).expect("written");
     assert_eq!(launcher.script("sh service & exit 0").wait_for_exit_code(), Some(0));
     assert!(is_running(launcher.wait_for_processes("ready")[1]));
@@ -117,7 +119,7 @@ fn a_command_that_succeeds_may_leave_a_daemon() {
 
 #[test]
 fn the_interrupt_key_is_not_repeated_and_sigterm_replaces_it_where_it_is_ignored() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     std::fs::write(launcher.path("service"), SERVICE).expect("written");
     // A shell starts its background processes with SIGINT ignored.
     std::fs::write(
@@ -139,13 +141,13 @@ fn the_interrupt_key_is_not_repeated_and_sigterm_replaces_it_where_it_is_ignored
     screen.wait_for("holding the lock");
 
     launcher.touch("go");
-    screen.assert_exit_code(130);
+    screen.assert_exit_code(exit::BY_SIGINT);
     assert_eq!(launcher.read("signals"), "INT\n");
 }
 
 #[test]
 fn an_ignored_interrupt_key_counts_if_it_reaches_a_service_that_handles_it() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     std::fs::write(launcher.path("service"), SERVICE).expect("written");
     std::fs::write(launcher.path("script"), "env --default-signal=INT sh service; exit").expect("written");
 
@@ -161,17 +163,20 @@ fn an_ignored_interrupt_key_counts_if_it_reaches_a_service_that_handles_it() {
     launcher.wait_for_file("signals");
 
     // This signal is handled after the key, and ends the script without being a request to stop.
-    kill(Pid::from_raw(parent(parent(script))), Signal::SIGUSR1).expect("signalled");
+    let supervisor = parent(parent(script));
+    kill(Pid::from_raw(supervisor), Signal::SIGUSR1).expect("signalled");
     wait_for("the script's end", || is_reaped(script));
 
     launcher.touch("go");
-    screen.assert_exit_code(138);
-    assert!(launcher.path("asked-to-end").exists());
+    screen.assert_exit_code(exit::by_signal(Signal::SIGUSR1));
+    assert!(launcher.was_asked_to_end());
 }
 
 #[test(timed)]
 fn a_log_reader_has_time_for_its_last_lines() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
+
+    // The script's output goes to a second process, which writes it to the log 50 ms after the script's end.
     let script = "exec > >(read line; sleep 0.05; echo $line >log); echo last; exit 3";
     assert_eq!(launcher.start(&["bash", "-c", script]).wait_for_exit_code(), Some(3));
     assert_in_time!(launcher.read("log") == "last\n", "the reader was stopped too early");

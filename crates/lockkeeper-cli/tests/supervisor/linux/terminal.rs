@@ -1,6 +1,7 @@
 //! Job control on a real terminal.
 
-use super::launcher::{LONG_LEASE, Launcher, Lease};
+use super::exit;
+use super::launcher::{LONG_LEASE, Launcher, Lease, MARGIN_MS};
 use super::processes::{is_running, is_stopped, parent, wait_for};
 use super::screen::{INTERRUPT, SUSPEND, Screen};
 
@@ -16,13 +17,14 @@ fn supervised(launcher: &Launcher, script: &str) -> String {
 /// The processes in the file `ready`, which begins with the main one, and their supervisor.
 fn wait_for_job(launcher: &Launcher) -> Vec<i32> {
     let mut processes = launcher.wait_for_processes("ready");
-    processes.push(parent(parent(processes[0])));
+    let guardian = parent(processes[0]);
+    processes.push(parent(guardian));
     processes
 }
 
 #[test]
 fn the_command_has_the_terminal() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     let mut screen = Screen::shell();
     screen.command(&supervised(
         &launcher,
@@ -37,7 +39,7 @@ fn the_command_has_the_terminal() {
 
 #[test]
 fn an_interrupt_key_reaches_the_command_once() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     let mut screen = Screen::shell();
 
     // The script waits for a file instead of input, because shells may lose input that is typed around a signal.
@@ -52,15 +54,16 @@ fn an_interrupt_key_reaches_the_command_once() {
     screen.assert_exit_code(5);
     assert_eq!(launcher.read("ints"), "int\n");
 
+    // A command without a trap dies of the key.
     screen.command(&supervised(&launcher, "echo again-$((3 + 4)); exec sleep 300"));
     screen.wait_for("again-7");
     screen.type_keys(INTERRUPT);
-    screen.assert_exit_code(130);
+    screen.assert_exit_code(exit::BY_SIGINT);
 }
 
 #[test]
 fn the_suspend_key_stops_the_job_and_it_can_go_on() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     let mut screen = Screen::shell();
     let script = "sleep 300 & echo $$ $! >ready; read word; echo \"word:$word:\"; kill $!; exit 5";
     screen.command(&supervised(&launcher, script));
@@ -84,7 +87,7 @@ fn the_suspend_key_stops_the_job_and_it_can_go_on() {
 
 #[test(timed)]
 fn a_job_suspended_past_its_lease_never_goes_on() {
-    let launcher = Launcher::new(Lease::Renewed(500), 100);
+    let launcher = Launcher::new(Lease::Renewed(500), MARGIN_MS);
     let mut screen = Screen::shell();
     screen.command(&supervised(
         &launcher,
@@ -100,13 +103,13 @@ fn a_job_suspended_past_its_lease_never_goes_on() {
     wait_for("the end of the lease", || !is_running(command));
 
     screen.command("fg");
-    screen.assert_exit_code(79);
+    screen.assert_exit_code(exit::LOST);
     assert_eq!(launcher.read("work"), work, "the command ran after the lease expired");
 }
 
 #[test]
 fn a_background_job_stops_when_it_reads_and_gets_the_terminal_in_front() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     let mut screen = Screen::shell();
     screen.command(&format!(
         "{} &",
@@ -129,7 +132,7 @@ fn a_background_job_stops_when_it_reads_and_gets_the_terminal_in_front() {
 
 #[test]
 fn in_a_pipeline_the_command_can_still_ask_for_the_terminal() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     let mut screen = Screen::shell();
     let script = "read piped; echo ready-$((3 + 4)); read typed </dev/tty; echo \"both:$piped:$typed:\"";
     screen.command(&format!("echo data | {} | cat", supervised(&launcher, script)));
@@ -138,23 +141,24 @@ fn in_a_pipeline_the_command_can_still_ask_for_the_terminal() {
     screen.type_line("hello");
     screen.wait_for("both:data:hello:");
 
+    // The interrupt key ends a pipeline too.
     screen.command(&format!(
         "sleep 300 | {}",
         supervised(&launcher, "echo again-$((3 + 4)); exec sleep 300")
     ));
     screen.wait_for("again-7");
     screen.type_keys(INTERRUPT);
-    screen.assert_exit_code(130);
+    screen.assert_exit_code(exit::BY_SIGINT);
 }
 
 #[test]
 fn the_wait_for_the_lock_can_be_suspended_and_interrupted() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
-    launcher.touch("busy");
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
+    launcher.make_lock_busy();
     let mut screen = Screen::shell();
     let words = supervised(&launcher, "exit 5");
     screen.command(&words);
-    wait_for("the wait", || launcher.path("waiting").exists());
+    launcher.wait_for_busy_attempt();
 
     screen.type_keys(SUSPEND);
     screen.wait_for("Stopped");
@@ -163,24 +167,27 @@ fn the_wait_for_the_lock_can_be_suspended_and_interrupted() {
     screen.command("fg");
     screen.assert_exit_code(5);
 
+    // A second supervisor is interrupted while it waits.
     std::fs::remove_file(launcher.path("waiting")).expect("removed");
-    launcher.touch("busy");
+    launcher.make_lock_busy();
     screen.command(&words);
-    wait_for("the wait", || launcher.path("waiting").exists());
+    launcher.wait_for_busy_attempt();
     screen.type_keys(INTERRUPT);
-    screen.assert_exit_code(130);
+    screen.assert_exit_code(exit::BY_SIGINT);
 }
 
 #[test]
 fn the_modes_of_the_terminal_come_back_after_a_kill() {
-    let launcher = Launcher::new(LONG_LEASE, 50);
+    let margin_ms = 50;
+    let launcher = Launcher::new(LONG_LEASE, margin_ms);
     let words = supervised(&launcher, "trap '' TERM; stty raw -echo; echo >ready; exec sleep 300");
     // No job control here: such a shell would put the modes back itself.
     let mut screen = Screen::open(&["sh", "-c", &format!("{words}; echo code-$?-; stty -a; echo all-shown")]);
     launcher.wait_for_file("ready");
 
-    launcher.touch("lose");
-    screen.wait_for("code-79-");
+    launcher.lose_lock();
+    screen.wait_for(&format!("code-{}-", exit::LOST));
+    // `stty -a` would list these modes as "-icanon" and "-echo" if they were still off.
     screen.wait_for(" icanon");
     screen.wait_for(" echo ");
     screen.wait_for("all-shown");
@@ -188,7 +195,7 @@ fn the_modes_of_the_terminal_come_back_after_a_kill() {
 
 #[test]
 fn a_suspend_key_that_no_shell_would_undo_is_ignored() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     let words = supervised(
         &launcher,
         "echo ready-$((3 + 4)); read word; echo \"word:$word:\"; exit 5",
@@ -204,8 +211,9 @@ fn a_suspend_key_that_no_shell_would_undo_is_ignored() {
 
 #[test]
 fn the_interrupt_key_ends_a_calling_script() {
+    // The key comes while the command runs, or while the supervisor waits. The file `sign` appears at that point.
     for (state, sign) in [("free", "ready"), ("busy", "waiting")] {
-        let launcher = Launcher::new(LONG_LEASE, 100);
+        let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
         launcher.touch(state);
         let mut screen = Screen::shell();
         screen.command(&format!(
@@ -215,13 +223,13 @@ fn the_interrupt_key_ends_a_calling_script() {
         wait_for(sign, || launcher.path(sign).exists());
 
         screen.type_keys(INTERRUPT);
-        screen.assert_exit_code(130);
+        screen.assert_exit_code(exit::BY_SIGINT);
     }
 }
 
 #[test]
 fn a_pager_can_read_the_terminal_while_the_command_runs() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     let mut screen = Screen::shell();
     let pager = "(read line; echo ready-$((3 + 4)); read word </dev/tty; echo \"word:$word:\")";
     screen.command(&format!("{} | {pager}", supervised(&launcher, "exec yes")));
@@ -234,8 +242,8 @@ fn a_pager_can_read_the_terminal_while_the_command_runs() {
 
 #[test(timed)]
 fn a_nested_job_suspended_past_its_own_lease_is_killed() {
-    let outer = Launcher::new(LONG_LEASE, 100);
-    let inner = Launcher::new(Lease::Renewed(500), 100);
+    let outer = Launcher::new(LONG_LEASE, MARGIN_MS);
+    let inner = Launcher::new(Lease::Renewed(500), MARGIN_MS);
     let mut screen = Screen::shell();
     screen.command(&supervised(
         &outer,
@@ -248,5 +256,5 @@ fn a_nested_job_suspended_past_its_own_lease_is_killed() {
     wait_for("the end of the inner lease", || !is_running(command));
 
     screen.command("fg");
-    screen.assert_exit_code(79);
+    screen.assert_exit_code(exit::LOST);
 }

@@ -1,6 +1,7 @@
 //! A supervised command behaves as if it had been started directly.
 
-use super::launcher::{LONG_LEASE, Launcher, text};
+use super::exit;
+use super::launcher::{LONG_LEASE, Launcher, MARGIN_MS, text};
 use super::processes::{children, guardian, is_running, is_zombie, wait_for};
 use super::stand_in::{OWNER, TOKEN};
 use lockkeeper_cli::supervisor::Moment;
@@ -11,7 +12,7 @@ use std::process::{Command, Stdio};
 
 #[test]
 fn input_output_and_error_pass_through() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     let mut running = launcher.script("cat; echo problem >&2");
 
     running.type_in("first\nsecond\n");
@@ -31,7 +32,7 @@ fn arguments_may_be_empty_or_larger_than_a_pipe() {
 #[test]
 fn the_commands_code_is_ours() {
     for code in [0, 1, 7, 75, 126, 127, 255] {
-        let launcher = Launcher::new(LONG_LEASE, 100);
+        let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
         let running = launcher.script(&format!("exit {code}"));
         assert_eq!(running.wait_for_exit_code(), Some(code));
     }
@@ -39,9 +40,9 @@ fn the_commands_code_is_ours() {
 
 #[test]
 fn a_missing_command_is_127_and_one_that_cannot_run_126() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     let output = launcher.start(&["no-such-command-anywhere"]).wait_for_output();
-    assert_eq!(output.status.code(), Some(127));
+    assert_eq!(output.status.code(), Some(exit::NOT_FOUND));
     assert!(
         text(&output.stderr).contains("cannot run no-such-command-anywhere"),
         "{output:?}"
@@ -51,14 +52,14 @@ fn a_missing_command_is_127_and_one_that_cannot_run_126() {
     let path = launcher.path("data");
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).expect("permissions");
     let output = launcher.start(&[path.to_str().expect("text")]).wait_for_output();
-    assert_eq!(output.status.code(), Some(126));
+    assert_eq!(output.status.code(), Some(exit::NOT_EXECUTABLE));
     assert!(text(&output.stderr).contains("cannot run"), "{output:?}");
 }
 
 #[test]
 fn the_command_learns_about_its_hold() {
     let before = Moment::now().time_since_boot().as_millis();
-    let output = Launcher::new(LONG_LEASE, 100).start(&["env"]).wait_for_output();
+    let output = Launcher::new(LONG_LEASE, MARGIN_MS).start(&["env"]).wait_for_output();
     let after = Moment::now().time_since_boot().as_millis();
 
     let environment = text(&output.stdout);
@@ -75,6 +76,7 @@ fn the_command_learns_about_its_hold() {
     assert_eq!(value("TOKEN"), TOKEN.to_string());
     assert_eq!(value("OWNER"), OWNER);
 
+    // Both variables are in milliseconds, and follow from the 120 s of `LONG_LEASE`. Rounding may cost 1 ms.
     let deadline: u128 = value("DEADLINE").parse().expect("a number");
     assert!(
         (before + 120_000..=after + 120_000).contains(&deadline),
@@ -90,13 +92,14 @@ fn the_command_learns_about_its_hold() {
 
 #[test]
 fn the_command_stays_in_the_callers_group() {
+    // Field 5 of `stat` is the process group.
     let [supervised, direct] = both_ways(&["env"], &["cut", "-d", " ", "-f", "5", "/proc/self/stat"]);
     assert_eq!(supervised, direct);
 }
 
 /// The output of a command with and without the supervisor, both started through the wrapper program `wrapper`.
 fn both_ways(wrapper: &[&str], command: &[&str]) -> [String; 2] {
-    let supervised = Launcher::new(LONG_LEASE, 100)
+    let supervised = Launcher::new(LONG_LEASE, MARGIN_MS)
         .start_through(wrapper, command)
         .wait_for_output();
     let words = [wrapper, command].concat();
@@ -116,6 +119,7 @@ fn the_command_has_the_callers_signal_settings() {
         "--block-signal=USR2",
         "--default-signal=INT",
     ] {
+        // The masks of the blocked, ignored and caught signals.
         let command = ["grep", "-E", "^Sig(Blk|Ign|Cgt)", "/proc/self/status"];
         let [supervised, direct] = both_ways(&["env", option], &command);
         assert_eq!(supervised, direct, "{option}");
@@ -131,14 +135,14 @@ fn no_descriptor_of_ours_is_left_in_the_command() {
 
 #[test]
 fn a_caller_that_ignores_child_signals_does_no_harm() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     let running = launcher.start_through(&["env", "--ignore-signal=CHLD"], &["sh", "-c", "exit 7"]);
     assert_eq!(running.wait_for_exit_code(), Some(7));
 }
 
 #[test]
 fn background_processes_outlive_a_successful_command() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     let running = launcher.script("sleep 300 </dev/null >/dev/null 2>&1 & echo $! >left");
     assert_eq!(running.wait_for_exit_code(), Some(0));
 
@@ -150,7 +154,7 @@ fn background_processes_outlive_a_successful_command() {
 
 #[test]
 fn nothing_else_is_left() {
-    let launcher = Launcher::new(LONG_LEASE, 100);
+    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     let mut running = launcher.script("echo $$ >ready; read line");
     let command = launcher.wait_for_processes("ready")[0];
     let supervisor = running.number();

@@ -39,7 +39,7 @@ async fn keep_participating(number: u64, barrier: Barrier, stop: Arc<AtomicBool>
             barrier.wait_with(action).await
         };
 
-        // Every fourth wait is cancelled early.
+        // Every fourth wait is cancelled early, after a time that varies from 0 to 22 ms.
         let timeout_ms = if turn % 4 == 3 { turn % 23 } else { HUNG_AFTER_MS };
         match tokio::time::timeout(Duration::from_millis(timeout_ms), wait).await {
             Ok(Ok(round)) => {
@@ -90,6 +90,8 @@ async fn participants_die_at_every_point() {
     }
 
     let admitted = admitted.lock().unwrap();
+
+    // With fewer rounds, the run would prove little.
     assert!(admitted.len() > 5, "{admitted:?}");
     for (round, indices) in &*admitted {
         let distinct: BTreeSet<_> = indices.iter().collect();

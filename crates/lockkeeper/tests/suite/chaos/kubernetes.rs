@@ -146,6 +146,7 @@ async fn leaders_change_under_faults() {
                 "network silent"
             }
             7..10 => {
+                // All further connections are refused, until the count is set to 0 again.
                 relays[leader].refuse_connections(usize::MAX);
                 relays[leader].cut();
                 wait_for_leader_after(&candidacies, latest).await;

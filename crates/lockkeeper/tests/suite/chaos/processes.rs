@@ -229,6 +229,7 @@ fn assert_hot_lock_granted_soon_after(fault_end: u64, history: &History) {
     let delays = hot.filter_map(|entry| entry.grant()?.returned.checked_sub(fault_end));
     let waited = delays.min().map(Duration::from_nanos);
 
+    // A dead holder blocks the lock for one lease. The further two seconds are generous.
     assert!(
         waited.is_some_and(|waited| waited < LEASE + Duration::from_secs(2)),
         "the first grant after a fault came after {waited:?}"
@@ -248,6 +249,7 @@ async fn assert_nothing_left(server: &RedisServer) {
 
     wait_until("an empty server", SOON, async || {
         let mut keys = own_keys().await;
+        // A mutex's queue leaves a record of its last yield, which is a pause that lets other clients in.
         keys.retain(|key| !key.starts_with("lockkeeper_yield:"));
         // A killed fair waiter may leave a wake-up record.
         keys.retain(|key| !key.contains(":woken:"));
@@ -263,7 +265,8 @@ async fn assert_nothing_left(server: &RedisServer) {
 
     for key in own_keys().await {
         let ttl_ms: i64 = server.query(cmd("PTTL").arg(&key)).await;
-        // -1 means no expiry. A yield record may expire after the listing, which gives -2.
+        // -1 means no expiry. A yield record may expire after the listing, which gives -2. It lives for ten minutes,
+        // and the bound allows one more.
         assert!(ttl_ms != -1 && ttl_ms <= 660_000, "{key} lives for {ttl_ms} ms");
     }
 }

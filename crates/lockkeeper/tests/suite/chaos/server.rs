@@ -109,6 +109,7 @@ async fn no_holds_overlap_under_a_repeated_fault(fault: Fault) {
         semaphore.set_permits(PERMITS).await.unwrap();
     }
 
+    // Six more grants for each job, which is as many as it has callers.
     run.wait_until_served(6).await;
     let promise = if loses_data {
         Promise::Progress
@@ -117,6 +118,7 @@ async fn no_holds_overlap_under_a_repeated_fault(fault: Fault) {
     };
     run.check(promise).await;
 
+    // No permit was lost or gained.
     wait_until("all permits", SOON, async || {
         let counts = [semaphore.available_permits().await, semaphore.total_permits().await].map(Result::unwrap);
         if counts == [i64::from(PERMITS); 2] {

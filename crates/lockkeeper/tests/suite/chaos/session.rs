@@ -78,7 +78,7 @@ async fn run(store: Store, faults: &[Fault]) {
     let mut run = Run::new(jobs(), LONG_TIMEOUT);
 
     // Three keepers know only one member each. They cannot move, so they lose their holds with that member.
-    // The other two know all three members.
+    // The other two know all three members. Each pair is the first member in the URL, and the number of members.
     let keepers = [(0, 1), (1, 1), (2, 1), (0, 3), (1, 3)].map(|(first, count)| {
         let url = url_from(&ensemble, first, count);
         Keeper::connect_lazy(&url).unwrap()
@@ -114,6 +114,7 @@ async fn inject(run: &mut Run, ensemble: &Ensemble, fault: Fault) {
         Fault::Lasting(failure, after_leader) => {
             let member = (ensemble.leader().await + after_leader) % 3;
             failure.begin(ensemble, member);
+            // This waits until the other members have a leader.
             ensemble.leader().await;
             run.wait_until_served(1).await;
             failure.end(ensemble, member).await;

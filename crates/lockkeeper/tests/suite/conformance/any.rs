@@ -93,7 +93,7 @@ async fn a_waiter_in_the_plain_layout_gets_the_name_that_is_released(store: Stor
     let ids = keeper.any_mutex(&names).layout(Layout::Plain);
     let before = keeper.round_trips();
     let waiting = spawn(async move { ids.lock().await });
-    wait_for("a search", async || keeper.round_trips() > before + 8).await;
+    wait_for("a search", async || keeper.round_trips() > before + names.len() as u64).await;
 
     held.remove(5).unlock().await.unwrap();
     let guard = soon("the free name", waiting).await.unwrap().unwrap();
@@ -112,6 +112,7 @@ async fn callers_start_at_different_names(store: StoreUnderTest) {
         chosen.insert(name.unwrap());
     }
 
+    // Each call picks its first name at random, so twenty calls on a hundred names rarely repeat one.
     assert!(chosen.len() > 5, "{chosen:?}");
 }
 
@@ -134,6 +135,7 @@ async fn the_only_free_one_of_1024_is_found_at_once(store: StoreUnderTest) {
         assert_eq!(guard.name(), "id:0");
         // The embedded engine runs in virtual time, which passes only if the caller waits for a timer.
         assert!(store.url().is_some() || took.is_zero(), "{took:?}");
+        // On sessions, one request may read many names, so there are far fewer requests than names.
         assert!(!store.has_sessions() || requests < 500, "{requests} requests");
         guard.unlock().await.unwrap();
     }
@@ -196,8 +198,10 @@ async fn waiters_share_their_reads_and_are_quiet(store: StoreUnderTest) {
         waiters.spawn(async move { ids.lock().await.unwrap() });
     }
 
-    // On sessions, one request may read many names.
-    wait_until_quiet(&keeper, before + if store.has_sessions() { 20 } else { 2_048 }).await;
+    // Expect at least two requests for each name. On sessions, one request may read many names.
+    wait_until_quiet(&keeper, before + if store.has_sessions() { 20 } else { 2 * 1_024 }).await;
+
+    // If each of the twenty waiters read for itself, there would be at least twenty requests for each name.
     let requests = keeper.round_trips() - before;
     assert!(requests < 6 * 1_024, "{requests} requests");
 
@@ -302,9 +306,11 @@ async fn a_call_that_fails_leaves_nothing(store: StoreUnderTest) {
     let busy = keeper.any_mutex(NAMES).try_lock().await.unwrap_err();
     assert_eq!(busy.to_string(), "\"a or 2 others\" is busy");
 
+    // A call that is cancelled.
     cancel(spawn_quiet_waiter(&keeper, &NAMES).await).await;
     wait_until_no_waiter_is_left(&other).await;
 
+    // A call whose keeper closes.
     let waiting = spawn_quiet_waiter(&keeper, &NAMES).await;
     keeper.close().await;
     let error = soon("the end", waiting).await.unwrap().unwrap_err();

@@ -80,8 +80,8 @@ pub(super) async fn barrier_handles(
     barriers
 }
 
-/// Runs `meanwhile` with a third participant while a round of two runs its action. That participant then arrives, and
-/// must end up in the next round.
+/// Runs `meanwhile` with a third participant while a round of two runs its action. The third participant then arrives,
+/// and must end up in the next round.
 async fn during_the_action(store: &StoreUnderTest, meanwhile: impl AsyncFnOnce(&Barrier)) {
     let barriers = barrier_handles(store, 3, "full", 2).await;
     let waiting = spawn_participant(&barriers[0]);
@@ -133,6 +133,7 @@ async fn participants_of_all_processes_meet(store: StoreUnderTest) {
     positions.sort_unstable();
     assert_eq!(positions, [0, 1, 2, 3, 4, 5]);
 
+    // The last participant to arrive is the leader.
     let leaders: Vec<_> = met.iter().filter(|round| round.is_leader()).collect();
     assert_eq!(leaders.len(), 1, "{met:?}");
     assert_eq!(leaders[0].index, 5, "{met:?}");
@@ -306,12 +307,14 @@ async fn a_zero_timeout_is_one_attempt(store: StoreUnderTest) {
     let waiting = spawn_participant(&barriers[0]);
     wait_for_participants(&barriers[0], 1).await;
 
+    // An attempt that completes the round succeeds.
     let met = soon("the last", barriers[1].clone().max_wait(Duration::ZERO).wait())
         .await
         .unwrap();
     assert!(met.is_leader());
     soon("the first", waiting).await.unwrap().unwrap();
 
+    // An attempt that does not complete it times out, which breaks the barrier.
     assert_times_out(Duration::ZERO, barriers[1].clone().max_wait(Duration::ZERO).wait()).await;
     assert!(barriers[0].is_broken().await.unwrap());
 }
@@ -332,6 +335,7 @@ async fn another_number_of_participants_is_reported(store: StoreUnderTest) {
     soon("the second of two", two.wait()).await.unwrap();
     soon("the first of two", waiting).await.unwrap().unwrap();
 
+    // A reset stores the number of the handle that makes it.
     three.reset().await.unwrap();
     assert_eq!(inspect(&store, "parties").await.parties, 3);
     assert_invalid(soon("a rejection", two.wait()).await, "expects 3 participants, not 2");

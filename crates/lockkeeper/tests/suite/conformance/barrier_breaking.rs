@@ -109,6 +109,7 @@ async fn a_dropped_participant_leaves_at_once() {
             }
         }
 
+        // The leave request runs in the background. Ten yields are plenty for that.
         for _ in 0..10 {
             tokio::task::yield_now().await;
         }

@@ -102,7 +102,7 @@ fn threads_lose_no_update(pair: &Pair) {
         }
     });
 
-    assert_eq!(counter.load(Ordering::Relaxed), 120, "two holders");
+    assert_eq!(counter.load(Ordering::Relaxed), 6 * 20, "two holders");
 }
 
 #[test(on = STORES.shared_layer())]

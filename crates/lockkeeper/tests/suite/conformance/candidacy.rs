@@ -1,4 +1,6 @@
 //! Tests a `Candidacy`, which campaigns in the background and leads one term after another, until it resigns.
+//!
+//! The *margin* is the time that a leader's work has to stop after its term has ended.
 
 use std::time::Duration;
 
@@ -77,10 +79,12 @@ async fn a_standby_that_has_withdrawn_is_not_elected(store: StoreUnderTest) {
     let second = store.keeper().await;
     let leadership = first.election("jobs").campaign().await.unwrap();
 
+    // One standby withdraws by being dropped, and another by resigning.
     drop(start_candidacy(&second).await);
     let mut resigned = start_candidacy(&second).await;
     soon("the resignation", resigned.resign()).await.unwrap();
 
+    // A third candidate is elected, so neither of them has taken the term.
     leadership.unlock().await.unwrap();
     wait_for_term(&mut start_candidacy(&first).await).await;
     assert_lost!(resigned.changed().await, LossReason::Resigned);
@@ -182,6 +186,8 @@ async fn the_next_term_begins_only_after_the_margin(store: StoreUnderTest) {
 async fn a_resignation_waits_for_the_work_within_the_margin(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
+
+    // The work stops within the margin of 800 ms or outlasts it. In the last row, `max_hold` has ended the term before.
     for (is_lost, time_to_stop) in [(false, ms(300)), (false, LEASE), (true, ms(300))] {
         let election = first.election("jobs").max_hold(ms(5_000)).margin(ms(800));
         let mut leader = election.stand().unwrap();
@@ -198,6 +204,7 @@ async fn a_resignation_waits_for_the_work_within_the_margin(store: StoreUnderTes
             assert_eq!(leader.changed().await.unwrap(), None);
         }
 
+        // The resignation takes until the work has stopped, but at most the margin. Until then, others see the leader.
         let began = Instant::now();
         let expected = time_to_stop.min(ms(800));
         let leader_just_before = async {

@@ -107,7 +107,7 @@ async fn adding_may_go_below_zero(store: StoreUnderTest) {
     semaphore.add_permits(4).await.unwrap();
     semaphore.release(10).await.unwrap();
     semaphore.acquire_many(5).await.unwrap();
-    assert_eq!(available(&semaphore).await, 9);
+    assert_eq!(available(&semaphore).await, 4 + 10 - 5);
 }
 
 #[test(on = STORES)]
@@ -228,7 +228,7 @@ async fn one_permit_loses_no_update(store: StoreUnderTest) {
             .unwrap();
     }
 
-    assert_eq!(counter.load(Ordering::SeqCst), 150, "two holders");
+    assert_eq!(counter.load(Ordering::SeqCst), 15 * 10, "two holders");
     assert_eq!(available(&keepers[1].counting_semaphore("counter")).await, 1);
 }
 
@@ -303,6 +303,7 @@ async fn dropped_waits_take_nothing(store: StoreUnderTest) {
             tokio::task::yield_now().await;
         }
 
+        // A call that has completed has taken the permit for good. One that is dropped earlier must give it back.
         drop(wait);
         if taken {
             here.release(1).await.unwrap();

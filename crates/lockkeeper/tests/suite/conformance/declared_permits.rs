@@ -52,6 +52,7 @@ async fn a_lower_total_takes_no_permit_from_its_holder(store: StoreUnderTest) {
     let one = old.acquire().await.unwrap();
     let two = old.acquire_many(2).await.unwrap();
 
+    // Three permits are held, of a total that is now two. Each row has the count before that hold's release.
     for (permit, available) in [(one, -1), (two, 0)] {
         assert!(matches!(new.try_acquire().await, Err(Error::Busy { .. })));
         assert_eq!(new.available_permits().await.unwrap(), available);
@@ -92,18 +93,22 @@ async fn waiters_with_different_totals_do_not_wake_each_other(store: StoreUnderT
         assert_times_out(wait, high.acquire_many(2)),
         assert_times_out(wait, low.acquire())
     );
+    // The bound is generous. Waiters that woke each other would send requests without a pause.
     assert!(first.round_trips() - before < 20);
 }
 
 #[test(on = STORES)]
 async fn an_impossible_declaration_changes_nothing(store: StoreUnderTest) {
     let keeper = store.keeper().await;
+
+    // A call wants more than the total, or the total exceeds the limit of `i32::MAX`.
     for (total, wanted) in [(0, 1), (2, 3), (u32::MAX, 1)] {
         let semaphore = keeper.semaphore("impossible").permits(total);
         let rejected = soon("the rejection", semaphore.acquire_many(wanted)).await;
         assert_invalid(rejected, "permits are too many");
     }
 
+    // A declaration does not overwrite another kind of object.
     assert!(keeper.latch("impossible").try_set_count(7).await.unwrap());
     let rejected = keeper.semaphore("impossible").permits(2).acquire().await;
     assert!(matches!(rejected, Err(Error::WrongKind { .. })));

@@ -1,4 +1,4 @@
-//! Drops every call of every object after each possible number of polls.
+//! Drops the calls of each lock, semaphore, election and job after 0 to 8 polls.
 //!
 //! No lock may stay held, no permit may be lost, and no key may remain for ever.
 
@@ -211,7 +211,8 @@ async fn nothing_stays_taken_on_redis(what: &'static str) {
         assert!(report.unconfirmed.is_empty(), "{report:?}");
     }
 
-    // A `PTTL` of -1 means that the key has no expiry, and -2 that it is gone.
+    // A `PTTL` of -1 means that the key has no expiry, and -2 that it is gone. The keys that begin with a brace, such
+    // as those of readers and permits, must be gone.
     for key in server.keys().await {
         let ttl: i64 = server.query(cmd("PTTL").arg(&key)).await;
         let stays = ["permits", "counter", "given"].contains(&&*key) || key.starts_with("redisson_lock_token");

@@ -191,6 +191,8 @@ async fn an_observation_sees_a_leader_that_died(store: StoreUnderTest) {
     // No message is published. The lease just expires.
     let reason = soon("the loss", leadership.lost()).await;
     assert_eq!(reason, LossReason::DeadlinePassed);
+
+    // The guard is never dropped, as in a process that has died.
     let _dead = std::mem::ManuallyDrop::new(leadership);
 
     let next = soon("a successor", successor).await.unwrap();
@@ -253,6 +255,7 @@ async fn a_deposed_leader_leaves_its_successor_alone(store: StoreUnderTest) {
 async fn an_election_and_a_lock_reject_each_other(store: StoreUnderTest) {
     let keeper = store.keeper().await;
 
+    // A mutex of any kind rejects the name of an election.
     let leadership = keeper.election("both").campaign().await.unwrap();
     let of_redis = store.only_redis([
         (keeper.mutex("both").layout(lockkeeper::Layout::Plain), "mutex"),
@@ -270,6 +273,7 @@ async fn an_election_and_a_lock_reject_each_other(store: StoreUnderTest) {
     assert_wrong_kind(runs(&hourly(&keeper, "both")).await.map(drop), "mutex", "election");
     assert_eq!(leadership.unlock().await.unwrap(), Unlocked::Freed);
 
+    // An election rejects the name of a mutex. On Redis, the script of a campaign sees only a hash.
     let guard = keeper.mutex("both").lock().await.unwrap();
     let election = keeper.election("both");
     let found = if store.has_sessions() { "mutex" } else { "hash" };
@@ -283,6 +287,8 @@ async fn an_election_and_a_lock_reject_each_other(store: StoreUnderTest) {
 #[test(on = STORES)]
 async fn candidate_values_are_arbitrary_within_limits(store: StoreUnderTest) {
     let keeper = store.keeper().await;
+
+    // The limit is 1,024 bytes.
     let longest = "x".repeat(1024);
     for text in ["", "mode", "term", "zwölf\r\n\u{1b}[2J", "\0", &longest] {
         let election = keeper.election("texts").candidate(text);

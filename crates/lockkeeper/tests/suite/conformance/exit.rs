@@ -1,10 +1,15 @@
 //! Tests that a process which returns from `main` leaves no lock and no queue entry behind, with the default settings.
+//!
+//! Each case starts [`program`] as a second process. That process cannot reach a model, which has no URL, so the cases
+//! return at once there.
 
+use std::fmt::Debug;
 use std::future::pending;
 use std::sync::OnceLock;
 
 use lockkeeper::{Keeper, Lease};
 use lockkeeper_testkit::Process;
+use lockkeeper_testkit::lanes::Runtime::{CurrentThread, MultiThread};
 use lockkeeper_testkit::lanes::{self, Runtime};
 
 use super::capability::Capability;
@@ -15,47 +20,100 @@ const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects
 
 const URL: &str = "LOCKKEEPER_TEST_URL";
 const SHAPE: &str = "LOCKKEEPER_TEST_SHAPE";
+const RUNTIME: &str = "LOCKKEEPER_TEST_RUNTIME";
 
-/// A `main` that returns when its input ends. The lock is named after the shape of the program.
+/// What the program has when its `main` returns.
+#[derive(Clone, Copy, Debug)]
+enum Shape {
+    /// A guard that is dropped before its keeper.
+    GuardFirst,
+    /// A guard whose keeper was dropped before.
+    KeeperFirst,
+    /// A guard whose keeper is never dropped.
+    StaticKeeper,
+    /// A task that works under the lock for ever.
+    Task,
+    /// A lock that was left to expire.
+    LeftToExpire,
+    /// A task that waits for the lock.
+    Waiter,
+    /// A task with a candidacy.
+    Candidate,
+    /// A task that waits at a barrier.
+    Participant,
+}
+
+impl Shape {
+    const ALL: [Self; 8] = [
+        Self::GuardFirst,
+        Self::KeeperFirst,
+        Self::StaticKeeper,
+        Self::Task,
+        Self::LeftToExpire,
+        Self::Waiter,
+        Self::Candidate,
+        Self::Participant,
+    ];
+}
+
+/// The name of the object that the program uses.
+fn object_name(shape: Shape, runtime: Runtime) -> String {
+    format!("{shape:?}, {runtime:?}")
+}
+
+/// The one of `choices` whose `Debug` text is in this environment variable.
+fn chosen_by<T: Debug>(variable: &str, choices: impl IntoIterator<Item = T>) -> T {
+    let text = std::env::var(variable).unwrap();
+    choices
+        .into_iter()
+        .find(|choice| format!("{choice:?}") == text)
+        .unwrap()
+}
+
+/// A `main` that returns when its input ends.
 #[test(worker)]
 fn program() {
     static KEEPER: OnceLock<Keeper> = OnceLock::new();
     let url = std::env::var(URL).unwrap();
-    let shape = std::env::var(SHAPE).unwrap();
-    let runtime = if shape.ends_with("one thread") {
-        Runtime::CurrentThread
-    } else {
-        Runtime::MultiThread
-    };
+    let shape = chosen_by(SHAPE, Shape::ALL);
+    let runtime = chosen_by(RUNTIME, [CurrentThread, MultiThread]);
+    let name = object_name(shape, runtime);
 
     runtime.block_on(Box::pin(async {
         let keeper = Keeper::connect(&url).await.unwrap();
-        let mutex = keeper.mutex(&shape);
+        let mutex = keeper.mutex(&name);
 
         // Declared after the keeper, so that it is dropped first unless the shape says otherwise.
         let _guard;
-        match shape.split(',').next().unwrap() {
-            "guard first" => _guard = mutex.lock().await.unwrap(),
-            "keeper first" => {
+        match shape {
+            Shape::GuardFirst => _guard = mutex.lock().await.unwrap(),
+            Shape::KeeperFirst => {
                 drop(keeper);
                 _guard = mutex.lock().await.unwrap();
             }
-            "static keeper" => {
+            Shape::StaticKeeper => {
                 KEEPER.set(keeper).unwrap();
                 _guard = mutex.lock().await.unwrap();
             }
-            "task" => drop(spawn(mutex.lock().await.unwrap().run(|_| succeeding(pending::<()>())))),
-            "left to expire" => {
+            Shape::Task => {
+                let guard = mutex.lock().await.unwrap();
+                let endless_work = |_| succeeding(pending::<()>());
+                spawn(guard.run(endless_work));
+            }
+            Shape::LeftToExpire => {
                 let guard = mutex.lease(Lease::fixed(ms(60_000))).lock().await.unwrap();
                 guard.leave_to_expire().unwrap();
             }
-            "waiter" => drop(spawn(async move { mutex.lock().await })),
-            "candidate" => {
-                let candidacy = keeper.election(&shape).stand().unwrap();
+            Shape::Waiter => {
+                spawn(async move { mutex.lock().await });
+            }
+            Shape::Candidate => {
+                let candidacy = keeper.election(&name).stand().unwrap();
                 spawn(async move { candidacy.next_error().await });
             }
-            "participant" => drop(spawn(async move { keeper.barrier("participant", 2).wait().await })),
-            other => panic!("no shape {other}"),
+            Shape::Participant => {
+                spawn(async move { keeper.barrier(&name, 2).wait().await });
+            }
         }
 
         let input = tokio::task::spawn_blocking(|| std::io::stdin().lines().count());
@@ -63,9 +121,11 @@ fn program() {
     }));
 }
 
-fn start(url: &str, shape: &str) -> Process {
+fn start(url: &str, shape: Shape, runtime: Runtime) -> Process {
     let mut command = lanes::worker("conformance::exit::program");
-    command.env(URL, url).env(SHAPE, shape);
+    command.env(URL, url);
+    command.env(SHAPE, format!("{shape:?}"));
+    command.env(RUNTIME, format!("{runtime:?}"));
     Process::from_command(command).unwrap()
 }
 
@@ -81,22 +141,23 @@ async fn returning_from_main_frees_the_lock(store: StoreUnderTest) {
     let keeper = store.keeper().await;
 
     let mut still_held = Vec::new();
-    for shape in [
-        "guard first",
-        "guard first, one thread",
-        "keeper first",
-        "static keeper",
-        "task",
-        "task, one thread",
-        "candidate",
+    for (shape, runtime) in [
+        (Shape::GuardFirst, MultiThread),
+        (Shape::GuardFirst, CurrentThread),
+        (Shape::KeeperFirst, MultiThread),
+        (Shape::StaticKeeper, MultiThread),
+        (Shape::Task, MultiThread),
+        (Shape::Task, CurrentThread),
+        (Shape::Candidate, MultiThread),
     ] {
-        let program = start(url, shape);
-        let is_held = async || keeper.inspect(shape).await.unwrap().is_held();
+        let name = object_name(shape, runtime);
+        let program = start(url, shape, runtime);
+        let is_held = async || keeper.inspect(&name).await.unwrap().is_held();
         wait_for("the hold", is_held).await;
 
         wait_for_return(program).await;
         if is_held().await {
-            still_held.push(shape);
+            still_held.push(name);
         }
     }
 
@@ -106,38 +167,47 @@ async fn returning_from_main_frees_the_lock(store: StoreUnderTest) {
 #[test(on = STORES.timed())]
 async fn returning_from_main_keeps_a_lock_that_is_left_to_expire(store: StoreUnderTest) {
     let Some(url) = store.url() else { return };
-    let mutex = store.keeper().await.mutex("left to expire");
-    wait_for_return(start(url, "left to expire")).await;
+    let name = object_name(Shape::LeftToExpire, MultiThread);
+    let mutex = store.keeper().await.mutex(&name);
+
+    wait_for_return(start(url, Shape::LeftToExpire, MultiThread)).await;
     assert!(mutex.is_locked().await.unwrap());
 }
 
 #[test(on = STORES.timed())]
 async fn returning_from_main_leaves_the_queue(store: StoreUnderTest) {
-    // Redis skips a waiter whose connection has closed.
+    // On Redis the entry may stay, because the server skips a waiter whose connection has closed.
     let Some(url) = store.url().filter(|_| store.has_sessions()) else {
         return;
     };
 
     let keeper = store.keeper().await;
-    for shape in ["waiter", "waiter, one thread", "candidate"] {
+    for (shape, runtime) in [
+        (Shape::Waiter, MultiThread),
+        (Shape::Waiter, CurrentThread),
+        (Shape::Candidate, MultiThread),
+    ] {
+        let name = object_name(shape, runtime);
         let _guard = match shape {
-            "candidate" => keeper.election(shape).campaign().await.unwrap(),
-            _ => keeper.mutex(shape).lock().await.unwrap(),
+            Shape::Candidate => keeper.election(&name).campaign().await.unwrap(),
+            _ => keeper.mutex(&name).lock().await.unwrap(),
         };
-        let program = start(url, shape);
-        let waiters = async || keeper.inspect(shape).await.unwrap().waiting.len();
+
+        let program = start(url, shape, runtime);
+        let waiters = async || keeper.inspect(&name).await.unwrap().waiting.len();
         wait_for("the waiter", async || waiters().await == 1).await;
 
         wait_for_return(program).await;
-        assert_eq!(waiters().await, 0, "{shape}");
+        assert_eq!(waiters().await, 0, "{name}");
     }
 }
 
 #[test(on = STORES.timed())]
 async fn returning_from_main_leaves_a_barrier(store: StoreUnderTest) {
     let Some(url) = store.url() else { return };
-    let program = start(url, "participant");
-    let barrier = store.keeper().await.barrier("participant", 2);
+    let name = object_name(Shape::Participant, MultiThread);
+    let program = start(url, Shape::Participant, MultiThread);
+    let barrier = store.keeper().await.barrier(&name, 2);
     wait_for("the participant", async || matches!(barrier.waiting().await, Ok(1))).await;
 
     wait_for_return(program).await;

@@ -1,4 +1,6 @@
 //! A mutex's guard can be left to expire. `real_clock` and the simulation check when that lock ends.
+//!
+//! That needs a fixed lease and a hold that no other guard shares. Otherwise the error gives the guard back.
 
 use lockkeeper::{Error, HoldState, InvalidInput, Lease, LossReason, Scope, Unlocked};
 
@@ -38,10 +40,13 @@ async fn the_lock_is_busy_for_all_and_outlasts_close_unless_it_has_a_session(sto
 #[test(on = STORES)]
 fn one_of_a_threads_repeated_calls_gets_the_lock(pair: &Pair) {
     let form = pair.store.mutex(&pair.first, "form").lease(FIXED);
+
+    // The inner guard shares its hold with the outer one, so it comes back.
     let outer = form.blocking_lock().unwrap();
     let inner = form.blocking_lock().unwrap().leave_to_expire().unwrap_err().guard;
     assert_eq!(inner.unlock().unwrap(), Unlocked::StillHeld);
 
+    // The thread no longer owns a lock that it has left to expire, so it cannot re-enter.
     outer.leave_to_expire().unwrap();
     for _ in 0..20 {
         assert!(form.blocking_try_lock().unwrap_err().is_busy());
@@ -50,6 +55,7 @@ fn one_of_a_threads_repeated_calls_gets_the_lock(pair: &Pair) {
 
 #[test(on = STORES.shared_layer())]
 async fn a_renewed_or_shared_guard_comes_back_unchanged(store: StoreUnderTest) {
+    // A renewed lease is rejected, and the scope still has the hold.
     let renewed = store.mutex(&store.keeper().await, "form");
     let scope = Scope::new();
     let failed = scope.lock(&renewed).await.unwrap().leave_to_expire().unwrap_err();
@@ -57,6 +63,7 @@ async fn a_renewed_or_shared_guard_comes_back_unchanged(store: StoreUnderTest) {
     drop(scope.try_lock(&renewed).await.unwrap());
     assert_eq!(failed.guard.unlock().await.unwrap(), Unlocked::Freed);
 
+    // A shared hold is rejected until the other guard is gone.
     let fixed = renewed.lease(FIXED);
     let outer = scope.lock(&fixed).await.unwrap();
     let inner = scope.lock(&fixed).await.unwrap();

@@ -179,7 +179,8 @@ async fn a_zero_wait_is_one_attempt_and_does_not_enqueue(store: StoreUnderTest) 
     guard.unlock().await.unwrap();
 }
 
-/// The lock is held for longer than the grace period, so the waiter must keep extending its queue entry.
+/// The head's entry expires one grace period after the holder's lease, unless it is extended. Here the lock is held
+/// for longer than that.
 #[test(on = STORES.in_virtual_time())]
 async fn queue_entries_last_as_long_as_the_wait(store: StoreUnderTest) {
     let grace = Duration::from_secs(2);
@@ -219,6 +220,7 @@ async fn short_waits_do_not_postpone_other_entries(store: StoreUnderTest) {
     let _waiting = spawn_lock(&second, "drift");
     wait_for_queue_length(&first, "drift", 1).await;
 
+    // Three callers keep joining and leaving the queue, each at its own pace.
     let mut callers = tokio::task::JoinSet::new();
     for caller in 0..3 {
         let mutex = [&first, &second][caller % 2].fair_mutex("drift");

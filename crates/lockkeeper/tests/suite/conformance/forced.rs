@@ -41,6 +41,8 @@ async fn all_permits_are_released(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let operator = store.keeper().await;
     let semaphore = keeper.semaphore("all");
+
+    // More permits than the 100 that one transaction removes on the stores with sessions.
     semaphore.set_permits(130).await.unwrap();
     let many = semaphore.acquire_many(123).await.unwrap();
     let one = semaphore.acquire().await.unwrap();
@@ -90,6 +92,7 @@ async fn an_unknown_holder_changes_nothing(store: StoreUnderTest) {
     semaphore.set_permits(1).await.unwrap();
     let guard = keeper.mutex("a mutex").lock().await.unwrap();
 
+    // A permit's id has 32 lower-case hexadecimal digits. Only the last of these is well-formed.
     for unknown in [
         "",
         "x",

@@ -1,4 +1,7 @@
 //! A job succeeds once for each scheduled time, however its runs end.
+//!
+//! A successful run stores its scheduled time as the job's *mark*, and later calls for that time skip the work.
+//! The jobs here are hourly, and due in `hour(0)` unless a test calls `due`. `runs` returns whether its work has run.
 
 use std::future::pending;
 use std::time::{Duration, UNIX_EPOCH};
@@ -57,7 +60,7 @@ impl Run {
         Self { end, call }
     }
 
-    /// Returns the result of the call, if it has one.
+    /// Ends the work. Returns the result of the call, or `None` if its task has panicked or was cancelled.
     async fn end(self, end: End) -> Option<Result<Option<()>, Error>> {
         let _ = self.end.send(end);
         if end == End::IsCancelled {
@@ -65,6 +68,11 @@ impl Run {
         }
         soon("the end of the run", self.call).await.ok()
     }
+}
+
+/// Whether the outcome of [`Run::end`] says that the call has returned the value of its work.
+fn has_succeeded(outcome: &Option<Result<Option<()>, Error>>) -> bool {
+    matches!(outcome, Some(Ok(Some(()))))
 }
 
 /// Calls the job in a task, and returns when it waits for the lock.
@@ -86,6 +94,7 @@ async fn start_waiter(store: &StoreUnderTest, keeper: &Keeper, job: &Job) -> Joi
 async fn a_job_runs_once_in_each_period(store: StoreUnderTest) {
     let (keeper, one, other) = two_replicas(&store).await;
 
+    // The calls are made in this order. Only the first call within each hour runs the work.
     for (job, due, is_first) in [
         (&one, hour(1), true),
         (&one, hour(1), false),
@@ -96,7 +105,7 @@ async fn a_job_runs_once_in_each_period(store: StoreUnderTest) {
         assert_eq!(runs(&job.clone().due(due)).await.unwrap(), is_first, "{due:?}");
     }
 
-    // Without another time, the job is due in hour 0.
+    // This call is due in hour 0, which is before the mark.
     let late = runs(&one).await;
     assert!(
         matches!(late, Err(Error::Superseded { due, mark, .. }) if (due, mark) == (hour(0), hour(2))),
@@ -122,7 +131,7 @@ async fn a_waiting_replica_runs_the_job_unless_the_run_succeeds(store: StoreUnde
         let waiter = start_waiter(&store, &keeper, &other.clone().due(hour(number))).await;
 
         let result = run.end(end).await;
-        assert_eq!(matches!(result, Some(Ok(Some(())))), end == End::Succeeds);
+        assert_eq!(has_succeeded(&result), end == End::Succeeds);
 
         let waiter_has_run = soon("the waiter", waiter).await.unwrap().unwrap();
         assert_eq!(waiter_has_run, end != End::Succeeds, "{end:?}");
@@ -146,9 +155,12 @@ async fn a_run_excludes_mutexes_and_the_runs_of_other_periods(store: StoreUnderT
         let result = runs(&other.clone().due(due).max_wait(Duration::ZERO)).await;
         assert!(matches!(result, Err(Error::Busy { .. })), "{result:?}");
     }
+
+    // Hour 0 has already run, so a call for it skips without waiting for the lock.
     assert!(!soon("a late call", runs(&other)).await.unwrap());
 
-    assert!(matches!(run.end(End::Succeeds).await, Some(Ok(Some(())))));
+    let outcome = run.end(End::Succeeds).await;
+    assert!(has_succeeded(&outcome));
 }
 
 #[test(on = STORES)]
@@ -204,6 +216,8 @@ async fn a_forced_unlock_ends_the_hold_and_never_clears_the_mark(store: StoreUnd
     if !matches!(result, Err(Error::Closed)) {
         assert_lost!(result, GONE);
     }
+
+    // The mark of hour 0 is still there, so this call skips.
     assert!(!runs(&other).await.unwrap());
 
     assert!(!keeper.force_unlock("job").await.unwrap());
@@ -219,8 +233,9 @@ async fn a_scan_finds_a_job_by_its_mark_after_its_keeper_has_closed(store: Store
     let keeper = store.keeper().await;
     let observer = store.keeper().await;
 
-    // Some deployments have a prefix of five bytes.
-    let longest = format!("job:{}", "x".repeat(503));
+    // A name has at most 512 bytes, including the deployment's prefix. The longest prefix here is "shop:".
+    let padding = 512 - "shop:".len() - "job:".len();
+    let longest = format!("job:{}", "x".repeat(padding));
     for name in ["job:a", "job:{tag}:b", &longest, "other"] {
         assert!(runs(&hourly(&keeper, name).layout(store.layout())).await.unwrap());
     }
@@ -238,18 +253,17 @@ async fn a_scan_finds_a_job_by_its_mark_after_its_keeper_has_closed(store: Store
     assert_eq!(found, ["job:a", &longest, "job:{tag}:b"]);
 }
 
+/// A period lasts from a second to 400 days. A time lies between the Unix epoch and the start of the year 5000.
 #[test(on = STORES)]
 async fn the_extreme_periods_and_times_work_and_others_are_invalid(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let second = Duration::from_secs(1);
     let longest = HOUR * 24 * 400;
+    let in_year_4873 = hour(25_000_000);
+    let in_year_5443 = hour(30_000_000);
     let job = |period, due| keeper.job("job").once_per(period).due(due).layout(store.layout());
 
-    for (period, due) in [
-        (second, UNIX_EPOCH),
-        (longest, hour(0)),
-        (second + ms(1), hour(25_000_000)),
-    ] {
+    for (period, due) in [(second, UNIX_EPOCH), (longest, hour(0)), (second + ms(1), in_year_4873)] {
         assert!(runs(&job(period, due)).await.unwrap());
         assert!(!runs(&job(period, due)).await.unwrap());
     }
@@ -260,7 +274,7 @@ async fn the_extreme_periods_and_times_work_and_others_are_invalid(store: StoreU
         (longest + ms(1), hour(0)),
         (Duration::MAX, hour(0)),
         (HOUR, UNIX_EPOCH - second),
-        (HOUR, hour(30_000_000)),
+        (HOUR, in_year_5443),
     ] {
         assert_invalid_input(runs(&job(period, due)).await, InvalidInput::Schedule);
     }
@@ -274,10 +288,12 @@ async fn clearing_the_mark_ends_no_hold(store: StoreUnderTest) {
 
     assert!(keeper.clear_mark("job").await.unwrap());
     assert!(!keeper.clear_mark("job").await.unwrap());
-    assert!(matches!(run.end(End::Succeeds).await, Some(Ok(Some(())))));
+
+    let outcome = run.end(End::Succeeds).await;
+    assert!(has_succeeded(&outcome));
 }
 
-/// This schedule matches once in 28 years, which gives its mark the longest TTL that a store must accept.
+/// The fifth Monday of February comes once in 28 years. That gives its mark the longest TTL that a store must accept.
 #[test(on = STORES.core())]
 async fn the_rarest_cron_schedule_keeps_its_mark(store: StoreUnderTest) {
     let job = store

@@ -30,7 +30,9 @@ async fn set_and_warm_up(latch: &CountDownLatch, count: u32) {
     assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
 }
 
-/// Waits until each waiter has checked twice. It then sleeps until a signal or a re-check.
+/// Waits until each of `waits` waiters has checked the latch twice. They then sleep until a signal or a re-check.
+///
+/// `before` is the keeper's number of round trips before the waiters started.
 async fn wait_until_waiters_sleep(store: &StoreUnderTest, keeper: &Keeper, name: &str, before: u64, waits: u64) {
     if store.has_sessions() {
         // The waiters of a process share their requests here, and one check is enough. This call runs after it.
@@ -105,7 +107,7 @@ async fn every_local_waiter_continues_with_the_last_count_down(store: StoreUnder
         let latch = latch.clone();
         threads.push(tokio::task::spawn_blocking(move || keeper.block_on(latch.wait())));
     }
-    wait_until_waiters_sleep(&store, &first, "all", before, 7).await;
+    wait_until_waiters_sleep(&store, &first, "all", before, 5 + 2).await;
 
     for left in (0..5).rev() {
         assert!(waits.iter().chain(&threads).all(|wait| !wait.is_finished()), "{left}");

@@ -1,4 +1,6 @@
-//! Holds of one keeper with different leases. On stores with sessions, each of them has another session.
+//! Holds of one keeper with different leases must still exclude each other.
+//!
+//! On the stores with sessions, a keeper opens a session for each length of lease. These holds have two sessions.
 
 use std::time::Duration;
 
@@ -16,6 +18,7 @@ async fn each_hold_has_its_own_lease_and_all_count_together(store: StoreUnderTes
     let leases = [Lease::renewed(SHORTER), Lease::renewed(LONGER)];
     let [short, long] = leases.map(|lease| keeper.semaphore("permits").permits(2).lease(lease));
 
+    // The two permits of a semaphore, each with its own lease, leave none for a third caller.
     let first = short.acquire().await.unwrap();
     let second = long.acquire().await.unwrap();
     assert!(first.remaining() < SHORTER);
@@ -28,12 +31,14 @@ async fn each_hold_has_its_own_lease_and_all_count_together(store: StoreUnderTes
     first.unlock().await.unwrap();
     drop(long.try_acquire().await.unwrap());
 
+    // A reader cannot upgrade beside a reader with the other lease.
     let [short, long] = leases.map(|lease| keeper.rwlock("rwlock").lease(lease));
     let first = short.read().await.unwrap();
     let second = long.read().await.unwrap();
     assert!(first.try_upgrade().await.is_err(), "two holders");
     drop(second);
 
+    // A writer excludes a reader with the other lease, until it downgrades. It keeps its own lease then.
     let writer = long.write().await.unwrap();
     assert!(matches!(short.try_read().await, Err(Error::Busy { .. })), "two holders");
     let reader = writer.downgrade().await.unwrap();

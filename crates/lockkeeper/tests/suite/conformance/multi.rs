@@ -105,6 +105,8 @@ async fn a_busy_name_keeps_the_others_free_and_is_reported(store: StoreUnderTest
         match second.multi_lock(NAMES).try_lock().await {
             Err(Error::Busy { name, time_left, .. }) => {
                 assert_eq!(name, busy);
+
+                // Most of the holder's default lease of 30 s is left.
                 store.assert_ttl(time_left, Duration::from_secs(20)..);
             }
             other => panic!("{other:?}"),
@@ -268,6 +270,7 @@ async fn tokens_of_each_name_rise_across_holders(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
 
+    // The latest token of each of `NAMES`.
     let mut last: [Option<Token>; 3] = [None; 3];
     for round in 0..9 {
         // Every third round locks only the second name, as an ordinary mutex.
@@ -346,6 +349,8 @@ async fn a_wait_that_ends_holds_nothing(store: StoreUnderTest) {
 async fn a_name_of_another_kind_is_reported_by_its_name(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
+
+    // On Redis, a plain mutex is a string where a hash is expected. The other stores have no layouts.
     let (_other, kind): (Box<dyn Send>, _) = if store.has_sessions() {
         (Box::new(first.rwlock("b").read().await.unwrap()), ObjectKind::RwLock)
     } else {

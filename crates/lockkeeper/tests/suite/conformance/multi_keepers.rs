@@ -156,6 +156,7 @@ async fn the_earliest_deadline_counts_and_all_are_extended(store: StoreUnderTest
     assert!(guard.remaining() > Duration::from_secs(12));
     guard.unlock().await.unwrap();
 
+    // A lease of the multi lock replaces those of its members.
     let guard = both.lease(fixed(60)).lock().await.unwrap();
     assert!(guard.remaining() > Duration::from_secs(12));
 }
@@ -166,7 +167,7 @@ async fn a_call_that_is_dropped_at_any_point_leaves_nothing(store: StoreUnderTes
     let all = spread(&keepers);
     let blocker = other.mutex("c").lock().await.unwrap();
 
-    // The last of these outlast the time for which the caller keeps the first two names.
+    // The caller keeps the first two names for 50 to 100 ms while it waits for the third. The last row may be later.
     for polls in [1, 2, 3, 4, 6, 10, 20, 80] {
         let mut call = Box::pin(all.lock());
         for _ in 0..polls {
@@ -253,6 +254,7 @@ async fn names_and_tokens_keep_the_order_in_which_they_were_added(store: StoreUn
         .mutex(keeper.mutex("a"));
 
     let guard = all.lock().await.unwrap();
+    // `multi_lock` sorts the names that it is given together. The members that are added later follow in their order.
     assert!(guard.names().eq(["b", "d", "c", "a"]));
     for (name, token) in guard.tokens() {
         assert_eq!(

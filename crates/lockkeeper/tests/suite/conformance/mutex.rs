@@ -38,8 +38,10 @@ async fn a_new_hold_has_its_whole_lease(store: StoreUnderTest) {
     let lease = Duration::from_secs(30);
     let guard = store.mutex(&keeper, "new").lock().await.unwrap();
 
-    // Less the drift allowance and the margin.
-    assert_eq!(guard.remaining(), lease - ms(302 + 1_000));
+    // The holder trusts its lease less a drift allowance (1% plus 2 ms) and a margin (a tenth, at most a second).
+    let drift = lease / 100 + ms(2);
+    let margin = ms(1_000);
+    assert_eq!(guard.remaining(), lease - drift - margin);
     let found = keeper.inspect("new").await.unwrap();
     store.assert_ttl(found.holders[0].time_left, lease..=lease);
 }
@@ -160,7 +162,7 @@ async fn extending_keeps_a_fixed_lease(store: StoreUnderTest) {
 
     assert_invalid(guard.extend(Duration::ZERO).await, "lease: 0ns is too short");
 
-    // The holder trusts the new lease less the drift allowance and the margin.
+    // The holder trusts the new lease less the drift allowance (1% plus 2 ms) and the margin of a second.
     guard.extend(Duration::from_secs(60)).await.unwrap();
     let trusted = Duration::from_secs(60) - ms(602 + 1_000);
     assert_eq!(guard.remaining(), trusted);
@@ -188,6 +190,7 @@ async fn a_forced_unlock_frees_and_is_reported(store: StoreUnderTest) {
     assert_lost!(guard.unlock().await, GONE);
     assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
 
+    // With the current owner's id, the forced unlock succeeds.
     let guard = soon("the lock", first.lock()).await.unwrap();
     assert!(other.force_unlock_holder("forced", guard.owner()).await.unwrap());
     let next = soon("the freed lock", second.lock()).await.unwrap();
@@ -290,6 +293,7 @@ async fn bad_arguments_are_rejected_before_anything_is_sent(store: StoreUnderTes
     let before = keeper.round_trips();
     let mutex = store.mutex(&keeper, "x");
 
+    // A lease must be more than twice its margin, which is at least 20 ms. It may be at most a day.
     for lease in [
         Duration::ZERO,
         Duration::from_micros(400),
@@ -301,6 +305,7 @@ async fn bad_arguments_are_rejected_before_anything_is_sent(store: StoreUnderTes
         assert_invalid_input(rejected, InvalidInput::Lease);
     }
 
+    // A name must not be empty, have an unmatched brace, or exceed 512 bytes.
     for name in ["", "a{b", "}x", &"n".repeat(513)] {
         let rejected = store.mutex(&keeper, name).try_lock().await;
         assert_invalid_input(rejected, InvalidInput::Name);

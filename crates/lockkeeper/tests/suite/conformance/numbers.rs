@@ -38,6 +38,7 @@ impl Number {
         }
     }
 
+    /// Creates the object with the number 3. Returns whether the name was unused.
     async fn make(self, keeper: &Keeper, name: &str) -> bool {
         match self {
             Semaphore => keeper.semaphore(name).try_set_permits(3).await,
@@ -199,6 +200,7 @@ async fn a_plain_mutex_is_no_number(store: StoreUnderTest) {
             assert_eq!(*found, stored.kind());
         }
 
+        // A forced unlock finds no holder of a semaphore, and rejects the kinds that never have one.
         match keeper.force_unlock(name).await {
             Ok(was_held) => assert!(stored.kind().has_holders() && !was_held, "{stored:?}"),
             Err(error) => assert!(

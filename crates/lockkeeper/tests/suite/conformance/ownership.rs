@@ -93,6 +93,7 @@ async fn an_inner_lease_beyond_the_outer_is_rejected(store: StoreUnderTest) {
     let scope = Scope::new();
     let _outer = scope.lock(&short).await.unwrap();
 
+    // Re-entry is rejected if it asks for a longer lease than the outer hold has, or for a renewed one.
     drop(scope.lock(&short).await.unwrap());
     for unfit in [&long, &endless] {
         assert_invalid(scope.lock(unfit).await, "could outlast");

@@ -84,6 +84,7 @@ async fn the_other_kinds_expire(store: StoreUnderTest) {
         assert_acquires_after_expiry(MultiLock::new().write(second.rwlock("read"))),
         assert_acquires_after_expiry(MultiLock::new().permit(second.semaphore("permit"))),
         assert_acquires_after_expiry(MultiLock::new().mutex(second.fair_mutex("fair"))),
+        // The semaphore with a TTL expires too, and then has no permits.
         wait_for_counts(&brief, (0, 0, 0)),
     );
 }

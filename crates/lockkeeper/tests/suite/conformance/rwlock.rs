@@ -197,6 +197,8 @@ async fn tokens_rise_from_writer_to_writer(store: StoreUnderTest) {
     let mut last = None;
     for round in 0..9 {
         let lock = if round % 2 == 0 { &first } else { &second };
+
+        // Every third writer gets the lock by an upgrade.
         let writer = match round % 3 {
             0 => lock.read().await.unwrap().try_upgrade().await.unwrap(),
             _ => lock.write().await.unwrap(),
@@ -218,6 +220,8 @@ async fn tokens_rise_from_writer_to_writer(store: StoreUnderTest) {
 async fn other_kinds_are_rejected_and_kept(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let other = store.keeper().await;
+
+    // A read-write lock rejects the name of a mutex.
     let guard = keeper.mutex("one").lock().await.unwrap();
     let lock = other.rwlock("one");
 
@@ -237,6 +241,7 @@ async fn other_kinds_are_rejected_and_kept(store: StoreUnderTest) {
 
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 
+    // A mutex rejects the name of a read-write lock, whether a reader or a writer holds it.
     let reader = lock.read().await.unwrap();
     let twin = keeper.mutex("one");
     let writer = other.rwlock("two").write().await.unwrap();
@@ -256,6 +261,7 @@ async fn readers_and_writers_are_freed_by_force(store: StoreUnderTest) {
     let operator = store.keeper().await;
     assert!(!operator.force_unlock("force").await.unwrap());
 
+    // One reader is freed by its owner id, and then all that remain.
     let first = first.lease(Lease::fixed(Duration::from_secs(60)));
     let one = first.read().await.unwrap();
     let other = first.read().await.unwrap();
@@ -269,6 +275,7 @@ async fn readers_and_writers_are_freed_by_force(store: StoreUnderTest) {
         assert_lost!(reader.unlock().await, GONE);
     }
 
+    // A writer is freed in either way, which wakes a reader.
     for by_owner in [false, true] {
         let writer = first.write().await.unwrap();
         let waiting = spawn(read(second.clone()));
@@ -319,6 +326,8 @@ async fn inspection_reports_readers_writers_and_waiters(store: StoreUnderTest) {
         assert_eq!(holder.holds, 1);
 
         let lease = Duration::from_secs(seconds);
+
+        // The lower bound allows for a slow machine.
         store.assert_ttl(holder.time_left, Duration::from_secs(seconds - 20)..=lease);
     }
 
@@ -350,6 +359,8 @@ async fn dropping_guards_frees(store: StoreUnderTest) {
         drop(writer);
         drop(soon("the reader", first.read()).await.unwrap());
         let writer = soon("the writer", first.write()).await.unwrap();
+
+        // This downgrade is dropped before its first poll, and must release the guard that it owns.
         drop(writer.downgrade());
     }
 

@@ -133,6 +133,7 @@ async fn a_lost_hold_is_not_converted(store: StoreUnderTest) {
     let operator = store.keeper().await;
     let lease = Lease::fixed(Duration::from_secs(60));
 
+    // A reader that was freed by force cannot upgrade.
     let reader = first.clone().lease(lease).read().await.unwrap();
     assert!(operator.force_unlock("lost").await.unwrap());
     let writer = second.write().await.unwrap();
@@ -142,6 +143,7 @@ async fn a_lost_hold_is_not_converted(store: StoreUnderTest) {
     assert_eq!(reader.state(), HoldState::Lost(LossReason::GoneOnServer));
     drop(reader);
 
+    // A writer that was freed by force cannot downgrade.
     assert!(operator.force_unlock("lost").await.unwrap());
     let other = first.read().await.unwrap();
     assert_lost!(writer.downgrade().await, GONE);

@@ -70,6 +70,8 @@ async fn fifty_readers_do_not_keep_a_writer_out(store: StoreUnderTest) {
         let before = entered.load(Ordering::SeqCst);
         let (at_entry, guard) = soon("the writer", writing).await.unwrap();
         let passed = at_entry.saturating_sub(before);
+
+        // The bound allows each reader two entries, one for each exception in the rule above.
         assert!(passed <= 2 * READERS, "{passed} readers came in before writer {write}");
         guard.unlock().await.unwrap();
 
@@ -232,7 +234,7 @@ async fn a_waiting_reader_enters_after_the_writer(store: StoreUnderTest) {
             guard.unlock().await.unwrap();
         }
     });
-    // Let the reader wait long enough to take a ticket.
+    // A polling waiter joins the server's queue only after it has waited for a second.
     tokio::time::sleep(ms(1_300)).await;
 
     writer.unlock().await.unwrap();

@@ -88,6 +88,7 @@ async fn shared_holds_are_not_converted(store: StoreUnderTest) {
     let outer = scope.read(&lock).await.unwrap();
     let inner = scope.read(&lock).await.unwrap();
 
+    // A read hold with two guards cannot be upgraded, until one of them is gone.
     let (inner, error) = inner.try_upgrade().await.unwrap_err().into_parts();
     assert_invalid(Err::<(), _>(&error), "other guards share the hold");
     assert_eq!(inner.state(), HoldState::Held);
@@ -96,6 +97,7 @@ async fn shared_holds_are_not_converted(store: StoreUnderTest) {
     let writer = inner.try_upgrade().await.unwrap();
     writer.unlock().await.unwrap();
 
+    // A write hold with two guards cannot be downgraded.
     let outer = scope.write(&lock).await.unwrap();
     let inner = scope.read(&lock).await.unwrap();
     let rejected = outer.downgrade().await;
@@ -118,6 +120,7 @@ async fn another_scope_is_a_stranger(store: StoreUnderTest) {
         .await
         .unwrap();
 
+    // The scope itself cannot re-enter with a longer lease than its hold has.
     let failed = scope.read(&longer).await;
     assert_invalid(failed, "could outlast");
 
@@ -163,6 +166,7 @@ fn a_thread_reenters(pair: &Pair) {
     assert!(is_busy(&other.blocking_try_read()));
     assert_eq!(reading.unlock().unwrap(), Unlocked::Freed);
 
+    // A thread that reads may read again, but a write would wait for its own read.
     let reader = lock.blocking_read().unwrap();
     let again = lock.blocking_read().unwrap();
     for rejected in [lock.blocking_write(), lock.blocking_try_write()] {

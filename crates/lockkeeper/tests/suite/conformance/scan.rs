@@ -151,6 +151,7 @@ async fn waiters_are_named_by_their_process(store: StoreUnderTest) {
     waiting.spawn(async move { drop(latch.wait().await) });
     waiting.spawn(async move { drop(barrier.wait().await) });
 
+    // Only the stores with sessions report who waits for permits or for a latch.
     let mut names = vec!["fair", "write", "barrier"];
     if store.has_sessions() {
         names.extend(["permits", "latch"]);
@@ -168,6 +169,8 @@ async fn waiters_are_named_by_their_process(store: StoreUnderTest) {
 #[test(on = STORES.shared_layer())]
 async fn a_pattern_that_is_none_is_rejected(store: StoreUnderTest) {
     let keeper = store.keeper().await;
+
+    // A pattern may have at most 1,024 bytes.
     for pattern in [String::new(), "x".repeat(1025)] {
         assert_invalid_input(keeper.scan(&pattern), InvalidInput::Name);
     }
@@ -185,5 +188,7 @@ async fn all_of_many_names_are_found(store: StoreUnderTest) {
     }
 
     assert_eq!(scan_all(&keeper, "many:*").await.len(), 350);
+
+    // The second pattern matches the numbers 10 to 19.
     assert_eq!(scan_all(&keeper, "many:1?").await.len(), 10);
 }

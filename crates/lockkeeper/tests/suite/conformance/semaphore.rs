@@ -1,4 +1,4 @@
-//! The semaphore whose permits are leased.
+//! The semaphore whose permits are leased. A triple of counts is always `(available, held, total)`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -340,7 +340,7 @@ async fn one_permit_loses_no_update(store: StoreUnderTest) {
             .unwrap();
     }
 
-    assert_eq!(counter.load(Ordering::SeqCst), 200, "two holders");
+    assert_eq!(counter.load(Ordering::SeqCst), 20 * 10, "two holders");
 }
 
 /// From hexcowboy/rslock#30.

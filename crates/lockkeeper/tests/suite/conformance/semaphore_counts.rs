@@ -1,4 +1,4 @@
-//! Setting, changing and removing the permits of a semaphore.
+//! Setting, changing and removing the permits of a semaphore. A triple of counts is always `(available, held, total)`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -43,8 +43,9 @@ async fn permits_are_set_once_and_changed_any_time(store: StoreUnderTest) {
     let semaphore = with_permits(&keeper, "set", 10).await;
     assert!(!semaphore.try_set_permits(15).await.unwrap());
 
-    for (more, wanted) in [(5, 15), (-10, 5), (-10, -5), (15, 10)] {
-        semaphore.add_permits(more).await.unwrap();
+    // Each row changes the total that the row before has left, beginning with 10.
+    for (change, wanted) in [(5, 15), (-10, 5), (-10, -5), (15, 10)] {
+        semaphore.add_permits(change).await.unwrap();
         assert_eq!(available_held_total(&semaphore).await, (wanted, 0, wanted));
     }
 
@@ -56,6 +57,7 @@ async fn permits_are_set_once_and_changed_any_time(store: StoreUnderTest) {
         );
     }
 
+    // Each of the other setters creates a semaphore too.
     let other = keeper.semaphore("set by set");
     other.set_permits(2).await.unwrap();
     assert_eq!(available_held_total(&other).await, (2, 0, 2));
@@ -243,6 +245,7 @@ async fn a_name_of_another_kind_is_rejected(store: StoreUnderTest) {
 
     guard.unlock().await.expect("the lock is as it was");
 
+    // The other kinds reject the name of a semaphore in turn.
     let semaphore = with_permits(&keeper, "other", 2).await;
     let permit = semaphore.acquire().await.unwrap();
     for rejected in [
@@ -278,6 +281,7 @@ async fn inspection_reports_permits_and_holders(store: StoreUnderTest) {
     let holders: BTreeSet<_> = found.holders.iter().map(|holder| holder.owner.as_str()).collect();
     assert_eq!(holders, permit.ids().collect());
     for holder in &found.holders {
+        // The permits have the default lease of 30 s. The lower bound allows for a slow machine.
         store.assert_ttl(holder.time_left, Duration::from_secs(20)..=Duration::from_secs(30));
     }
     drop(permit);

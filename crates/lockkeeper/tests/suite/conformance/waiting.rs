@@ -79,7 +79,7 @@ async fn wait_and_lease_do_not_limit_each_other(store: StoreUnderTest) {
     let got = long_waiter.lock().await.expect("the wait is not capped by the lease");
 
     assert_just_expired(started, ms(700));
-    // The whole lease, less the drift allowance and the margin.
+    // The whole lease, less the drift allowance (1% plus 2 ms) and the margin (a tenth).
     assert_eq!(got.remaining(), ms(200 - 4 - 20));
 }
 
@@ -182,7 +182,9 @@ async fn polling_gives_up_after_its_attempts(store: StoreUnderTest) {
         matches!(&failed, Err(Error::AttemptsExhausted { name, attempts: 5, .. }) if name == "polled"),
         "{failed:?}"
     );
-    assert!(started.elapsed() >= Duration::from_millis(80));
+
+    // Five attempts have four pauses between them.
+    assert!(started.elapsed() >= Duration::from_millis(4 * 20));
 }
 
 #[test(on = STORES.in_virtual_time())]

@@ -42,6 +42,7 @@ async fn every_object_stays_held_until_the_work_of_a_cancelled_caller_ends() {
         // The caller is cancelled after a second, and its work lasts for a minute.
         timeout(SECOND, caller).await.unwrap_err();
 
+        // One second before the work ends, the object is still held. One second after its end, it is free.
         sleep(58 * SECOND).await;
         assert!(is_held(&keeper, name).await, "{name}");
         assert_eq!(keeper.stats().carried, 1);

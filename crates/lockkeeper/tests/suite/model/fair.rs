@@ -35,7 +35,7 @@ async fn idle_waiters_share_one_poll_and_keep_their_order() {
     }
 
     let requests = keeper.round_trips() - idle;
-    // After so long a sleep, each waiter confirms its hand-off.
+    // Each turn costs a release. After so long a sleep, each waiter also confirms its hand-off with a request.
     assert!((390..420).contains(&requests), "{requests} requests for 200 turns");
 }
 
@@ -53,5 +53,7 @@ async fn a_handoff_after_a_short_wait_needs_no_request() {
     }
 
     let requests = keeper.round_trips() - before;
+
+    // Each turn costs only its release.
     assert!(requests < 220, "{requests} requests for 200 turns");
 }

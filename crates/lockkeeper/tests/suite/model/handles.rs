@@ -1,10 +1,12 @@
-//! Hold views, scopes and guards must never claim a lock that they do not have.
+//! Scopes, hold views and guards never claim a lock that they do not have. A candidacy reports that its runtime has
+//! ended, and a keeper reports a call that needs another store.
 
 use std::time::Duration;
 
 use futures_util::future::poll_immediate;
 use lockkeeper::{Error, HoldState, Keeper, Lease, Scope, Unlocked};
 use lockkeeper_testkit::assert_invalid;
+use lockkeeper_testkit::lanes::Runtime;
 use tokio::time::advance;
 
 use crate::fixture::{soon, spawn};
@@ -73,7 +75,8 @@ async fn an_unpolled_caller_gets_no_expired_hold() {
     assert!(poll_immediate(&mut waiting).await.is_none());
     drop(guard);
 
-    // The dispatcher acquires the lock for the queued caller, whose future is not polled.
+    // The keeper's background task acquires the lock for the queued caller, whose future is not polled. The yields let
+    // that task run without moving the clock, and their number is generous.
     let watcher = keeper.embedded_peer().unwrap();
     for _ in 0..100 {
         tokio::task::yield_now().await;
@@ -88,9 +91,13 @@ async fn an_unpolled_caller_gets_no_expired_hold() {
 
 #[test]
 fn a_candidacy_ends_with_the_runtime_of_its_embedded_keeper() {
-    let runtime = || lockkeeper_testkit::lanes::Runtime::Paused.build();
-    let candidacy = runtime().block_on(async { Keeper::embedded().election("a").stand().unwrap() });
-    let resigned = runtime().block_on(soon("the resignation", candidacy.resign()));
+    let first_runtime = Runtime::Paused.build();
+    let candidacy = first_runtime.block_on(async { Keeper::embedded().election("a").stand().unwrap() });
+    drop(first_runtime);
+
+    let resigned = Runtime::Paused
+        .build()
+        .block_on(soon("the resignation", candidacy.resign()));
     assert!(matches!(resigned, Err(Error::Closed)));
 }
 

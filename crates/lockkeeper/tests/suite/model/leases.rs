@@ -26,6 +26,8 @@ async fn a_long_waiter_gets_its_whole_lease() {
 
     let (waited, remaining) = waiting.await.unwrap();
     assert!(waited >= 20 * second && waited < 21 * second, "{waited:?}");
+
+    // The holder trusts its lease less the margin of a second and a small allowance for clock drift.
     assert!(remaining > 10 * second && remaining < 12 * second, "{remaining:?}");
 }
 
@@ -59,7 +61,8 @@ async fn a_timeout_names_the_holder_on_time_and_at_a_limited_rate() {
     let timeout = Duration::from_secs(2);
     let wait = async |name: &str| keeper.mutex(name).max_wait(timeout).lock().await.unwrap_err();
 
-    // Thirty callers of one name all learn who holds it.
+    // Thirty callers of one name all learn who holds it. The holder is looked up shortly before the timeout, when
+    // the hold is not yet 32 s old.
     for error in join_all((0..30).map(|_| wait("order:1"))).await {
         let text = error.to_string();
         assert!(
@@ -72,7 +75,7 @@ async fn a_timeout_names_the_holder_on_time_and_at_a_limited_rate() {
         );
     }
 
-    // Of thirty callers of different names, only ten do.
+    // A keeper starts at most ten lookups a second. So of thirty callers of different names, only ten learn the holder.
     let is_named = |error: &Error| matches!(error, Error::TimedOut { held_by: Some(_), .. });
     let errors = join_all(names.iter().map(|name| wait(name))).await;
     assert_eq!(errors.into_iter().filter(is_named).count(), 10);

@@ -118,6 +118,7 @@ async fn a_period_begins_a_second_early_and_at_most_a_tenth_of_its_length() {
         let (clock, keeper, _) = two_processes();
         let job = keeper.job("report").once_per(period);
 
+        // Each row advances the clock further: to just before the early start, to that start, and to the nominal one.
         for (after, is_first) in [
             (Duration::ZERO, true),
             (period - early - MS, false),
@@ -176,6 +177,8 @@ async fn a_release_needs_no_advance() {
         for _ in 0..3 {
             let held = acquire(&keeper, kind, Lease::default()).await.unwrap();
             let mut waiters = Vec::new();
+
+            // Waiters of both processes arrive before and after a long wait. Readers compete only with "write".
             let mut start_waiters = || {
                 for (keeper, kind) in [(&peer, kind), (&peer, kind), (&keeper, kind), (&peer, "read")] {
                     let waiter = acquire(keeper, kind, Lease::default());

@@ -1,4 +1,4 @@
-//! The embedded engine in virtual time.
+//! The client's own rules, on the embedded engine. Most of these tests run in virtual time or on a manual clock.
 
 mod blocking;
 mod carrying;

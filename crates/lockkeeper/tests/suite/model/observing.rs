@@ -1,4 +1,7 @@
 //! Metrics and `Debug` output. Logs need a separate binary: see `tests/log_canary.rs`.
+//!
+//! `exercise_the_library` acquires four holds, of which one is lost at its deadline. It also makes one busy try,
+//! and one call that times out.
 
 use std::future::pending;
 use std::time::{Duration, UNIX_EPOCH};
@@ -51,6 +54,7 @@ fn metrics_count_what_happened() {
         "lockkeeper_timed_out_total 1",
         "lockkeeper_lost_total{reason=\"deadline\"} 1",
         "lockkeeper_hold_seconds_count 4",
+        // The four grants and the timeout.
         "lockkeeper_wait_seconds_count 5",
     ];
     assert_exported(&exporter, &samples);
@@ -68,6 +72,7 @@ fn an_exporter_that_is_installed_after_the_keeper_gets_the_totals() {
         drop(keeper.mutex("later").lock().await.unwrap());
     });
 
+    // The counters include what happened before the exporter came. The histogram has only the later hold.
     let samples = [
         "lockkeeper_acquired_total 5",
         "lockkeeper_busy_total 1",
@@ -116,7 +121,8 @@ async fn a_repeated_job_exports_its_mark_and_its_runs() {
     let keeper = Keeper::builder().clock(clock.clone()).embedded();
     let job = keeper.job("job").once_per(PERIOD);
 
-    // Advances the clock, and checks the exported mark and the number of runs with each result.
+    // Advances the clock by `seconds`. Then checks the exported mark, which is the latest time that has run, and the
+    // numbers of runs: `[succeeded, failed, interrupted, unrecorded]`.
     let assert_after = async |seconds, mark: u32, runs: [u32; 4]| {
         clock.advance(Duration::from_secs(seconds)).await;
         let gauge = format!("lockkeeper_job_mark_timestamp_seconds{{name=\"job\"}} {mark}");
@@ -141,12 +147,12 @@ async fn a_repeated_job_exports_its_mark_and_its_runs() {
     };
     spawn(job.clone().repeat(work));
 
-    // The run at 200 s succeeds, and the one at 300 s fails.
+    // The clock is at 100 s, and the job is due every 100 s. The run at 200 s succeeds, and the one at 300 s fails.
     assert_after(1, 100, [0, 0, 0, 0]).await;
     assert_after(100, 200, [1, 0, 0, 0]).await;
     assert_after(100, 200, [1, 1, 0, 0]).await;
 
-    // An operator repeats the failed run, and another replica is first at the next time.
+    // At 301 s an operator repeats the failed run, and at 361 s another replica runs the time 400 s ahead of the loop.
     runs(&job).await.unwrap();
     assert_after(60, 300, [1, 1, 0, 0]).await;
     runs(&job.due(UNIX_EPOCH + 4 * PERIOD)).await.unwrap();
@@ -175,6 +181,7 @@ async fn the_gauge_follows_a_first_run_by_hand() {
     spawn(job.clone().repeat(|_| pending::<Result<(), Error>>()));
     clock.advance(minute).await;
 
+    // The loop waits for the next period, and reads a missing mark once a minute. This run is for the time 600 s.
     assert!(runs(&job).await.unwrap());
     clock.advance(2 * minute).await;
     assert_exported(&exporter, &["lockkeeper_job_mark_timestamp_seconds{name=\"job\"} 600"]);

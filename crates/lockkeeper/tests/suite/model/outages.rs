@@ -15,7 +15,8 @@ async fn a_hold_outlasts_a_short_outage_and_is_lost_at_its_deadline() {
     let peer = keeper.embedded_peer().unwrap();
     let guard = keeper.mutex("seat").lock().await.unwrap();
 
-    // No call runs the renewals of this hour before the switch does.
+    // No call follows this jump, so cutting the keeper off must first run the hour's renewals. The outage then lasts
+    // for half of the default lease.
     advance(HOUR).await;
     keeper.set_embedded_reachable(false).unwrap();
     assert!(keeper.inspect("seat").await.unwrap_err().is_unreachable());

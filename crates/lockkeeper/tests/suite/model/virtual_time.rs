@@ -25,6 +25,7 @@ async fn a_renewed_hold_lives_through_hours_and_a_fixed_one_does_not() {
 
     advance(5 * 3600 * SECOND).await;
     assert_eq!(renewed.state(), HoldState::Held);
+    // The default lease of 30 s is renewed every 10 s, and the holder distrusts its last 1.3 s.
     assert!(renewed.remaining() > 18 * SECOND);
     assert_eq!(fixed.state(), HoldState::Lost(LossReason::DeadlinePassed));
 
@@ -55,7 +56,8 @@ async fn the_holder_stops_before_the_key_expires() {
     let stopped = started.elapsed();
     let taken = waiting.await.unwrap();
 
-    // The deadline is earlier by a 1 s margin and a 102 ms drift allowance.
+    // The deadline is the lease less a margin of 1 s and a drift allowance of 102 ms, so 8,898 ms. Both ranges allow
+    // a few milliseconds for rounding.
     assert!(
         stopped >= Duration::from_millis(8897) && stopped <= Duration::from_millis(8900),
         "{stopped:?}"
@@ -235,6 +237,7 @@ async fn waiting_for_a_latch_costs_nothing_while_nothing_happens() {
         waits.push(spawn(async move { latch.wait().await }));
     }
 
+    // A waiter that gets no signal checks again after about 30 s.
     tokio::time::sleep(SECOND).await;
     let before = keeper.round_trips();
     tokio::time::sleep(25 * SECOND).await;
