@@ -1,7 +1,7 @@
 //! One Lease shared with client-go and with two Rust crates. `dev/interop/test --kubernetes` builds them and runs this.
 //!
 //! Those libraries can have two leaders among themselves. So the tests assert only Lockkeeper's half: it never takes a
-//! live Lease, and never outlasts its own.
+//! live Lease, and never outlasts its own. The ignored test `comparison` only measures, and asserts nothing.
 
 use std::io;
 use std::net::SocketAddr;
@@ -55,6 +55,7 @@ async fn wait_until_elected(candidacy: &mut Candidacy) {
     while timeout(TIMEOUT, candidacy.changed()).await.unwrap().unwrap().is_none() {}
 }
 
+/// Leadership passes from the peer to us, back to the peer, to us, and to the peer again.
 async fn assert_shares_a_lease_with(library: &str) {
     const LEASE: Duration = Duration::from_secs(6);
     let cluster = KubernetesCluster::shared().await;
@@ -69,24 +70,27 @@ async fn assert_shares_a_lease_with(library: &str) {
     let mut candidacy = election.stand().unwrap();
     assert!(timeout(2 * LEASE, candidacy.changed()).await.is_err(), "two holders");
 
+    // A leader of another library has no term.
     let leader = election.leader().await.unwrap().unwrap();
     assert_eq!(leader.candidate, format!("peer-{}", old.pid()));
     assert_eq!(leader.term, None);
 
+    // The peer resigns when its input closes.
     old.close_input();
     wait_until_elected(&mut candidacy).await;
 
-    // The deployment is rolled back, and our network falls silent.
+    // The deployment is rolled back, so a peer starts again. It waits for as long as we renew.
     let mut restored = peer(library, server, &namespace, LEASE);
     sleep(2 * LEASE).await;
     let term = candidacy.term().expect("the peer waits");
 
+    // Our network falls silent. We must have stopped leading by the time that the peer leads.
     relay.hold();
     wait_until_leading(&mut restored).await;
     assert!(!candidacy.is_leader(), "two holders");
     relay.release();
 
-    // The peer is killed after a renewal that we have seen.
+    // The peer renews. `before_renewal` becomes the latest time that surely precedes one of its renewals.
     sleep(LEASE).await;
     assert_eq!(election.leader().await.unwrap().unwrap().term, None);
 
@@ -103,6 +107,7 @@ async fn assert_shares_a_lease_with(library: &str) {
     })
     .await;
 
+    // The peer is killed. We take over, but no earlier than one lease after that renewal.
     restored.kill().unwrap();
     wait_until_elected(&mut candidacy).await;
     assert!(before_renewal.elapsed() >= LEASE);

@@ -4,7 +4,9 @@ use std::process::Command;
 
 use lockkeeper_interop::{Peer, PeerError};
 
-/// A fake peer that answers two requests in reverse order, and exits on request.
+/// A fake peer that answers two requests in reverse order, and exits at the third.
+///
+/// A request is a line `NUMBER THREAD REST`. The second request gets an error, and then the first gets the value 7.
 const SHELL: &str = r#"
 echo ready
 read first thread rest

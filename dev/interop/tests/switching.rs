@@ -13,6 +13,8 @@ use tokio_postgres::{Client, Config, NoTls};
 
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
+// The next six functions are verbatim copies from the guide. `this_file_has_the_code_of_the_chapter` compares them.
+
 async fn with_rslock(locks: &LockManager, work: impl Future<Output = Outcome>) -> Outcome {
     let lock = locks.lock("lock:order:1", Duration::from_secs(30)).await?;
     let outcome = work.await;
@@ -61,6 +63,7 @@ async fn assert_busy(keeper: Keeper) -> Outcome {
 
 #[test]
 fn this_file_has_the_code_of_the_chapter() {
+    // The text is the chapter on switching, plus the section "WATCH" of the chapter on Redisson.
     let chapter = include_str!("../../../crates/lockkeeper/src/guide/switching.md");
     let (_, watch) = include_str!("../../../crates/lockkeeper/src/guide/redisson.md")
         .split_once("# WATCH")
@@ -68,6 +71,7 @@ fn this_file_has_the_code_of_the_chapter() {
     let (watch, _) = watch.split_once("\n# ShedLock").unwrap();
     let chapter = [chapter, watch].concat().replace("\nasync fn ", "\nfn ");
 
+    // Each function of that text, up to its closing brace, must appear in this file.
     let functions: Vec<_> = chapter.split("\nfn ").skip(1).collect();
     assert_eq!(functions.len(), 6);
     for function in functions {
@@ -82,6 +86,7 @@ async fn from_watch_and_multi() {
     server.query::<()>(redis::cmd("SET").arg("stock:1").arg(2)).await;
     let keeper = Keeper::connect(&server.url()).await.unwrap();
 
+    // Three buyers compete for two items. Each result is the stock after that sale, or `None` if it is sold out.
     let mut left = futures_util::future::try_join_all([&keeper; 3].map(sell_one))
         .await
         .unwrap();
@@ -92,6 +97,7 @@ async fn from_watch_and_multi() {
 
 #[tokio::test]
 async fn from_rslock() {
+    // The test runs on a single server, and on a quorum of the other three.
     let servers = [(); 4].map(|()| RedisServer::start());
     let (single, quorum) = servers.split_at(1);
     let hosts: Vec<_> = quorum.iter().map(|server| server.address().to_string()).collect();
@@ -103,11 +109,11 @@ async fn from_rslock() {
     ] {
         let locks = LockManager::new(servers.iter().map(RedisServer::url).collect());
         let keeper = connect(&url).unwrap();
-        let unprepared = Keeper::connect(&url).await.unwrap();
+        let without_layout = Keeper::connect(&url).await.unwrap();
 
-        // While rslock holds, a keeper finds the lock busy, or names the layout that it lacks.
+        // While rslock holds, a keeper with the plain layout finds the lock busy. One without it names that layout.
         let as_old_holder = async {
-            let error = unprepared.mutex("lock:order:1").try_lock().await.unwrap_err();
+            let error = without_layout.mutex("lock:order:1").try_lock().await.unwrap_err();
             assert!(error.to_string().contains("Layout::Plain"), "{error}");
             assert_busy(keeper.clone()).await
         };
@@ -146,13 +152,16 @@ async fn work_keeps_the_lock_after_its_caller_is_cancelled() {
     assert!(with_rslock(&locks, async { Ok(()) }).await.is_err(), "two holders");
 }
 
-/// The value is random bytes, so only some of these locks contain whitespace.
+/// A forced unlock spares values that look like application data, such as text with whitespace.
+///
+/// rslock stores random bytes, which sometimes include whitespace and must still count as a lock. So the test repeats.
 #[tokio::test]
 async fn an_operator_can_free_a_lock_of_rslock() {
     let server = RedisServer::start();
     let locks = LockManager::new(vec![server.url()]);
     let keeper = connect(&server.url()).unwrap();
 
+    // The `unwrap`s are the check: the lease is an hour, so a round can lock only if the one before has freed the key.
     for _ in 0..20 {
         let _lock = locks.lock("lock:order:1", Duration::from_secs(3_600)).await.unwrap();
         _ = keeper.force_unlock("lock:order:1").await.unwrap();
@@ -165,6 +174,7 @@ async fn from_set_nx() {
     let mut redis = server.connection().await;
     let keeper = connect(&server.url()).unwrap();
 
+    // Old code may have stored any value, even an empty one or one with a space.
     for value in ["1", "", "web-7 4211", "8f0c5b1e-21a4-4be0-9cf1-0c8a5c2d7e11"] {
         assert!(set_nx(&mut redis, value).await.unwrap());
         assert_busy(keeper.clone()).await.unwrap();
@@ -208,7 +218,8 @@ async fn from_advisory_locks() {
 
     let work = async {
         assert!(!try_advisory().await, "two holders");
-        // A migration waits for all open snapshots.
+        // The guide promises that `with_both` keeps no snapshot open. `CREATE INDEX CONCURRENTLY` waits for all open
+        // snapshots, so it would time out otherwise.
         first
             .sql("SET statement_timeout = '30s'; CREATE TABLE orders (id int)")
             .await;
@@ -219,6 +230,7 @@ async fn from_advisory_locks() {
     let (done, ()) = tokio::join!(with_both(&second, &mut client, work), release_when_awaited);
     done.unwrap();
 
+    // The second process has released both locks. The third one now keeps it out.
     assert!(try_advisory().await);
     with_lockkeeper(&third, assert_busy(second)).await.unwrap();
 }

@@ -16,6 +16,8 @@ use std::time::Duration;
 
 /// How many tickets the sale with a killed server has; 600 unless set.
 const TICKETS_VARIABLE: &str = "TICKET_SALE_TICKETS";
+
+/// The fields of a JSON report, in the order in which they are printed.
 const FIELDS: [&str; 12] = [
     "strategy",
     "stock",
@@ -31,15 +33,20 @@ const FIELDS: [&str; 12] = [
     "round_trips_per_sale",
 ];
 
+/// The tickets and the purchases of the usual sale.
+const STOCK: u64 = 100;
+const REQUESTS: u64 = 180;
+
 fn program(words: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_ticket-sale"));
     command.args(words);
     command
 }
 
+/// Runs the usual sale to its end, with these further arguments.
 fn sell(words: &[&str]) -> Output {
     program(words)
-        .args(["--stock", "100", "--requests", "180"])
+        .args(["--stock", &STOCK.to_string(), "--requests", &REQUESTS.to_string()])
         .output()
         .expect("the program")
 }
@@ -64,31 +71,23 @@ fn count(report: &Value, field: &str) -> u64 {
     report[field].as_u64().unwrap_or_else(|| panic!("{field} in {report}"))
 }
 
+/// Asserts that each of `stock` tickets was sold exactly once.
 fn assert_exact(report: &Value, stock: u64) {
-    assert_eq!(
-        count(report, "sold"),
-        stock,
-        "two holders may have sold one ticket: {report}"
-    );
-    assert_eq!(
-        count(report, "oversold"),
-        0,
-        "two holders may have sold one ticket: {report}"
-    );
-    assert_eq!(
-        count(report, "lost_updates"),
-        0,
-        "two holders may have sold one ticket: {report}"
-    );
+    let problem = format!("two holders may have sold one ticket: {report}");
+    assert_eq!(count(report, "sold"), stock, "{problem}");
+    assert_eq!(count(report, "oversold"), 0, "{problem}");
+    assert_eq!(count(report, "lost_updates"), 0, "{problem}");
 }
 
+/// Asserts that the usual sale has a report for each strategy, and that only the strategy `none` oversold.
 fn assert_all_strategies(reports: &[Value]) {
     let names: Vec<_> = reports.iter().map(|report| report["strategy"].as_str()).collect();
     assert_eq!(names, [Some("none"), Some("optimistic"), Some("spin"), Some("mutex")]);
+
     assert!(count(&reports[0], "oversold") > 0, "{}", reports[0]);
     assert!(count(&reports[0], "lost_updates") > 0, "{}", reports[0]);
     for report in &reports[1..] {
-        assert_exact(report, 100);
+        assert_exact(report, STOCK);
     }
 }
 
@@ -98,6 +97,7 @@ fn without_a_server_only_the_unguarded_sale_oversells() {
     let reports = reports(&output);
     assert_all_strategies(&reports);
 
+    // Each line has exactly the expected fields, in order.
     for line in text(&output.stdout).lines() {
         let places: Vec<_> = FIELDS.iter().map(|field| line.find(&format!("\"{field}\":"))).collect();
         assert!(places.is_sorted(), "{line}");
@@ -105,6 +105,7 @@ fn without_a_server_only_the_unguarded_sale_oversells() {
         assert_eq!(report(line).as_object().map(serde_json::Map::len), Some(FIELDS.len()));
     }
 
+    // A sale takes at least two round trips: a read and a write.
     for report in &reports {
         assert!(count(report, "requests") > count(report, "stock"), "{report}");
         assert!(report["round_trips_per_sale"].as_f64() >= Some(2.0), "{report}");
@@ -151,7 +152,7 @@ fn people_get_a_table_without_control_characters() {
 fn extra_work_is_part_of_every_strategys_wait() {
     let output = program(&["--json", "--requests", "1", "--work", "30ms"]).output();
     let reports = reports(&output.expect("the program"));
-    assert_eq!(reports.len(), 4);
+    assert_eq!(reports.len(), 4, "one for each strategy");
     for report in &reports {
         assert!(count(report, "wait_max_us") >= 30_000, "{report}");
     }
@@ -210,11 +211,13 @@ async fn processes_share_one_stock_and_the_password_is_passed_on_unseen() {
     let url = format!("redis://{}", server.address());
     let mut command = program(&["--json", "--processes", "4", "--redis", &url]);
     command
-        .args(["--stock", "100", "--requests", "180"])
+        .args(["--stock", &STOCK.to_string(), "--requests", &REQUESTS.to_string()])
         .env("LOCKKEEPER_PASSWORD", "canary");
 
     let output = command.output().expect("the program");
+
     assert!(!text(&output.stderr).contains("canary"));
+
     assert_all_strategies(&reports(&output));
     assert_eq!(server.keys().await, Vec::<String>::new());
 }
@@ -234,29 +237,15 @@ fn children(pid: u32) -> Vec<u32> {
 
 /// Starts a sale with four worker processes in the background. It is slow enough to be interrupted.
 fn start_sale(server: &RedisServer, strategy: &str, stock: u64) -> Process {
-    let stock_text = stock.to_string();
-    let requests = (stock + 100).to_string();
-    let url = server.url();
-    let command = program(&[
-        "--json",
-        "--processes",
-        "4",
-        "--strategy",
-        strategy,
-        "--redis",
-        &url,
-        "--stock",
-        &stock_text,
-        "--requests",
-        &requests,
-        "--work",
-        "1ms",
-    ]);
+    let requests = stock + 100;
+    let mut command = program(&["--json", "--processes", "4", "--work", "1ms"]);
+    command.args(["--strategy", strategy, "--redis", &server.url()]);
+    command.args(["--stock", &stock.to_string(), "--requests", &requests.to_string()]);
     Process::from_command(command).expect("the program")
 }
 
 /// The number of tickets left, if the stock exists.
-async fn left(server: &RedisServer) -> Option<u64> {
+async fn tickets_left(server: &RedisServer) -> Option<u64> {
     let keys = server.keys().await;
     let key = keys.iter().find(|key| key.ends_with(":stock"))?;
     server.query(redis::cmd("HGET").arg(key).arg("left")).await
@@ -264,10 +253,8 @@ async fn left(server: &RedisServer) -> Option<u64> {
 
 async fn wait_until_left_below(server: &RedisServer, bound: u64) -> u64 {
     wait_until("tickets to be sold", Duration::from_secs(120), async || {
-        match left(server).await {
-            Some(left) if left < bound => Ok(left),
-            seen => Err(seen),
-        }
+        let seen = tickets_left(server).await;
+        seen.filter(|left| *left < bound).ok_or(seen)
     })
     .await
 }
@@ -281,13 +268,16 @@ async fn the_mutex_oversells_nothing_while_its_server_is_killed_and_restarted_wi
         .start();
     let mut sale = start_sale(&server, "mutex", tickets);
 
-    for part in [2, 1] {
-        let before = wait_until_left_below(&server, tickets * part / 3).await;
+    // The server crashes twice: when two thirds of the tickets are left, and when one third is.
+    for thirds_left in [2, 1] {
+        let before = wait_until_left_below(&server, tickets * thirds_left / 3).await;
         assert!(before > 0, "the sale was over before the server was killed");
+
         server.kill();
         assert!(sale.is_running());
         server.restart();
-        let after = left(&server).await.expect("the stock came back with the data");
+
+        let after = tickets_left(&server).await.expect("the stock came back with the data");
         assert!(after > 0 && after <= before, "{before} before, {after} after");
     }
 
@@ -296,6 +286,7 @@ async fn the_mutex_oversells_nothing_while_its_server_is_killed_and_restarted_wi
     assert!(status.success(), "{status} after {line}");
     assert_exact(&report(&line), tickets);
     note!("{line}");
+
     assert_eq!(server.keys().await, Vec::<String>::new());
 }
 
@@ -310,6 +301,7 @@ async fn the_spin_and_optimistic_strategies_survive_a_restart() {
         wait_until_left_below(&server, 100).await;
 
         server.restart();
+
         let line = sale.next_line(Duration::from_secs(120)).await.expect("a report");
         let status = sale.wait(Duration::from_secs(30)).await.expect("the end");
         assert!(status.success(), "{status} after {line}");
@@ -323,15 +315,17 @@ async fn every_key_expires_and_a_lost_stock_is_an_error() {
     let mut sale = start_sale(&server, "mutex", 100_000);
     wait_until_left_below(&server, 99_950).await;
 
+    // The sale is under way. Its keys live for at most 15 minutes, which is the stock's TTL.
     let keys = server.keys().await;
     assert!(keys.len() >= 2, "{keys:?}");
     for key in keys {
         assert!(key.contains("ticket-sale:"), "{key}");
         let life: i64 = server.query(redis::cmd("PTTL").arg(&key)).await;
         // -2 means that the lock was released meanwhile. -1 would be a key without an expiry.
-        assert!(life == -2 || (1..=900_000).contains(&life), "{key}: {life}");
+        assert!(life == -2 || (1..=15 * 60 * 1000).contains(&life), "{key}: {life}");
     }
 
+    // The server loses the stock, so the program fails without a report.
     server.restart_empty();
     let silence = sale.next_line(Duration::from_secs(60)).await.expect_err("no report");
     assert_eq!(silence.kind(), std::io::ErrorKind::UnexpectedEof);
@@ -345,6 +339,7 @@ async fn children_show_no_address_and_end_with_their_parent_however_it_ends() {
     let mut sale = start_sale(&server, "mutex", 100_000);
     wait_until_left_below(&server, 99_950).await;
 
+    // A worker's command line ends with its hidden subcommand, so it shows neither the URL nor the password.
     let children = children(sale.pid());
     assert_eq!(children.len(), 4, "{children:?}");
     for child in &children {
@@ -376,5 +371,5 @@ async fn a_signal_ends_a_sale_although_the_server_is_frozen() {
     kill(Pid::from_raw(sale.pid().cast_signed()), Signal::SIGINT).expect("a living process");
     let status = sale.wait(Duration::from_secs(20)).await.expect("the end");
     server.thaw();
-    assert_eq!(status.code(), Some(130));
+    assert_eq!(status.code(), Some(130), "a shell's code for SIGINT");
 }

@@ -1,4 +1,4 @@
-//! Cases for the peers' elections.
+//! Cases for the peers' elections. The numbers name the callers, and `enqueue` takes a caller's place in the queue.
 
 use lockkeeper::Observation;
 
@@ -39,7 +39,8 @@ pub(crate) async fn both_sides_name_the_same_leader(shared: SharedObject) {
     assert_eq!(next_leader(&mut observation).await, None);
 }
 
-/// The proclamation writes to the key that our candidate watches.
+/// The leading peer proclaims a new value, which is its name plus `-again`. That writes to the key that our waiting
+/// candidate watches, but must neither elect that candidate nor change the term.
 pub(crate) async fn a_new_proclamation_keeps_the_leader(shared: SharedObject) {
     let theirs = shared.acquire(Theirs, 0).await;
     let ours = shared.enqueue(Ours, 1).await;

@@ -11,6 +11,7 @@ use crate::shared_object::Side::{Ours, Theirs};
 use crate::shared_object::{SOON, SharedObject, assert_served_in_order};
 
 pub(crate) async fn both_sides_exclude_wake_and_keep_order(shared: SharedObject) {
+    // The first side of each list holds, and the others enqueue behind it in this order.
     for sides in [[Theirs, Ours, Theirs, Theirs, Ours], [Ours, Theirs, Ours, Ours, Theirs]] {
         let held = shared.acquire(sides[0], 0).await;
         let mut waiters = Vec::new();
@@ -49,6 +50,7 @@ pub(crate) async fn attempts_fail_only_while_the_other_side_holds(shared: Shared
     attempt().await.expect("no attempt left an entry").release().await;
 }
 
+/// Five callers acquire ten times each. Our three callers use two keepers, so two of them share one.
 pub(crate) async fn racing_holders_never_overlap(shared: SharedObject) {
     let is_held = Cell::new(false);
     let last_token = Cell::new(0);
@@ -73,6 +75,8 @@ pub(crate) async fn racing_holders_never_overlap(shared: SharedObject) {
 
             is_held.set(false);
             held.release().await;
+
+            // Each caller has its own pause, so that the order of the callers varies.
             sleep(Duration::from_millis(caller as u64 * 5)).await;
         }
     };

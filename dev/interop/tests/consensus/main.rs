@@ -7,6 +7,9 @@ mod shared;
 mod shared_object;
 
 /// Makes a module of tests for one of the peer's objects. Each test gets a name of its own to lock.
+///
+/// The arguments are the module's name, the peer's library, and the kind of object in the peer's protocol. The cases
+/// follow as `file::{case, ..}`. Every object also gets the three cases that are named here.
 macro_rules! cases {
     ($module:ident, $library:ident, $object:literal: $($file:ident::{$($case:ident),+}),*) => {
         mod $module {

@@ -14,6 +14,7 @@ use crate::shared_object::Side::{Ours, Theirs};
 use crate::shared_object::{SOON, SharedObject, TOKENS_PER_NUMBER, assert_served_in_order, assert_still_waiting, soon};
 
 pub(crate) async fn a_killed_peer_frees_the_lock(shared: SharedObject) {
+    // The peer both holds and waits ahead of us. The kill frees the lock once the peer's short session has expired.
     let peer = shared.start_peer(Duration::from_secs(4));
     let token: u64 = peer.thread("holder").ask(shared.request("acquire")).await;
     let _queued = peer.thread("waiter").start(shared.request("acquire"));
@@ -39,6 +40,8 @@ pub(crate) async fn a_forced_unlock_wakes_the_next_peer(shared: SharedObject) {
     assert_served_in_order(next.wait_for_grant().await, vec![last]).await;
 }
 
+/// A keeper hands a lock off between its own callers only for a short time, the hand-off budget. Then it releases on
+/// the server, so a waiting peer gets its turn.
 pub(crate) async fn a_waiting_peer_follows_the_current_run_of_local_handoffs(shared: SharedObject) {
     let mutex = shared.keeper().await.mutex(shared.name);
     let tokens = RefCell::new(Vec::new());
@@ -57,7 +60,7 @@ pub(crate) async fn a_waiting_peer_follows_the_current_run_of_local_handoffs(sha
     };
 
     let theirs = async {
-        // The peer gets the lock three times, although our callers never pause.
+        // The peer gets the lock three times, each after many more local hand-offs, although our callers never pause.
         for _ in 0..3 {
             let before = handoffs.get();
             wait_until("local hand-offs", SOON, async || handoffs.get() > before + 64).await;
@@ -66,7 +69,8 @@ pub(crate) async fn a_waiting_peer_follows_the_current_run_of_local_handoffs(sha
             held.release().await;
         }
 
-        // Once the peer is in the queue and the hand-off budget has ended, none of our callers overtakes it.
+        // The peer enqueues, and the check that it still waits outlasts the hand-off budget. None of our callers
+        // may overtake it then.
         let guard = mutex.lock().await.unwrap();
         let waiter = shared.enqueue(Theirs, 1).await;
         let served = tokens.borrow().len();
@@ -97,6 +101,7 @@ pub(crate) async fn a_forced_unlock_passes_a_run_of_local_handoffs_to_the_peer(s
     direct.unlock().await.unwrap();
     let first = soon(first).await.unwrap();
 
+    // The forced unlock serves the peer, whose token is above all that our local hand-offs could have used.
     let waiter = shared.enqueue(Theirs, 1).await;
     assert!(keeper.force_unlock(shared.name).await.unwrap());
     let theirs = waiter.wait_for_grant().await;
@@ -116,16 +121,19 @@ pub(crate) async fn other_mutexes_exclude_the_peer(shared: SharedObject) {
     let fair = keeper.fair_mutex(shared.name);
     let multi = keeper.multi_lock([shared.name, &format!("{}:other", shared.name)]);
 
+    // Our fair mutex keeps the peer out.
     let guard = fair.lock().await.unwrap();
     let waiter = shared.enqueue(Theirs, 1).await;
     assert_still_waiting([&waiter]).await;
     guard.unlock().await.unwrap();
     let theirs = waiter.wait_for_grant().await;
 
+    // The peer keeps our fair mutex and our multi lock out.
     assert!(fair.try_lock().await.unwrap_err().is_busy());
     assert!(multi.try_lock().await.unwrap_err().is_busy());
     theirs.release().await;
 
+    // Our multi lock keeps the peer out.
     let guard = multi.lock().await.unwrap();
     let waiter = shared.enqueue(Theirs, 1).await;
     assert_still_waiting([&waiter]).await;
@@ -151,6 +159,7 @@ pub(crate) async fn a_job_excludes_the_peer_only_while_it_runs(shared: SharedObj
 }
 
 pub(crate) async fn names_map_to_the_peers_paths(shared: SharedObject) {
+    // The rows have no root, a nested root with a non-ASCII name, and a name with a slash.
     for (root, suffix) in [("", ""), ("/deep/root", ":größe"), ("", "/7")] {
         let name = format!("{}{suffix}", shared.name).leak();
         let shared = shared.at(root, name);
@@ -165,6 +174,7 @@ pub(crate) async fn an_unmodified_lock_is_respected_but_ignores_ours(shared: Sha
     let theirs = shared.acquire(Theirs, 0).await;
     assert_served_in_order(theirs, vec![shared.enqueue(Ours, 1).await]).await;
 
+    // The unmodified lock does not see our node, so its attempt succeeds while we hold.
     let _ours = shared.acquire(Ours, 0).await;
     assert_eq!(shared.ask(0, "try").await, "true");
 }

@@ -6,6 +6,7 @@ use crate::shared_object::{SharedObject, assert_served_in_order, assert_still_wa
 pub(crate) async fn readers_share_but_do_not_overtake_a_writer(write: SharedObject) {
     let read = write.with("read");
     for (side, other) in [(Ours, Theirs), (Theirs, Ours)] {
+        // Two readers hold. A writer waits for them, and two more readers wait behind the writer.
         let first = read.acquire(other, 0).await;
         let second = read.acquire(side, 0).await;
         let writer = write.enqueue(side, 1).await;

@@ -15,6 +15,8 @@ use tokio::time::{sleep, timeout};
 pub(crate) const SOON: Duration = Duration::from_secs(15);
 
 /// The factor that makes a peer's token comparable with Lockkeeper's.
+///
+/// A peer's token is the store's transaction number. Ours is that number times 64, plus the local hand-offs so far.
 pub(crate) const TOKENS_PER_NUMBER: u64 = 64;
 
 /// How long a waiter is watched for a grant that must not come.
@@ -118,8 +120,10 @@ impl SharedObject {
 
     /// Acquires the object with Lockkeeper. A `wait` of zero makes one attempt.
     pub(crate) async fn acquire_with(self, keeper: Keeper, caller: usize, wait: Duration) -> Result<Held, Error> {
-        // With the longer lease, a waiter on etcd moves its key to another session.
-        let lease = lockkeeper::Lease::renewed(Duration::from_secs([30, 600][caller % 2]));
+        // A keeper has one session for each lease length. Odd callers get a longer lease than the default, with which
+        // a waiter on etcd moves its key to another session.
+        let lease_secs = if caller.is_multiple_of(2) { 30 } else { 600 };
+        let lease = lockkeeper::Lease::renewed(Duration::from_secs(lease_secs));
 
         /// Acquires with the handle's method `$acquire`. `$token` names the guard's method for its token, if any.
         macro_rules! held {

@@ -117,6 +117,7 @@ async fn both_extend_what_the_other_waits_for() {
         found.holders[0].time_left.expect("a lifetime")
     };
 
+    // Python holds for 20 seconds, and then extends its lease.
     assert!(python.ask::<bool>("lock acquire extended 20000").await);
     assert!(time_left().await <= Duration::from_secs(20));
 
@@ -129,6 +130,7 @@ async fn both_extend_what_the_other_waits_for() {
     ));
     python.tell("lock release extended").await;
 
+    // The same with our hold.
     let ours = mutex("extended").await.lease(Lease::fixed(Duration::from_secs(20)));
     let guard = ours.lock().await.unwrap();
     guard.extend(LONG).await.unwrap();
@@ -156,7 +158,7 @@ async fn neither_frees_the_others() {
     assert!(guard.remaining() > Duration::from_secs(20));
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 
-    // And the other way round.
+    // Our lease expires and Python acquires. Our late unlock leaves Python's hold alone.
     let short = mutex.clone().lease(Lease::fixed(Duration::from_millis(500)));
     let guard = short.lock().await.unwrap();
     assert!(python.ask::<bool>("lock acquire foreign 60000").await);
@@ -170,6 +172,8 @@ async fn neither_frees_the_others() {
 async fn a_killed_python_holder_is_survived() {
     let python = redis_py::start(&SHARED.server);
     let holder = python.thread("holder");
+
+    // Python holds with a lease of 1.5 seconds, which outlasts its process.
     assert!(holder.ask::<bool>("lock acquire killed-python 1500").await);
     let mutex = mutex("killed-python").await;
 

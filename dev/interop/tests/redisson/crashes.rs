@@ -44,7 +44,7 @@ async fn killed_java_holders_are_survived() {
     let java = redis.another_java();
     let keeper = redis.keeper().await;
 
-    // While Java lives, its watchdog keeps each lock for longer than one watchdog time.
+    // While Java lives, it renews each lock. So a wait of four seconds fails, although the lease is three.
     let mut attempts = Vec::new();
     for Pair { theirs, kind, name, .. } in pairs("java-holder") {
         java.thread("holder").tell(format!("{theirs} lock {name}")).await;
@@ -59,6 +59,7 @@ async fn killed_java_holders_are_survived() {
         attempt.await.unwrap();
     }
 
+    // Our waiters get the locks once the killed process's leases have expired.
     let mut waiters = Vec::new();
     for Pair { kind, name, .. } in pairs("java-holder") {
         let keeper = keeper.clone();
@@ -81,7 +82,7 @@ async fn killed_rust_holders_are_survived() {
         .collect();
     let mut rust = redis.another_rust(&objects).await;
 
-    // While the process lives, its leases are renewed for longer than one lease.
+    // While the process lives, it renews each lock. So a wait of three seconds fails, although the lease is two.
     let mut attempts = Vec::new();
     for Pair { theirs, name, .. } in pairs("rust-holder") {
         attempts.push(redis.thread(&name).start(format!("{theirs} tryLock {name} 3000")));
@@ -90,6 +91,7 @@ async fn killed_rust_holders_are_survived() {
         assert!(!attempt.value::<bool>().await);
     }
 
+    // A Java thread runs its requests in order, so each unlock follows its grant.
     let mut waiting = Vec::new();
     for Pair { theirs, name, .. } in pairs("rust-holder") {
         let lock = redis.thread(&name).start(format!("{theirs} lock {name}"));

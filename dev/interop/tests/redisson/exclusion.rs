@@ -1,5 +1,5 @@
 //! For each pair of conflicting objects, a holder in Java or Rust blocks the other side, and its release wakes that
-//! side.
+//! side. Each side can also read the other's hold.
 //!
 //! Java's requests are `KIND lock NAME [LEASE]` and `KIND tryLock NAME [WAIT [LEASE]]`, with times in milliseconds.
 
@@ -8,7 +8,7 @@ use std::time::Duration;
 use lockkeeper::{Keeper, Lease};
 use lockkeeper_interop::holding::{Hold, Kind};
 
-use super::redis_with_java::{LONG, RedisWithJava, ms, shared_redis, soon};
+use super::redis_with_java::{LEFT_OF_LONG_MS, LONG, RedisWithJava, ms, owner_id_of, shared_redis, soon};
 
 /// A Redisson kind and a Lockkeeper kind that exclude each other.
 #[derive(Clone, Copy)]
@@ -31,6 +31,7 @@ impl Pair {
     }
 }
 
+/// Makes a module with the three tests for each line `module: "Java's kind" and "our kind" on server;`.
 macro_rules! pairs {
     ($($module:ident: $theirs:literal and $ours:literal on $redis:expr;)*) => {$(
         mod $module {
@@ -65,6 +66,7 @@ pairs! {
     writers: "write" and "write" on shared_redis();
     reader_and_writer: "read" and "write" on shared_redis();
     writer_and_reader: "write" and "read" on shared_redis();
+    // A waiting spin lock shows only in the server's count of commands, so it needs a server of its own.
     spin: "spin" and "spin" on &RedisWithJava::new();
 }
 
@@ -140,9 +142,10 @@ async fn each_reports_the_holder(redis: &RedisWithJava, pair: Pair) {
     let keeper = redis.keeper().await;
     let theirs = pair.theirs;
 
+    // We inspect Java's hold, which has Redisson's default lease of 30 seconds.
     java.tell(format!("{theirs} lock {name}")).await;
     let found = keeper.inspect(name).await.unwrap();
-    let owner: String = java.ask("client owner -").await;
+    let owner = owner_id_of(&java).await;
     assert_eq!(found.holders.len(), 1, "{found:?}");
     assert!(found.holders[0].owner.starts_with(&owner), "{found:?}, held by {owner}");
     assert_eq!(found.holders[0].holds, 1);
@@ -152,11 +155,12 @@ async fn each_reports_the_holder(redis: &RedisWithJava, pair: Pair) {
     java.tell(format!("{theirs} unlock {name}")).await;
     assert!(!keeper.inspect(name).await.unwrap().is_held());
 
+    // Java reads the lease of our hold, and cannot unlock it.
     let hold = pair.acquire(&keeper, name, None).await.unwrap();
     let found = keeper.inspect(name).await.unwrap();
     assert_eq!(found.holders[0].owner, hold.owner());
     let left: u64 = java.ask(format!("{theirs} remainTimeToLive {name}")).await;
-    assert!((30_001..=60_000).contains(&left), "{left}");
+    assert!(LEFT_OF_LONG_MS.contains(&left), "{left}");
 
     let rejected = java.attempt(format!("{theirs} unlock {name}")).await.unwrap_err();
     assert!(rejected.0.starts_with("IllegalMonitorStateException"), "{rejected}");

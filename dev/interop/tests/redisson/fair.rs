@@ -25,6 +25,7 @@ async fn first_come_first_served_across_both() {
     let mutex = keeper.fair_mutex("fair-1").lease(Lease::fixed(LONG));
     let guard = mutex.lock().await.unwrap();
 
+    // Six waiters enqueue one after another, in turns from Java and from Rust.
     let served = Arc::new(Mutex::new(Vec::new()));
     let mut waiters = Vec::new();
     for place in 0..6_u64 {
@@ -74,21 +75,23 @@ async fn a_waiter_that_gives_up_leaves_no_entry() {
     let keeper = redis.keeper().await;
     java.tell("fair lock fair-2 60000").await;
 
-    // One Rust waiter times out, one is dropped, and a Java waiter gives up.
+    // A waiter of ours times out.
     let timed_out = keeper.fair_mutex("fair-2").max_wait(ms(300)).lock().await;
     assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
     redis.wait_for_queue_length("fair-2", 0).await;
 
+    // A waiter of ours is cancelled.
     let dropped = keeper.fair_mutex("fair-2");
     let waiting = tokio::spawn(async move { dropped.lock().await });
     redis.wait_for_queue_length("fair-2", 1).await;
     waiting.abort();
     redis.wait_for_queue_length("fair-2", 0).await;
 
+    // A Java waiter times out.
     assert!(!other.ask::<bool>("fair tryLock fair-2 300").await);
     redis.wait_for_queue_length("fair-2", 0).await;
 
-    // A waiter in the middle leaves, and the next one is still served in order.
+    // A waiter of ours times out at the head of the queue. The Java waiter behind it stays, and is served.
     let first = keeper.fair_mutex("fair-2").max_wait(Duration::from_secs(2));
     let first = tokio::spawn(async move { first.lock().await });
     redis.wait_for_queue_length("fair-2", 1).await;
@@ -103,7 +106,7 @@ async fn a_waiter_that_gives_up_leaves_no_entry() {
     other.tell("fair unlock fair-2").await;
 }
 
-/// The lock ends without a message. With only Redisson waiters, the head would keep sleeping.
+/// The holder's key is deleted, so no release message is sent. With only Redisson waiters, the head would sleep on.
 #[tokio::test]
 async fn a_lock_that_ends_without_a_message_strands_nobody() {
     let redis = shared_redis();
@@ -118,9 +121,9 @@ async fn a_lock_that_ends_without_a_message_strands_nobody() {
     let second = tokio::spawn(async move { mutex.lock().await });
     redis.wait_for_queue_length("fair-3", 2).await;
 
-    // The lock ends silently. Our waiter retries behind a Java head, and that request wakes the head.
+    // Our waiter polls from behind the Java head. Its request finds the lock free, and wakes the head.
     let () = redis.server.query(cmd("DEL").arg("fair-3")).await;
-    soon("a call to Java's head", first.value::<String>()).await;
+    soon("a wake-up of Java's head", first.value::<String>()).await;
     assert!(!second.is_finished());
 
     head.tell("fair unlock fair-3").await;
@@ -166,19 +169,21 @@ async fn a_head_of_ours_that_gives_up_on_a_free_lock_calls_javas() {
     let waiting = behind.start("fair lock fair-4 60000");
     redis.wait_for_queue_length("fair-4", 2).await;
 
-    // Freed without a message, and then the head is dropped.
+    // The lock is freed without a message, and then our head is cancelled.
     let () = redis.server.query(cmd("DEL").arg("fair-4")).await;
     head.abort();
-    soon("a call to Java", waiting.value::<String>()).await;
+    soon("a wake-up of Java", waiting.value::<String>()).await;
     behind.tell("fair unlock fair-4").await;
 }
 
+/// The queue keeps a silent waiter for a grace period: five seconds for ours, and five minutes for Redisson's.
 #[tokio::test]
 async fn a_dead_waiter_of_ours_costs_java_one_grace() {
     let redis = shared_redis();
     let java = redis.thread("fair-5");
     let behind = redis.thread("fair-5-behind");
 
+    // Java holds for three seconds and never unlocks. A Rust process waits, and a Java thread waits behind it.
     java.tell("fair lock fair-5 3000").await;
     let mut dead = redis.start_rust(&["fair:fair-5".to_owned()]);
     redis.wait_for_queue_length("fair-5", 1).await;
@@ -186,7 +191,7 @@ async fn a_dead_waiter_of_ours_costs_java_one_grace() {
     redis.wait_for_queue_length("fair-5", 2).await;
 
     dead.kill().unwrap();
-    // Three seconds of lease and five of grace; Java alone would keep the dead one for five minutes.
+    // Three seconds of lease and five of grace remain. The bound is generous, but far below five minutes.
     let timeout = Duration::from_secs(30);
     let granted = tokio::time::timeout(timeout, waiting.value::<String>()).await;
     granted.expect("a grant after lease and grace");
@@ -214,9 +219,12 @@ async fn a_try_overtakes_no_waiter() {
     redis.wait_for_queue_length("fair-6", 1).await;
 }
 
-/// Java's grants subtract five minutes from the timeouts of our waiters, of which only the first polls.
+/// Each queue entry has a timeout, and each grant to a Java waiter subtracts five minutes from all of them.
+///
+/// Our waiters share one keeper, so only the first of them polls. The others must not expire and lose their places.
 #[tokio::test]
 async fn sleeping_waiters_of_one_process_keep_their_order_among_javas() {
+    const SIDES: &str = "rrjjrrrjrjjjrr";
     let redis = shared_redis();
     let mutex = redis.keeper().await.fair_mutex("fair-8");
     let guard = mutex.lock().await.unwrap();
@@ -224,8 +232,8 @@ async fn sleeping_waiters_of_one_process_keep_their_order_among_javas() {
     let served = Arc::new(Mutex::new(Vec::new()));
     let mut waiters = tokio::task::JoinSet::new();
 
-    // Each letter enqueues one waiter: `r` in Rust, `j` in Java.
-    for (position, side) in (0..).zip("rrjjrrrjrjjjrr".chars()) {
+    // Each letter of `SIDES` enqueues one waiter: `r` in Rust, `j` in Java.
+    for (position, side) in (0..).zip(SIDES.chars()) {
         let served = Arc::clone(&served);
         let mutex = mutex.clone();
         waiters.spawn(async move {
@@ -244,5 +252,5 @@ async fn sleeping_waiters_of_one_process_keep_their_order_among_javas() {
 
     guard.unlock().await.unwrap();
     soon("all turns", waiters.join_all()).await;
-    assert_eq!(*served.lock().unwrap(), (0..14).collect::<Vec<_>>());
+    assert_eq!(*served.lock().unwrap(), (0..SIDES.len() as u64).collect::<Vec<_>>());
 }

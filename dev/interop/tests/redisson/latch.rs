@@ -7,7 +7,7 @@ use redis::cmd;
 
 use super::redis_with_java::{LONG, messages_until, shared_redis, soon};
 
-/// Braces are always added, also to names that have some.
+/// The latch's channel. Redisson always adds braces here, also to a name that has some.
 fn channel(name: &str) -> String {
     format!("redisson_countdownlatch__channel__{{{name}}}")
 }
@@ -27,6 +27,7 @@ async fn counts_agree() {
     let keeper = redis.keeper().await;
     let latch = keeper.latch("latch-1");
 
+    // We set the count in the first round, and Java sets it in the second. Neither side can then overwrite it.
     for round in 0..2 {
         let set = if round == 0 {
             latch.try_set_count(4).await.unwrap()
@@ -37,7 +38,7 @@ async fn counts_agree() {
         assert!(!java.ask::<bool>("latch trySetCount latch-1 9").await);
         assert!(!latch.try_set_count(9).await.unwrap());
 
-        // The sides count down in turns.
+        // The sides count down in turns, so each pass takes two off the count of 4.
         for left in [2, 0] {
             java.tell("latch countDown latch-1").await;
             assert_eq!(latch.count().await.unwrap(), left + 1);
@@ -105,13 +106,13 @@ async fn zero_is_published_once_and_only_at_zero() {
     let keeper = redis.keeper().await;
     let latch = keeper.latch("latch-4");
 
-    // Record what both sides publish while each sets and counts down once.
+    // Record what both sides publish. A message on the second channel will end the recording.
     let client = redis::Client::open(redis.server.url()).unwrap();
     let mut listener = client.get_async_pubsub().await.unwrap();
     listener.subscribe(channel("latch-4")).await.unwrap();
     listener.subscribe("latch-4-over").await.unwrap();
 
-    // Setting the count publishes `1`, and reaching zero publishes `0`. Counting down at zero publishes nothing.
+    // Setting the count publishes `1`, and the third count-down `0`. Counting down at zero publishes nothing.
     latch.try_set_count(3).await.unwrap();
     latch.count_down().await.unwrap();
     java.tell("latch countDown latch-4").await;
@@ -119,10 +120,11 @@ async fn zero_is_published_once_and_only_at_zero() {
     latch.count_down().await.unwrap();
     java.tell("latch countDown latch-4").await;
 
+    // Java's new count publishes `1`, and our count-down `0`.
     java.tell("latch trySetCount latch-4 1").await;
     latch.count_down().await.unwrap();
 
-    // A removal publishes `1` too.
+    // Setting the count publishes `1`, and so does the removal.
     latch.try_set_count(1).await.unwrap();
     latch.remove().await.unwrap();
 

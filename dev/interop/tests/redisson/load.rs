@@ -37,7 +37,7 @@ const TASKS: u64 = 3;
 /// Extra time for the last waits, which take at most 30 seconds.
 const END: Duration = Duration::from_secs(60);
 
-/// The offset from Java's clock to the history's clock: the time that the machine was suspended.
+/// The offset in nanoseconds from Java's clock to the history's clock: the time that the machine was suspended.
 fn clock_offset() -> i64 {
     let nanoseconds = |clock| {
         let now = clock_gettime(clock);
@@ -70,13 +70,14 @@ async fn two_of_each() {
     let keeper = Keeper::connect(&server.url()).await.unwrap();
     set_permits(&keeper).await;
 
-    // A third of the longest wait, like the Rust leases.
+    // Java's lease is 10 seconds, like that of the Rust processes. That is a third of the longest wait.
     let times = Times {
         watchdog: Duration::from_secs(10),
         ..Times::default()
     };
     let javas: Vec<_> = (0..PROCESSES).map(|_| redisson::start(&server, times)).collect();
 
+    // Start the Java load. Each thread gets its own seed, and each process records its history in a file.
     let mut files: Vec<PathBuf> = Vec::new();
     let mut theirs = Vec::new();
     for (number, java) in javas.iter().enumerate() {
@@ -92,6 +93,7 @@ async fn two_of_each() {
         }
     }
 
+    // Start the Rust load, with other seeds.
     let mut ours = Vec::new();
     for number in 0..PROCESSES {
         let name = format!("rust-{number}");
@@ -109,6 +111,7 @@ async fn two_of_each() {
         ours.push(Process::start(env!("CARGO_BIN_EXE_lockkeeper-interop-worker"), arguments).unwrap());
     }
 
+    // Each Rust process and each Java thread ends by reporting its number of grants.
     let timeout = Duration::from_secs(seconds) + END;
     let mut grants: Vec<u64> = Vec::new();
     for process in &mut ours {
@@ -189,6 +192,7 @@ async fn assert_history_is_sound(server: &RedisServer, files: &[PathBuf]) {
         "a wait of 30 seconds ended without a grant"
     );
 
+    // Each exclusive holder has incremented the name's counter by a read and a write.
     for contended in contended() {
         for name in &contended.names() {
             match contended.limit {
@@ -233,7 +237,7 @@ async fn assert_nothing_held(server: &RedisServer) {
 
     for key in ours {
         let left: i64 = server.query(cmd("PTTL").arg(&key)).await;
-        // The key may have expired meanwhile.
+        // -1 means no expiry. Any other value is fine, since the key may have expired meanwhile.
         assert_ne!(left, -1, "{key} never ends");
     }
 }

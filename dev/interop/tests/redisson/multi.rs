@@ -9,7 +9,7 @@ use futures_util::future::{join_all, poll_immediate};
 use lockkeeper::{Error, Keeper, Lease, MultiLock, Unlocked};
 use lockkeeper_testkit::{RedisServer, wait_until};
 
-use super::redis_with_java::{LONG, SOON, key, ms, shared_redis, soon};
+use super::redis_with_java::{LEFT_OF_LONG_MS, LONG, SOON, key, ms, owner_id_of, shared_redis, soon};
 
 fn multi_lock(keeper: &Keeper, names: &[&str]) -> MultiLock {
     keeper.multi_lock(names).lease(Lease::fixed(LONG))
@@ -60,7 +60,7 @@ async fn javas_multi_lock_is_a_lock_of_each_name() {
     let names = ["multi-2-a", "multi-2-b"];
 
     java.tell(format!("multi lock {set} 60000")).await;
-    let owner: String = java.ask("client owner -").await;
+    let owner = owner_id_of(&java).await;
     for name in names {
         let found = keeper.inspect(name).await.unwrap();
         assert_eq!(found.holders[0].owner, owner);
@@ -68,7 +68,7 @@ async fn javas_multi_lock_is_a_lock_of_each_name() {
         assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
     }
 
-    // Sets that have one name in common, and the same set in another order.
+    // Our multi lock is busy for the same set in another order, and for a set with one name in common.
     for others in [&["multi-2-b", "multi-2-a"][..], &["multi-2-b", "multi-2-c"]] {
         let busy = multi_lock(&keeper, others).try_lock().await;
         assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
@@ -102,9 +102,10 @@ async fn what_we_hold_keeps_javas_locks_and_multi_locks_out() {
         assert!(java.ask::<bool>(format!("mutex isLocked {name}")).await);
         assert!(!java.ask::<bool>(format!("mutex tryLock {name}")).await);
         let left: u64 = java.ask(format!("mutex remainTimeToLive {name}")).await;
-        assert!((30_001..=60_000).contains(&left), "{left}");
+        assert!(LEFT_OF_LONG_MS.contains(&left), "{left}");
     }
 
+    // Java's multi lock fails on the same set. On an overlapping set it acquires `c`, fails on `b` and releases `c`.
     assert!(!java.ask::<bool>(format!("multi tryLock {set}")).await);
     assert!(!java.ask::<bool>("multi tryLock multi-3-c+multi-3-b").await);
     assert!(
@@ -112,6 +113,7 @@ async fn what_we_hold_keeps_javas_locks_and_multi_locks_out() {
         "Java's gave back what it had"
     );
 
+    // Our unlock wakes Java's multi lock.
     let waiting = java.start(format!("multi lock {set} 60000"));
     redis
         .wait_for_subscribers(&key("redisson_lock__channel", names[0]), 1)
@@ -147,7 +149,7 @@ async fn a_name_that_java_frees_by_force_is_the_loss_of_all() {
 
     lockkeeper_testkit::assert_lost!(guard.unlock().await, lockkeeper::LossReason::GoneOnServer);
     assert!(java.ask::<bool>("mutex tryLock multi-4-b").await, "freed all the same");
-    let owner: String = java.ask("client owner -").await;
+    let owner = owner_id_of(&java).await;
     let found = keeper.inspect("multi-4-a").await.unwrap();
     assert_eq!(found.holders[0].owner, owner, "what is Java's now is left alone");
 
@@ -170,7 +172,7 @@ async fn sets_in_different_orders_never_wait_in_a_ring() {
             let keeper = redis.keeper().await;
             for _ in 0..ROUNDS {
                 let guard = multi_lock(&keeper, &names).lock().await.unwrap();
-                // Each set has the name b.
+                // Every set of either side includes `b`, so only one caller may be inside.
                 assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0, "somebody else is inside");
                 tokio::task::yield_now().await;
                 inside.fetch_sub(1, Ordering::SeqCst);
@@ -196,7 +198,9 @@ async fn sets_in_different_orders_never_wait_in_a_ring() {
     }
 }
 
-/// Our multi lock of `{name}-a` on the shared server and `{name}-b` on `far`. Java's has the opposite order.
+/// Returns our multi lock of `{name}-a` on the shared server and `{name}-b` on `far`, and the same set for Java.
+///
+/// Java's set has the opposite order, and names the other server after an `@`.
 async fn on_two_servers(name: &str, far: &RedisServer) -> (MultiLock, String) {
     let near = shared_redis().keeper().await;
     let other = Keeper::connect(&far.url()).await.unwrap();
@@ -215,7 +219,8 @@ async fn we_resolve_a_deadlock_with_java_on_two_servers() {
     let keeper = redis.keeper().await;
     let (ours, theirs) = on_two_servers("multi-6", &far).await;
 
-    // A holder that has had to wait hands the lock off without freeing it.
+    // The deadlock needs our multi lock to get `a` ahead of Java. A holder that has had to wait hands the lock off
+    // without freeing it, so `blocker` first waits behind another holder.
     let mutex = keeper.mutex("multi-6-a");
     let first = mutex.lock().await.unwrap();
     let mut blocker = Box::pin(mutex.lock());
@@ -232,12 +237,13 @@ async fn we_resolve_a_deadlock_with_java_on_two_servers() {
     })
     .await;
 
-    // This hands the lock off to our waiter, past Java.
+    // The unlock hands `a` off to our multi lock, past Java. Now each side holds one member.
     let token = blocker.token();
     blocker.unlock().await.unwrap();
 
+    // Our multi lock gives `a` up, so Java gets both members.
     assert!(soon("Java to get both", locking.value::<bool>()).await);
-    // Our waiter has had the first member, and now waits for the second.
+    // Our multi lock waits for `b` meanwhile.
     let observer = Keeper::connect(&far.url()).await.unwrap();
     wait_until("our queue entry on the other server", SOON, async || {
         !observer.inspect("multi-6-b").await.unwrap().waiting.is_empty()
@@ -265,6 +271,7 @@ async fn crowds_in_opposite_orders_on_two_servers_all_finish() {
         tokio::time::sleep(ms(2)).await;
     };
 
+    // Three of the six callers use our multi lock, and three use Java's.
     let callers = (0..6).map(async |caller| {
         let (ours, theirs) = on_two_servers("multi-7", &far).await;
         let java = shared_redis().thread(&format!("multi-7-{caller}"));

@@ -9,13 +9,13 @@ use lockkeeper_interop::redisson;
 use lockkeeper_testkit::wait_until;
 use redis::cmd;
 
-use super::redis_with_java::{LONG, SOON, key, ms, shared_redis, soon};
+use super::redis_with_java::{LONG, SOON, key, ms, owner_id_of, shared_redis, soon};
 
 fn channel(name: &str) -> String {
     key("redisson_lock__channel", name)
 }
 
-/// Names that make their keys and channels in different ways.
+/// Names with and without Redis hash tags (`{..}`), from which Redisson derives its channels in different ways.
 const NAMES: [&str; 4] = ["wake:plain", "{wake}:tag", "wake:{in}:the:{middle}", "größe/日本"];
 
 #[tokio::test]
@@ -50,6 +50,7 @@ async fn java_waits_and_is_woken_by_rust() {
         redis.wait_for_subscribers(&channel(&format!("{name}-j")), 1).await;
         assert!(waiting.is_under_way());
 
+        // We release explicitly and by a drop, in turns.
         if round % 2 == 0 {
             guard.unlock().await.unwrap();
         } else {
@@ -75,7 +76,7 @@ async fn re_entry_counts_agree() {
         assert_eq!(found.kind, Some(lockkeeper::ObjectKind::Mutex));
         assert_eq!(found.holders.len(), 1);
         assert_eq!(found.holders[0].holds, count);
-        assert_eq!(found.holders[0].owner, java.ask::<String>("client owner -").await);
+        assert_eq!(found.holders[0].owner, owner_id_of(&java).await);
     }
 
     // Only the third unlock frees the lock.
@@ -100,7 +101,9 @@ async fn re_entry_counts_agree() {
     other.tell("mutex unlock mutex-5").await;
 }
 
-/// Redisson has no second field in a lock's hash.
+/// Beside the owner's field, our hold stores a second one in the lock's hash: the grant record, with its tokens.
+///
+/// Redisson writes no such field, and must cope with it.
 #[tokio::test]
 async fn the_grant_record_does_not_disturb_java() {
     let redis = shared_redis();
@@ -124,7 +127,8 @@ async fn the_grant_record_does_not_disturb_java() {
     assert_eq!(fields().await, 1);
     java.tell("mutex unlock mutex-record").await;
 
-    // Redisson's readers enter any hash without a mode. On release, they loop up to each number in it.
+    // A Redisson reader enters any hash without a `mode` field, even our mutex. Its release loops up to each number in
+    // the hash, and must still return.
     let _guard = mutex.lock().await.unwrap();
     assert!(java.ask::<bool>("read tryLock mutex-record").await);
     java.tell("read unlock mutex-record").await;
@@ -136,7 +140,7 @@ async fn remaining_times_agree() {
     let java = redis.thread("mutex-6");
     let keeper = redis.keeper().await;
 
-    // Each reading must lie between the readings before and after it.
+    // Asserts that our reading of the lease lies between two of Java's, and returns the last one in milliseconds.
     let agreed_time_left = async || -> u64 {
         let before: u64 = java.ask("mutex remainTimeToLive mutex-6").await;
         let found = keeper.inspect("mutex-6").await.unwrap();
@@ -147,6 +151,7 @@ async fn remaining_times_agree() {
         after
     };
 
+    // Java holds for 40 seconds, and re-enters with 50. The lower bound of 20 seconds is just generous.
     java.tell("mutex lock mutex-6 40000").await;
     assert!((20_000..=40_000).contains(&agreed_time_left().await));
     java.tell("mutex lock mutex-6 50000").await;
@@ -157,6 +162,7 @@ async fn remaining_times_agree() {
     java.tell("mutex unlock mutex-6").await;
     java.tell("mutex unlock mutex-6").await;
 
+    // We hold for 40 seconds, and extend to 60.
     let mutex = keeper.mutex("mutex-6").lease(Lease::fixed(Duration::from_secs(40)));
     let guard = mutex.lock().await.unwrap();
     let left = agreed_time_left().await;
@@ -180,6 +186,7 @@ async fn java_frees_ours_by_force() {
     let java = redis.thread("mutex-7");
     let keeper = redis.keeper().await;
 
+    // A holder with a renewed lease notices at its next renewal.
     let renewed = keeper.mutex("mutex-7").lease(Lease::renewed(Duration::from_secs(3)));
     let guard = renewed.lock().await.unwrap();
 
@@ -248,6 +255,7 @@ async fn many_wait_on_both_sides_and_each_gets_its_turn() {
     let keeper = redis.keeper().await;
     java.tell("mutex lock mutex-10 60000").await;
 
+    // Five Java threads wait, each with its unlock lined up behind its lock. So do five callers of ours.
     let names: Vec<String> = (0..5).map(|number| format!("mutex-10-{number}")).collect();
     let threads: Vec<_> = names.iter().map(|name| redis.thread(name)).collect();
     let mut theirs = Vec::new();
@@ -298,6 +306,7 @@ async fn a_key_of_another_kind_is_reported_as_such() {
     assert!(matches!(forced, Err(Error::WrongKind { .. })));
 }
 
+/// Redisson's unlock writes a helper key, its "unlock latch". Version 3 leaves these keys until they expire.
 #[tokio::test]
 async fn unlock_latches_do_not_disturb() {
     const ROUNDS: usize = 50;

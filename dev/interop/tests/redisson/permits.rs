@@ -1,13 +1,13 @@
 //! `RPermitExpirableSemaphore` and the semaphore: permits that are leased, and known by ids.
 //!
 //! Java's requests end in `acquire NAME PERMITS [LEASE]` or `tryAcquire NAME PERMITS WAIT LEASE`.
-//! The times are in milliseconds.
+//! The times are in milliseconds. The answer has the permits' ids, joined by commas, or is `null` if none was acquired.
 
 use std::time::Duration;
 
 use lockkeeper::{Error, Keeper, Lease, Semaphore};
 
-use super::redis_with_java::{LONG, shared_redis, soon};
+use super::redis_with_java::{LEFT_OF_LONG_MS, LONG, shared_redis, soon};
 
 async fn semaphore(keeper: &Keeper, name: &str, permits: u32) -> Semaphore {
     let semaphore = keeper.semaphore(name).lease(Lease::fixed(LONG));
@@ -15,17 +15,20 @@ async fn semaphore(keeper: &Keeper, name: &str, permits: u32) -> Semaphore {
     semaphore
 }
 
+/// A handle with `.permits(n)` declares the total, and its acquire stores that number on the server.
 #[tokio::test]
 async fn java_uses_the_declared_number() {
     let redis = shared_redis();
     let java = redis.thread("declared");
     let keeper = redis.keeper().await;
 
+    // Java sets two permits and holds both. Our declaration adds a third, which we acquire.
     assert!(java.ask::<bool>("permits trySetPermits declared 2").await);
     let theirs: String = java.ask("permits acquire declared 2 60000").await;
     let _ours = keeper.semaphore("declared").permits(3).try_acquire().await.unwrap();
     assert_eq!(java.ask::<i64>("permits getPermits declared").await, 3);
 
+    // We lower the total to one. Our own permit uses that up, even after Java has released its two.
     let lowered = keeper.semaphore("declared").permits(1).try_acquire().await;
     assert!(matches!(lowered, Err(Error::Busy { .. })));
     java.tell(format!("permits release declared {theirs}")).await;
@@ -86,12 +89,14 @@ async fn numbers_agree() {
     semaphore.add_permits(-4).await.unwrap();
     assert_eq!(agreed().await, (-1, 3, 2));
 
+    // Back at a total of three, both sides release.
     semaphore.add_permits(1).await.unwrap();
     ours.unlock().await.unwrap();
     assert_eq!(agreed().await, (1, 2, 3));
     java.tell(format!("permits release permits-1 {theirs}")).await;
     assert_eq!(agreed().await, (3, 0, 3));
 
+    // Draining takes the available permits off the total.
     assert_eq!(semaphore.drain_permits().await.unwrap(), 3);
     assert_eq!(agreed().await, (0, 0, 0));
     assert!(java.ask::<bool>("permits delete permits-1").await);
@@ -144,6 +149,7 @@ async fn a_release_of_many_wakes_every_eligible_waiter() {
     let semaphore = semaphore(&keeper, "permits-3", 4).await;
     let all = semaphore.acquire_many(4).await.unwrap();
 
+    // Three Java threads and one caller of ours wait. The counts of waiters are counts of processes.
     let names = ["permits-3-a", "permits-3-b", "permits-3-c"];
     let theirs = names.map(|name| redis.thread(name).start("permits acquire permits-3 1 60000"));
     redis.wait_for_waiters("permits", "permits-3", 1).await;
@@ -189,13 +195,15 @@ async fn ids_and_leases_are_known_to_both() {
     let keeper = redis.keeper().await;
     let semaphore = semaphore(&keeper, "permits-4", 3).await;
 
+    // Java reads the leases of our two permits.
     let permit = semaphore.acquire_many(2).await.unwrap();
     let ids: Vec<String> = permit.ids().map(str::to_owned).collect();
     for id in &ids {
         let left: u64 = java.ask(format!("permits getLeaseTime permits-4 {id}")).await;
-        assert!((30_001..=60_000).contains(&left), "{left}");
+        assert!(LEFT_OF_LONG_MS.contains(&left), "{left}");
     }
 
+    // Our inspection lists Java's permit with its lease, and both of ours.
     let theirs: String = java.ask("permits acquire permits-4 1 20000").await;
     let found = keeper.inspect("permits-4").await.unwrap();
     assert_eq!(found.kind, Some(lockkeeper::ObjectKind::Semaphore));
@@ -245,6 +253,7 @@ async fn killed_holders_are_survived() {
     let keeper = redis.keeper().await;
     let semaphore = semaphore(&keeper, "permits-6", 1).await;
 
+    // A killed Java holder's permit expires after its lease of two seconds.
     let dead = redis.another_java();
     dead.thread("holder").tell("permits acquire permits-6 1 2000").await;
     dead.kill();
@@ -254,13 +263,14 @@ async fn killed_holders_are_survived() {
         .unwrap();
     permit.unlock().await.unwrap();
 
+    // A Rust holder renews its lease of two seconds while it lives, so Java's wait of three seconds fails.
     let mut dead = redis.another_rust(&["permits:permits-6".to_owned()]).await;
-    // While it lives, it is renewed for longer than one lease.
     assert_eq!(
         java.ask::<String>("permits tryAcquire permits-6 1 3000 60000").await,
         "null"
     );
 
+    // Java gets the permit once the Rust holder is killed.
     redis.wait_for_waiters("permits", "permits-6", 0).await;
     let waiting = java.start("permits acquire permits-6 1 60000");
     redis.wait_for_waiters("permits", "permits-6", 1).await;

@@ -1,5 +1,6 @@
 //! The fixture: a Redis server with a Java process, and waits for what both sides do on it.
 
+use std::ops::RangeInclusive;
 use std::pin::Pin;
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -17,6 +18,9 @@ pub(crate) const SOON: Duration = Duration::from_secs(10);
 
 /// A lease that no test outlives.
 pub(crate) const LONG: Duration = Duration::from_secs(60);
+
+/// What may be left of a fresh [`LONG`] lease, in milliseconds. It is more than either side's default lease.
+pub(crate) const LEFT_OF_LONG_MS: RangeInclusive<u64> = 30_001..=60_000;
 
 pub(crate) const fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
@@ -132,7 +136,7 @@ impl RedisWithJava {
         }
     }
 
-    /// Waits for several polls. No other client may be using this server.
+    /// Waits for three more script calls, which are a spin lock's polls. No other client may be using this server.
     async fn wait_for_polls(&self) {
         let before = self.server.calls("evalsha").await;
         wait_until("several attempts", SOON, async || {
@@ -140,6 +144,11 @@ impl RedisWithJava {
         })
         .await;
     }
+}
+
+/// The owner id under which this Java thread holds its locks.
+pub(crate) async fn owner_id_of(thread: &PeerThread<'_>) -> String {
+    thread.ask("client owner -").await
 }
 
 /// Redisson's naming rule for helper keys and channels.

@@ -8,7 +8,7 @@ use lockkeeper::{Error, Keeper, Lease, Polling, RwLock};
 use lockkeeper_testkit::wait_until;
 use redis::cmd;
 
-use super::redis_with_java::{LONG, SOON, key, ms, shared_redis, soon};
+use super::redis_with_java::{LONG, SOON, key, ms, owner_id_of, shared_redis, soon};
 
 /// What `PTTL` returns for a key that does not exist.
 const NO_KEY: i64 = -2;
@@ -17,10 +17,12 @@ const fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
 }
 
+/// The lock with a fixed lease of 60 seconds.
 fn handle(keeper: &Keeper, name: &str) -> RwLock {
     keeper.rwlock(name).lease(Lease::fixed(LONG))
 }
 
+/// The TTL of the lock's key, in milliseconds.
 async fn time_left(name: &str) -> i64 {
     shared_redis().server.query(cmd("PTTL").arg(name)).await
 }
@@ -33,6 +35,7 @@ async fn readers_of_both_come_in_together() {
     let keeper = redis.keeper().await;
     let lock = handle(&keeper, "rwlock-1");
 
+    // One Java thread reads twice, and we read once.
     java.tell("read lock rwlock-1 30000").await;
     java.tell("read lock rwlock-1 30000").await;
     let guard = lock.read().await.unwrap();
@@ -47,7 +50,7 @@ async fn readers_of_both_come_in_together() {
         .map(|holder| (holder.owner, holder.holds))
         .collect();
     holders.sort();
-    let java_owner: String = java.ask("client owner -").await;
+    let java_owner = owner_id_of(&java).await;
     let java_holds: u64 = java.ask("read getHoldCount rwlock-1").await;
     let mut expected = [(java_owner, java_holds), (guard.owner().to_owned(), 1)];
     expected.sort();
@@ -72,13 +75,14 @@ async fn no_reader_shortens_anothers_lease() {
     let java = redis.thread("rwlock-2");
     let keeper = redis.keeper().await;
 
-    // Ours is the longer one, and then Java's.
+    // Java's reader has 20 seconds, and ours has 60. Java's release leaves the longer TTL.
     java.tell("read lock rwlock-2 20000").await;
     let guard = handle(&keeper, "rwlock-2").read().await.unwrap();
     assert!(time_left("rwlock-2").await > 20_000);
     java.tell("read unlock rwlock-2").await;
     assert!(time_left("rwlock-2").await > 20_000, "ours lasts on");
 
+    // Java's reader has 90 seconds, and our release leaves that TTL.
     java.tell("read lock rwlock-2 90000").await;
     guard.unlock().await.unwrap();
     assert!(time_left("rwlock-2").await > 60_000, "Java's lasts on");
@@ -158,7 +162,7 @@ async fn our_downgrade_wakes_javas_readers() {
     redis.wait_until_asleep("rwlock-5").await;
 
     let reader = writer.downgrade().await.unwrap();
-    soon("a call to Java", waiting.value::<String>()).await;
+    soon("a wake-up of Java", waiting.value::<String>()).await;
 
     // A writer stays out until both readers have gone.
     assert!(!other.ask::<bool>("write tryLock rwlock-5").await);
@@ -176,6 +180,7 @@ async fn javas_downgrade_lets_our_readers_in() {
     let java = redis.thread("rwlock-6");
     let keeper = redis.keeper().await;
 
+    // Redisson downgrades by acquiring the read lock, and then releasing the write lock.
     java.tell("write lock rwlock-6 60000").await;
     java.tell("read lock rwlock-6 60000").await;
     let lock = handle(&keeper, "rwlock-6");
@@ -228,6 +233,7 @@ async fn force_from_either_side() {
     let keeper = redis.keeper().await;
     let lock = keeper.rwlock("rwlock-8").lease(Lease::renewed(seconds(3)));
 
+    // Java removes our writer by force, and then our reader. A forced unlock of the other mode does nothing.
     let writer = lock.write().await.unwrap();
     assert!(!java.ask::<bool>("read forceUnlock rwlock-8").await, "nobody reads");
     assert!(java.ask::<bool>("write forceUnlock rwlock-8").await);
@@ -238,13 +244,14 @@ async fn force_from_either_side() {
     assert!(java.ask::<bool>("read forceUnlock rwlock-8").await);
     soon("the loss to be noticed", reader.lost()).await;
 
+    // We remove Java's writer by force, which wakes Java's reader.
     java.tell("write lock rwlock-8 60000").await;
     let waiting = other.start("read lock rwlock-8 60000");
     redis.wait_for_waiters("read", "rwlock-8", 1).await;
     redis.wait_until_asleep("rwlock-8-other").await;
 
     assert!(keeper.force_unlock("rwlock-8").await.unwrap());
-    soon("a call to Java", waiting.value::<String>()).await;
+    soon("a wake-up of Java", waiting.value::<String>()).await;
     let rejected = java.attempt("write unlock rwlock-8").await.unwrap_err();
     assert!(rejected.0.starts_with("IllegalMonitorStateException"), "{rejected}");
     other.tell("read unlock rwlock-8").await;
@@ -306,6 +313,7 @@ async fn locks_of_the_other_kind_are_reported_as_such() {
     let java = redis.thread("rwlock-10");
     let keeper = redis.keeper().await;
 
+    // Java holds a mutex, and our read-write lock rejects the key. Redisson's own would enter.
     java.tell("mutex lock rwlock-10 60000").await;
     let lock = handle(&keeper, "rwlock-10");
     for rejected in [lock.try_read().await.err(), lock.try_write().await.err()] {
@@ -315,6 +323,7 @@ async fn locks_of_the_other_kind_are_reported_as_such() {
         );
     }
 
+    // Java holds a read lock, and our mutex rejects the key.
     java.tell("mutex unlock rwlock-10").await;
     java.tell("read lock rwlock-10 60000").await;
     let rejected = keeper.mutex("rwlock-10").try_lock().await;

@@ -44,11 +44,13 @@ async fn numbers_agree() {
     semaphore.release(2).await.unwrap();
     assert_eq!(agreed().await, 5);
 
+    // Both sides add permits, and the number may fall below zero.
     java.tell("semaphore addPermits semaphore-1 -7").await;
     assert_eq!(agreed().await, -2);
     semaphore.add_permits(4).await.unwrap();
     assert_eq!(agreed().await, 2);
 
+    // Draining takes all available permits, and returns their number.
     assert_eq!(semaphore.drain_permits().await.unwrap(), 2);
     assert_eq!(java.ask::<u64>("semaphore drainPermits semaphore-1").await, 0);
     semaphore.release(3).await.unwrap();
@@ -95,6 +97,7 @@ async fn a_release_of_many_wakes_every_eligible_waiter() {
     let keeper = redis.keeper().await;
     let semaphore = keeper.counting_semaphore("semaphore-3");
 
+    // Our release of three permits serves three Java threads. The counts of waiters are counts of processes.
     let names = ["semaphore-3-a", "semaphore-3-b", "semaphore-3-c"];
     let theirs = names.map(|name| redis.thread(name).start("semaphore acquire semaphore-3 1"));
     redis.wait_for_waiters("semaphore", "semaphore-3", 1).await;
@@ -107,6 +110,7 @@ async fn a_release_of_many_wakes_every_eligible_waiter() {
         soon("a permit for Java", waiting.value::<String>()).await;
     }
 
+    // Java's release of three permits serves three callers of ours.
     redis.wait_for_waiters("semaphore", "semaphore-3", 0).await;
     let mut ours = Vec::new();
     for _ in 0..3 {
@@ -133,6 +137,7 @@ async fn we_publish_no_number_below_one() {
     let keeper = redis.keeper().await;
     let semaphore = keeper.counting_semaphore("semaphore-4");
 
+    // Record the semaphore's messages. A message on the second channel will end the recording.
     let client = redis::Client::open(redis.server.url()).unwrap();
     let mut listener = client.get_async_pubsub().await.unwrap();
     listener.subscribe(key("redisson_sc", "semaphore-4")).await.unwrap();

@@ -81,6 +81,7 @@ async fn each_holds_and_the_other_finds_it_busy() {
     let peer = quorum.peer.thread("one");
     let mutex = quorum.mutex("a").await;
 
+    // The peer holds: we are kept out, and can read its owner id.
     assert!(acquires(&peer, "a", 0).await);
     let busy = mutex.try_lock().await;
     assert!(matches!(busy, Err(Error::Busy { time_left: Some(_), .. })), "{busy:?}");
@@ -95,6 +96,7 @@ async fn each_holds_and_the_other_finds_it_busy() {
     assert!(peer.ask::<bool>("lock release a").await);
     quorum.wait_for_records("a", 0).await;
 
+    // We hold: the peer is kept out, and its failed attempts leave our record on all three nodes.
     let guard = mutex.try_lock().await.expect("a free lock");
     assert!(!acquires(&peer, "a", 0).await);
     assert!(!acquires(&peer, "a", 300).await);
@@ -148,6 +150,7 @@ async fn a_killed_peer_is_survived_and_a_lost_hold_is_noticed() {
     let quorum = QuorumWithPeer::new();
     let peer = quorum.peer.thread("one");
 
+    // The peer is killed with a lease of 1.5 seconds. We acquire with a short lease, so that we renew often.
     assert!(peer.ask::<bool>("lock acquire a 1500 0").await);
     quorum.peer.kill();
 
@@ -157,7 +160,7 @@ async fn a_killed_peer_is_survived_and_a_lost_hold_is_noticed() {
         .lease(Lease::renewed(Duration::from_millis(900)));
     let guard = soon("the end of their lease", mutex.lock()).await.unwrap();
 
-    // Delete the lock on a majority, and let a new peer acquire it.
+    // Delete our lock on all nodes, and let a new peer acquire it.
     let other = start(*MAKE, &quorum.servers);
     let delete = cmd("DEL").arg("a").to_owned();
     join_all(quorum.servers.iter().map(|server| server.query::<i64>(&delete))).await;
@@ -172,7 +175,7 @@ async fn a_killed_peer_is_survived_and_a_lost_hold_is_noticed() {
     );
     assert!(!matches!(guard.unlock().await, Ok(Unlocked::Freed)));
 
-    // The peer's keys are left unchanged.
+    // Our late unlock has left the peer's keys on a majority.
     let value: String = two.ask("lock value a").await;
     let mut theirs = 0;
     for server in &quorum.servers {
@@ -188,6 +191,7 @@ async fn all_take_turns_and_lose_no_update() {
     let quorum = Arc::new(QuorumWithPeer::new());
     let counter = Arc::new(AtomicU64::new(0));
 
+    // An increment that loses updates unless the lock protects it.
     let step = async |counter: &AtomicU64| {
         let seen = counter.load(Ordering::SeqCst);
         tokio::task::yield_now().await;

@@ -15,6 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 static HAS_READ_AN_ORDER: AtomicBool = AtomicBool::new(false);
 static COMPANION_RUNS: AtomicBool = AtomicBool::new(false);
 
+/// Has rows in every lane, and prints the number of the row that runs.
 #[test(model = [1, 2], wire = [3, 4], stores = [5], timed = [6], long = 7..=13, packets = [14])]
 fn numbered(number: i32) {
     // The runner may have begun a line.
@@ -26,6 +27,7 @@ fn lasting(milliseconds: u64) {
     thread::sleep(Duration::from_millis(milliseconds));
 }
 
+/// Outlasts the short watchdog that the runner's test sets. `ROUNDS` above 10 extends the watchdog in proportion.
 #[test(long)]
 fn hangs() {
     note!("{} rounds", run_length("ROUNDS", 10));
@@ -65,7 +67,9 @@ fn starts_a_server() {
     drop(RedisServer::start());
 }
 
-/// Each attempt reads an order: `pass`, or a place and the message with which to panic there.
+/// Each attempt reads an order from standard input: `pass`, or `PLACE: MESSAGE`, which makes it panic with the message.
+///
+/// The place is `test`, `thread` or `task`. After a panic in a thread or a task, the test itself fails with a timeout.
 #[test(model = ["model"], wire = ["wire"])]
 async fn obeys(_lane: &str) {
     let is_alone = !COMPANION_RUNS.load(Ordering::SeqCst);
@@ -97,6 +101,7 @@ fn companion() {
     COMPANION_RUNS.store(false, Ordering::SeqCst);
 }
 
+/// Writes a note and survives two panics. The runner may show them only for the row that fails.
 #[test(model = ["passes", "fails"])]
 fn takes_notes(fate: &'static str) {
     note!("the seed of {fate}");

@@ -5,6 +5,7 @@ use redis::cmd;
 
 #[test(long, multi_thread)]
 async fn a_cluster_serves_each_slot_by_its_master_and_fails_over() {
+    // Three masters, each with a replica.
     let cluster = RedisCluster::start(3, true).await;
     let slot = cluster.slot("a").await;
     let index = cluster.first_master_of(slot);
@@ -18,6 +19,7 @@ async fn a_cluster_serves_each_slot_by_its_master_and_fails_over() {
 
 #[test(stores, multi_thread)]
 async fn a_slot_moves_with_its_keys() {
+    // Three masters without replicas. The slot moves from its master to the next one.
     let cluster = RedisCluster::start(3, false).await;
     let slot = cluster.slot("a").await;
     let index = cluster.first_master_of(slot);

@@ -11,7 +11,7 @@ use lockkeeper_testkit::{Process, boot_time_ns};
 const SOON: Duration = Duration::from_secs(10);
 const HOUR_NS: u64 = 3_600_000_000_000;
 
-/// A hold of `job` by `process`, active from `from` to `until`.
+/// An exclusive hold of `job` by `process`, active from `from` to just before `until`. Its entry's number is `from`.
 fn hold(process: &str, from: u64, until: u64, token: u64) -> Entry {
     let grant = Grant {
         owner: format!("{process}:{from}"),
@@ -47,6 +47,7 @@ fn a_recorded_history_is_read_back_as_it_was() {
     let files = [folder.path().join("a"), folder.path().join("b")];
     let start = boot_time_ns();
 
+    // Entry 0 is a hold that is renewed and released.
     let first = Recorder::open(&files[0], "a").unwrap();
     let held = first
         .call("job", Sharing::Exclusive)
@@ -54,6 +55,7 @@ fn a_recorded_history_is_read_back_as_it_was() {
     held.renewed(start + 2 * HOUR_NS);
     held.release_called();
 
+    // Entries 1 to 4 are refused, dropped, still waiting, and granted but then lost.
     let second = Recorder::open(&files[1], "b").unwrap();
     second.call("job", Sharing::Shared).refused("busy");
     drop(second.call("job", Sharing::Shared));
@@ -83,7 +85,7 @@ fn a_recorded_history_is_read_back_as_it_was() {
     let (_, active_until) = entries[4].active().unwrap();
     assert_eq!(active_until, entries[4].grant().unwrap().lost.unwrap());
 
-    // The only fault is the attempt that still waits.
+    // The only fault is the attempt that still waits, which is the third of its process.
     assert!(matches!(history.faults().as_slice(), [Fault::StillWaiting(entry)] if entry.number == 3));
     waiting.refused("timed out");
     History::read(&files).unwrap().assert_sound();
@@ -94,6 +96,8 @@ fn impossible_events_are_rejected_and_a_truncated_line_is_skipped() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("a");
     let recorder = Recorder::open(&file, "a").unwrap();
+
+    // The call and its refusal are the file's first two lines.
     recorder.call("job", Sharing::Exclusive).refused("busy");
 
     let append = |text: &str| {
@@ -162,6 +166,7 @@ async fn a_history_survives_the_kill_of_its_process() {
 
 #[test]
 fn a_hold_counts_until_the_earliest_of_its_ends() {
+    // The active interval of a hold from 100 to a deadline of 200, after a change to its grant.
     let active_after = |change: fn(&mut Grant)| {
         let mut entry = hold("a", 100, 200, 1);
         let Some(Ending::Granted(grant)) = &mut entry.ending else {
@@ -182,6 +187,7 @@ fn a_hold_counts_until_the_earliest_of_its_ends() {
 
 #[test]
 fn turns_without_overlap_and_with_rising_tokens_are_sound() {
+    // Holds may touch. The two readers may overlap, and have their tokens in any order.
     let history = history_of([
         hold("a", 100, 200, 1),
         hold("b", 200, 300, 2),
@@ -199,6 +205,7 @@ fn two_holders_at_once_are_found_also_far_apart_and_across_kinds() {
     let overlap = history_of([hold("a", 100, 200, 1), hold("b", 199, 300, 2)]).faults();
     assert!(matches!(overlap.as_slice(), [Fault::Overlap(pair)] if pair.0.process == "a" && pair.1.process == "b"));
 
+    // A writer overlaps a reader, long after the first hold has ended.
     let far = history_of([
         hold("a", 100, 900, 1),
         shared(hold("b", 950, 960, 3)),
@@ -207,6 +214,7 @@ fn two_holders_at_once_are_found_also_far_apart_and_across_kinds() {
     .overlaps();
     assert!(matches!(far.as_slice(), [Fault::Overlap(pair)] if pair.1.process == "c"));
 
+    // Both readers overlap the writer. That they overlap each other is no fault.
     let reader = history_of([
         hold("a", 100, 900, 1),
         shared(hold("b", 200, 300, 2)),
@@ -222,6 +230,7 @@ fn two_holders_at_once_are_found_also_far_apart_and_across_kinds() {
 
 #[test]
 fn more_holds_than_permits_are_found() {
+    // `b` ends as `c` begins, so three holds are active only from 199 on: `a`, `c` and `d`.
     let three = history_of([
         shared(hold("a", 100, 200, 1)),
         shared(hold("b", 110, 150, 2)),
@@ -237,6 +246,7 @@ fn more_holds_than_permits_are_found() {
 
 #[test]
 fn repeated_and_falling_tokens_are_found() {
+    // The hold of `b` was never active, but its token counts anyway.
     let repeated = history_of([hold("a", 100, 200, 7), hold("b", 300, 300, 7)]).faults();
     assert!(matches!(repeated.as_slice(), [Fault::TokenRepeated(_)]), "{repeated:?}");
 
@@ -246,16 +256,19 @@ fn repeated_and_falling_tokens_are_found() {
         "{falling:?}"
     );
 
+    // The fault names the earlier hold with the highest token.
     let far = history_of([hold("a", 100, 200, 9), hold("b", 200, 300, 10), hold("c", 300, 400, 8)]).falling_tokens();
     assert!(matches!(far.as_slice(), [Fault::TokenNotRisen(pair)] if pair.0.process == "b" && pair.1.process == "c"));
 }
 
 #[test]
 fn tokens_of_readers_need_not_rise_while_their_calls_overlap() {
+    // `b` has the lower token. It was requested before `a` ended at 200, so it may have been granted first.
     let mut late = shared(hold("b", 300, 400, 1));
     late.called = 150;
     assert_eq!(history_of([shared(hold("a", 100, 200, 2)), late.clone()]).faults(), []);
 
+    // Requested only at the end of `a`, it needs a higher token.
     late.called = 200;
     assert_eq!(
         history_of([shared(hold("a", 100, 200, 2)), late])

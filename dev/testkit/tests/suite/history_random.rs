@@ -1,4 +1,4 @@
-//! The sweeps of the checker agree with a check of all pairs, on small random histories.
+//! The checker's fast search agrees with a plain check of all pairs on small random histories, and handles a large one.
 
 use std::collections::BTreeSet;
 
@@ -129,7 +129,7 @@ fn blamed(faults: &[Fault]) -> BTreeSet<u64> {
         .collect()
 }
 
-/// Checks that the reported pair alone shows the fault.
+/// Whether the reported pair alone shows the fault, according to the plain check `all`.
 fn proves(history: &History, fault: &Fault, all: fn(&History) -> BTreeSet<u64>) -> bool {
     let (Fault::Overlap(pair) | Fault::TokenNotRisen(pair)) = fault else {
         return false;
@@ -190,6 +190,7 @@ proptest! {
     }
 }
 
+/// A hold begins every 10 ticks, on ten objects in turn. So an object's next hold is 10 numbers and 100 ticks later.
 #[test(long)]
 fn a_million_holds_are_judged_in_seconds() {
     let count = 1_000_000;
@@ -203,7 +204,7 @@ fn a_million_holds_are_judged_in_seconds() {
             owner: String::new(),
             token: Some(number),
             returned: number * 10 + 1,
-            // Only hold 500,000 overlaps its successor.
+            // A hold ends after 90 ticks. Only hold 500,000 lasts 150, and so overlaps hold 500,010.
             deadline: Some(number * 10 + if number == 500_000 { 150 } else { 90 }),
             release_called: None,
             lost: None,

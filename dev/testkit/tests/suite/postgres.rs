@@ -10,11 +10,13 @@ async fn a_crash_loses_only_what_was_not_flushed() {
     let server = PostgresServer::start().await;
     server.freeze_log_writer().await;
 
+    // The first commit flushes itself. The second leaves that to the frozen log writer.
     server.sql("CREATE TABLE t AS SELECT 1 AS n").await;
     server
         .sql("SET synchronous_commit = off; INSERT INTO t VALUES (2)")
         .await;
 
+    // The restart crashes the server. `sql` joins a row's columns with `|`, and shows NULL as empty.
     server.restart().await;
     assert_eq!(server.sql("SELECT n, NULL FROM t").await, ["1|"]);
 }
@@ -48,6 +50,7 @@ async fn a_standby_that_is_cut_off_blocks_commits_and_is_promoted_without_them()
     primary.sql("CREATE TABLE t AS SELECT 1 AS n").await;
     standby.wait_until_caught_up_with(&primary).await;
 
+    // Cut the standby off. The primary's next commit then waits for its confirmation.
     standby.upstream().hold();
     let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query LIKE 'INSERT%'";
     tokio::select! {
@@ -63,6 +66,8 @@ async fn a_standby_that_is_cut_off_blocks_commits_and_is_promoted_without_them()
 async fn the_clock_can_be_set() {
     needs!(Need::CCompiler);
     let server = PostgresServer::builder().own_clock().start().await;
+
+    // Set the clock back by an hour, to before the server's start.
     server.set_clock(-3_600_000);
     assert_eq!(server.sql("SELECT now() < pg_postmaster_start_time()").await, ["t"]);
 }
@@ -76,6 +81,7 @@ async fn the_pooler_leads_to_its_server() {
     let (client, connection) = connected.unwrap();
     tokio::spawn(connection);
 
+    // A table that is created through the pooler exists on the server.
     client.batch_execute("CREATE TABLE pooled ()").await.unwrap();
     PostgresServer::shared().await.sql("TABLE pooled").await;
 }

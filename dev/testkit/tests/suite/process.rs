@@ -54,6 +54,7 @@ async fn a_process_is_killed_also_while_frozen() {
     let mut echo = start_echo();
     echo.freeze();
 
+    // A second kill, and a wait after it, report the same exit status.
     assert_eq!(echo.kill().unwrap().signal(), Some(SIGKILL));
     assert_eq!(echo.kill().unwrap().signal(), Some(SIGKILL));
     assert_eq!(echo.wait(SOON).await.unwrap().signal(), Some(SIGKILL));

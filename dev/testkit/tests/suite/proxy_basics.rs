@@ -65,6 +65,7 @@ async fn large_and_nested_values_pass_whole_in_both_protocols() {
     for protocol in ["", "?protocol=resp3"] {
         let mut connection = connect(&format!("{}{protocol}", proxy.url())).await;
 
+        // A value of a megabyte.
         let large = "x".repeat(1_000_000);
         let () = cmd("SET")
             .arg("large")
@@ -75,6 +76,7 @@ async fn large_and_nested_values_pass_whole_in_both_protocols() {
         let back: String = cmd("GET").arg("large").query_async(&mut connection).await.unwrap();
         assert!(back == large);
 
+        // Many requests at once.
         let mut pipeline = redis::pipe();
         for number in 0..200 {
             pipeline.cmd("ECHO").arg(number);
@@ -82,6 +84,7 @@ async fn large_and_nested_values_pass_whole_in_both_protocols() {
         let numbers: Vec<u32> = pipeline.query_async(&mut connection).await.unwrap();
         assert_eq!(numbers, (0..200).collect::<Vec<_>>());
 
+        // A nested reply, with one entry for each of the two commands that are asked about.
         let nested: Value = cmd("COMMAND")
             .arg("INFO")
             .arg("get")
@@ -143,6 +146,7 @@ async fn connections_are_reset_all_or_by_kind() {
     let mut listener = Client::open(proxy.url()).unwrap().get_async_pubsub().await.unwrap();
     listener.subscribe("news").await.unwrap();
 
+    // Reset only the subscriber's connection. The result is the number of connections that were reset.
     assert_eq!(proxy.reset(&Matcher::subscribers()), 1);
     wait_until("no listener", SOON, async || server.pubsub_channels().await.is_empty()).await;
     let pong: String = cmd("PING").query_async(&mut commands).await.unwrap();
@@ -180,6 +184,7 @@ async fn a_replica_copies_through_the_proxy() {
         .await;
     wait_until("the first request", SOON, async || replica.keys().await == ["before"]).await;
 
+    // The server's writes reach the replica in the direction of replies.
     let held = proxy.on(Matcher::any()).hold_replies();
     let () = server.query(cmd("SET").arg("held").arg(1)).await;
     held.fired().await;

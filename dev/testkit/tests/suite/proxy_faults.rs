@@ -79,6 +79,7 @@ async fn delays_hold_up_each_way_and_do_not_add_up_over_a_pipeline() {
     let mut connection = redis.connect().await;
     let delay = Duration::from_millis(60);
 
+    // Each of 50 pipelined requests is delayed. Together they take less than half the sum of their delays.
     for direction in [Direction::Requests, Direction::Replies] {
         let on_increment = redis.proxy.on(Matcher::command("INCR"));
         let rule = match direction {
@@ -116,6 +117,7 @@ async fn held_requests_do_not_run_until_released_and_then_run_in_order() {
     let connection = redis.connect().await;
     let hold = redis.proxy.on(Matcher::command("INCR").containing("a")).hold_requests();
 
+    // The second request does not match, but waits behind the first on their connection.
     let first = spawn_increment(&connection, "a");
     hold.fired().await;
     let second = spawn_increment(&connection, "b");
@@ -144,6 +146,7 @@ async fn held_requests_run_even_if_their_client_has_left() {
     hold.fired().await;
     drop(leaver);
 
+    // The held request has not run yet, so this increment is the first.
     let mut connection = redis.connect().await;
     assert_eq!(increment(&mut connection, "a").await.unwrap(), 1);
 
@@ -179,11 +182,13 @@ async fn a_hold_of_both_ways_keeps_requests_and_messages() {
     listener.write_all(b"SUBSCRIBE news\r\n").unwrap();
     assert_receives(&mut listener, "*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n");
 
+    // The proxy holds a message on its way to the listener.
     let hold = redis.proxy.on(Matcher::subscribers()).hold();
     let reached: i64 = redis.server.query(cmd("PUBLISH").arg("news").arg("m")).await;
     assert_eq!(reached, 1);
     hold.fired().await;
 
+    // It also holds the listener's request, so the subscription remains.
     listener.write_all(b"UNSUBSCRIBE\r\n").unwrap();
     hold.fired_times(2, SOON).await;
     assert_eq!(redis.server.pubsub_channels().await, ["news"]);
@@ -288,6 +293,7 @@ async fn a_cut_after_a_request_lets_it_run_even_on_a_frozen_server() {
     client.write_all(b"PING\r\n").unwrap();
     assert_receives(&mut client, "+PONG\r\n");
 
+    // The frozen server has read neither request when the proxy cuts the connection at the second.
     let cut = redis.proxy.on(Matcher::command("INCR")).nth(2).cut_after_request();
     redis.server.freeze();
     client.write_all(b"INCR a\r\nINCR a\r\n").unwrap();
@@ -336,6 +342,7 @@ async fn drips_reach_the_other_side_whole_but_slowly() {
             .write_all(b"*2\r\n$4\r\nECHO\r\n$20\r\nabcdefghijklmnopqrst\r\n")
             .unwrap();
         assert_receives(&mut client, "$20\r\nabcdefghijklmnopqrst\r\n");
+        // Even the shorter message has 27 bytes. Its nine pieces take eight pauses, one more than is checked.
         assert!(start.elapsed() >= pause * 7);
 
         rule.fired().await;
@@ -348,8 +355,10 @@ async fn conditions_on_the_request_and_the_connection_choose() {
     let redis = ProxiedServer::new();
     let mut first = redis.connect().await;
     let mut second = redis.connect().await;
-    let number = redis.proxy.log().last().unwrap().connection;
-    let on_second = redis.proxy.on(Matcher::any().on_connection(number)).black_hole();
+
+    // One rule matches by connection, and one by argument. The latest request is the handshake of `second`.
+    let second_number = redis.proxy.log().last().unwrap().connection;
+    let on_second = redis.proxy.on(Matcher::any().on_connection(second_number)).black_hole();
     let on_z = redis
         .proxy
         .on(Matcher::commands(["incr", "decr"]).when(|request| request.argument(0) == "z"))
@@ -363,6 +372,7 @@ async fn conditions_on_the_request_and_the_connection_choose() {
     assert_eq!(on_second.times_fired(), 1);
     assert_eq!(on_z.times_fired(), 1);
 
+    // A third rule matches scripts. The script loses its reply, but increments `a` a second time.
     let scripted = redis.proxy.on(Matcher::scripts()).swallow_reply_then_reset();
     let mut third = redis.connect().await;
     let script = cmd("EVAL")
@@ -402,6 +412,7 @@ async fn a_fault_that_never_strikes_is_described() {
     let mut connection = redis.connect().await;
     increment(&mut connection, "a").await.unwrap();
 
+    // Only one request has matched, so the wait for the rule panics.
     let waiting = tokio::spawn(async move { rule.fired_times(1, MOMENT).await });
     let message = waiting.await.unwrap_err().to_string();
     assert!(

@@ -47,6 +47,7 @@ fn clients_are_judged_each_by_its_own_reading() {
     let mut first = RegisterClient::connect(server.address()).unwrap();
     let mut second = RegisterClient::connect(server.address()).unwrap();
 
+    // Both read, so the second write overwrites an unread change, and returns `false`.
     assert_eq!(first.read().unwrap(), 0);
     assert_eq!(second.read().unwrap(), 0);
     assert!(first.write(-3).unwrap());
@@ -57,6 +58,7 @@ fn clients_are_judged_each_by_its_own_reading() {
     assert_eq!(second.write_guarded(1, 8).unwrap(), Err(Stale { highest: u64::MAX }));
     assert_eq!(second.read().unwrap(), 9);
 
+    // Two blind writes and one guarded write were accepted.
     let tally = server.register().tally();
     assert_eq!(tally.writes, 3);
     assert_eq!(tally.lost_updates, 1);
@@ -68,14 +70,16 @@ fn clients_are_judged_each_by_its_own_reading() {
 
 #[test]
 fn unlocked_increments_lose_exactly_the_updates_that_are_counted() {
+    const CLIENTS: usize = 4;
+    const ROUNDS: u64 = 50;
     let server = RegisterServer::start();
-    let together = Barrier::new(4);
+    let together = Barrier::new(CLIENTS);
 
     std::thread::scope(|scope| {
-        for _ in 0..4 {
+        for _ in 0..CLIENTS {
             scope.spawn(|| {
                 let mut client = RegisterClient::connect(server.address()).unwrap();
-                for _ in 0..50 {
+                for _ in 0..ROUNDS {
                     // All read before any writes: three of four updates get lost in each round.
                     let value = client.read().unwrap();
                     together.wait();
@@ -87,9 +91,9 @@ fn unlocked_increments_lose_exactly_the_updates_that_are_counted() {
     });
 
     let tally = server.register().tally();
-    assert_eq!(tally.writes, 200);
-    assert_eq!(tally.lost_updates, 150);
-    assert_eq!(server.register().read().value, 50);
+    assert_eq!(tally.writes, CLIENTS as u64 * ROUNDS);
+    assert_eq!(tally.lost_updates, (CLIENTS as u64 - 1) * ROUNDS);
+    assert_eq!(server.register().read().value, ROUNDS.cast_signed());
 }
 
 /// Not a test of its own: the process that the next test starts.

@@ -1,4 +1,6 @@
 //! A master with replicas and sentinels: started, failed over, cut off.
+//!
+//! Nodes are known by their index. Node 0 is the first master, and by default nodes 1 and 2 are its replicas.
 
 use std::time::Duration;
 
@@ -68,7 +70,8 @@ async fn a_cut_link_lets_nothing_through_until_it_is_restored() {
     let mut connection = group.nodes()[0].connection().await;
     let mut pipeline = redis::pipe();
     pipeline.cmd("SET").arg("during").arg(1).ignore();
-    // The connected replica may take longer than the short wait for both.
+    // `WAIT` takes a number of replicas and a timeout in milliseconds. First give the connected replica ample time,
+    // and then wait briefly for both. The last reply is the number of replicas that have the write.
     pipeline.cmd("WAIT").arg(1).arg(20_000).ignore();
     pipeline.cmd("WAIT").arg(2).arg(200);
     let (confirmed,): (u64,) = pipeline.query_async(&mut connection).await.unwrap();

@@ -1,4 +1,7 @@
 //! Tests the test runner from outside, by running the test program `tests/planted` and reading its output.
+//!
+//! Most tests run that program's case `numbered`, whose rows print their numbers. Rows 1 and 2 are in the lane `model`,
+//! 3 and 4 in `wire`, 5 in `stores`, 6 in `timed`, 7 to 13 in `long`, and 14 in `packets`.
 
 use std::io::ErrorKind;
 use std::process::{Command, Stdio};
@@ -36,7 +39,7 @@ fn run_expecting(code: i32, line: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// The numbered rows that ran, in ascending order.
+/// Runs the planted program, and returns the numbers that its tests printed after `ran`, in ascending order.
 fn rows(line: &str) -> Vec<u8> {
     let printed = run_expecting(PASSED, line);
     let numbers = printed.lines().filter_map(|line| line.strip_prefix("ran "));
@@ -47,6 +50,7 @@ fn rows(line: &str) -> Vec<u8> {
 
 #[test]
 fn each_row_runs_once_and_only_in_its_lane() {
+    // The default lane is `model`, and `all` leaves out `packets`.
     assert_eq!(rows("numbered"), [1, 2]);
 
     for (lanes, expected) in [
@@ -72,6 +76,7 @@ fn each_row_runs_once_and_only_in_its_lane() {
 
 #[test]
 fn the_slices_share_the_long_lane_evenly_and_leave_the_others_whole() {
+    // Each of three slices runs the six rows of the other lanes, and two or three of the seven long rows.
     let mut long = Vec::new();
     for slice in 1..=3 {
         let ran = rows(&format!("LOCKKEEPER_LANES=all LOCKKEEPER_SLICE={slice}/3 numbered"));
@@ -87,6 +92,7 @@ fn the_slices_share_the_long_lane_evenly_and_leave_the_others_whole() {
 
 #[test]
 fn filters_choose_among_the_rows_of_the_lanes() {
+    // A filter matches any part of a name, so `numbered::1` also selects rows 10 to 13.
     for (filters, expected) in [
         ("numbered::1 numbered::3", &[1, 3, 10, 11, 12, 13][..]),
         ("--exact numbered::1 numbered::3", &[1, 3]),
@@ -113,7 +119,10 @@ fn each_listed_name_runs_its_row_and_the_name_of_a_case_runs_all() {
 
 #[test]
 fn a_run_that_cannot_run_its_test_is_rejected() {
+    // The row is in a lane that is not selected.
     run_expecting(REJECTED, "--exact numbered::3");
+
+    // Under nextest: the name is unknown, or the row is in a lane that nextest cannot run.
     run_expecting(REJECTED, "NEXTEST=1 --exact nonsense");
     run_expecting(REJECTED, "NEXTEST=1 LOCKKEEPER_LANES=wire --exact numbered::3");
 }
@@ -155,6 +164,7 @@ fn the_seed_is_constant_unless_it_is_set() {
     assert_ne!(rows("LOCKKEEPER_SEED=77 draws_numbers"), rows("draws_numbers"));
 }
 
+/// The watchdog's two seconds are for the usual 10 rounds, so twice the rounds get twice the time.
 #[test(model = [(10, "2s"), (20, "4s")])]
 fn a_long_test_counts_as_hung_after_a_time_that_grows_with_its_length((rounds, time): (i32, &str)) {
     let line = format!("LOCKKEEPER_LANES=long LOCKKEEPER_WATCHDOG_SECONDS=2 ROUNDS={rounds} hangs");
@@ -232,7 +242,7 @@ fn the_slowest_tests_are_printed_in_order() {
     assert!(first[0].seconds >= 0.2, "{first:?}");
 }
 
-/// What became of a test that obeyed its orders.
+/// What became of the planted test `obeys`.
 #[derive(Debug, PartialEq)]
 struct Fate {
     attempts: usize,
@@ -240,6 +250,7 @@ struct Fate {
     has_passed: bool,
 }
 
+/// The test failed at its first attempt, and got no second one.
 const RED_AT_ONCE: Fate = Fate {
     attempts: 1,
     inconclusive: 0,
@@ -253,15 +264,18 @@ enum Machine {
     Steady,
 }
 
-/// Runs `obeys` with one order for each attempt.
+/// Runs the planted test `obeys`, and sends it one order for each attempt.
+///
+/// The order `pass` lets the attempt pass, and `PLACE: MESSAGE` makes it panic in the test, a thread or a task. A
+/// message that begins with `timed out: ` counts as a timeout.
 ///
 /// In the lane `wire` a companion runs beside the first attempt, and must have ended before the second.
 async fn fate(lane: &str, machine: Machine, orders: [&str; 2]) -> Fate {
     let mut program = Process::from_command(planted(&format!("LOCKKEEPER_LANES={lane} obeys companion"))).unwrap();
     let mut attempts = 0;
-    let mut answered = 0;
+    let mut orders_sent = 0;
     let mut inconclusive = 0;
-    let mut lacks_companion = lane == "wire";
+    let mut awaits_companion = lane == "wire";
 
     loop {
         let line = match program.next_line(TIMEOUT).await {
@@ -269,7 +283,9 @@ async fn fate(lane: &str, machine: Machine, orders: [&str; 2]) -> Fate {
             line => line.unwrap(),
         };
 
-        lacks_companion &= line != "companion started";
+        if line == "companion started" {
+            awaits_companion = false;
+        }
         inconclusive += usize::from(line.contains(&format!("inconclusive: obeys::{lane} failed during a stall of ")));
         if let Some(company) = line.strip_prefix("attempt ") {
             attempts += 1;
@@ -279,14 +295,15 @@ async fn fate(lane: &str, machine: Machine, orders: [&str; 2]) -> Fate {
             );
         }
 
-        if answered < attempts && !lacks_companion {
+        // An attempt waits for its order, so a freeze at this point falls within the attempt.
+        if orders_sent < attempts && !awaits_companion {
             if machine == Machine::Stalling {
                 program.freeze();
                 real_time::sleep(STALL).await;
                 program.thaw();
             }
-            program.write_line(orders[answered]).unwrap();
-            answered += 1;
+            program.write_line(orders[orders_sent]).unwrap();
+            orders_sent += 1;
         }
     }
 

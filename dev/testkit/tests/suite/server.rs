@@ -111,6 +111,7 @@ async fn an_append_only_server_keeps_its_data_over_a_crash_and_reports_what_it_w
     let server = RedisServer::builder().append_only().start();
     set(&server, "a", "1").await;
 
+    // The first restart follows a crash, and the second a clean stop.
     server.restart();
     set(&server, "b", "2").await;
     server.stop();
@@ -160,11 +161,13 @@ async fn passwords_users_and_limits_are_in_force() {
         .start();
     set(&server, "a", "1").await;
 
+    // `CONFIG GET` replies with the name and the value.
     let limit: Vec<String> = server.query(cmd("CONFIG").arg("GET").arg("maxmemory")).await;
-    assert_eq!(limit[1], "67108864");
+    assert_eq!(limit[1], (64 * 1024 * 1024).to_string());
     let clients: Vec<String> = server.query(cmd("CONFIG").arg("GET").arg("maxclients")).await;
     assert_eq!(clients[1], "77");
 
+    // A client without the password is rejected.
     let nobody = Client::open(format!("redis://{}/", server.address())).unwrap();
     let mut connection = nobody.get_multiplexed_async_connection().await.unwrap();
     let refused = cmd("GET")
@@ -174,6 +177,7 @@ async fn passwords_users_and_limits_are_in_force() {
         .unwrap_err();
     assert_eq!(refused.code(), Some("NOAUTH"));
 
+    // Bob may read only the keys `lock:*`.
     let bob = Client::open(format!("redis://bob:pw@{}/", server.address())).unwrap();
     let mut connection = bob.get_multiplexed_async_connection().await.unwrap();
     let refused = cmd("GET")
@@ -254,7 +258,7 @@ async fn a_killed_test_leaves_no_server_and_no_folder() {
     worker.kill().unwrap();
     wait_until("the orphan's end", SOON, async || {
         let state = std::fs::read_to_string(format!("{pid}/stat")).ok();
-        // The new parent process may need a moment to reap it.
+        // The state `Z` is a process that has exited, and that its new parent has not reaped yet.
         let ended = state.as_ref().is_none_or(|stat| stat.contains(") Z "));
         if ended && !folder.exists() {
             Ok(())
@@ -279,23 +283,24 @@ async fn inspection_works_while_the_clock_is_paused() {
 async fn a_shifted_clock_shortens_and_lengthens_ttls() {
     lockkeeper_testkit::needs!(lockkeeper_testkit::Need::CCompiler);
     let server = RedisServer::builder().own_clock().start();
-    let time = async || server.query::<(u64, u64)>(&cmd("TIME")).await.0;
+    let time_secs = async || server.query::<(u64, u64)>(&cmd("TIME")).await.0;
     let ttl_ms = async || server.query::<i64>(cmd("PTTL").arg("a")).await;
 
-    let before = time().await;
+    let before = time_secs().await;
     let _: () = server.query(cmd("SET").arg("a").arg(1).arg("PX").arg(60_000)).await;
 
-    // With the clock an hour behind, the key lives an hour longer.
+    // With the clock an hour behind, the key lives an hour longer. The range allows 100 seconds for a slow test.
     server.set_clock(-3_600_000);
-    assert!((before - 3_601..before - 3_500).contains(&time().await));
+    assert!((before - 3_601..before - 3_500).contains(&time_secs().await));
     assert!(ttl_ms().await > 3_600_000);
 
-    // With the clock past its expiry, the key is gone.
+    // With the clock past its expiry, the key is gone, for which `PTTL` returns -2.
     server.set_clock(61_000);
-    assert!(time().await >= before + 60);
+    assert!(time_secs().await >= before + 60);
     assert_eq!(ttl_ms().await, -2);
 
+    // Without an offset, the restarted server has the real time.
     server.set_clock(0);
     server.restart_empty();
-    assert!((before..before + 60).contains(&time().await));
+    assert!((before..before + 60).contains(&time_secs().await));
 }

@@ -80,6 +80,7 @@ async fn real_timeouts_hold_and_sleeps_end_in_order() {
     assert!(outcome.is_err());
     assert!(start.elapsed() >= Duration::from_millis(20));
 
+    // Both short sleeps end before a long one that began earlier.
     let sleep = |milliseconds| real_time::sleep(Duration::from_millis(milliseconds));
     let shorter = async { tokio::join!(sleep(60), sleep(5)) };
     tokio::select! {
@@ -98,6 +99,7 @@ fn the_boot_clock_runs_with_real_time() {
     let passed = clock.elapsed();
     let counted = boot_time_ns() - start_ns;
 
+    // The boot clock has counted the 5 ms of the sleep. The upper bound is just generous.
     assert!(counted >= 5_000_000);
     assert!(Duration::from_nanos(counted) < passed + Duration::from_secs(5));
 }

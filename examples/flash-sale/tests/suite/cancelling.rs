@@ -1,4 +1,4 @@
-//! A client that disconnects cancels its wait and leaves nothing on the server.
+//! A client that disconnects cancels its wait and leaves nothing on the server. A sale under way is completed.
 
 use crate::fixture::{SOON, on_redis, start};
 use flash_sale::sale::TICKET;
@@ -9,8 +9,11 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
-/// Asks for a ticket and does not read the answer.
-async fn ask_and_wait(at: SocketAddr, strategy: &str) -> TcpStream {
+/// All permits of the service's strategy `semaphore`.
+const PERMITS: u32 = 8;
+
+/// Asks for a ticket and does not read the answer. Dropping the stream disconnects the buyer.
+async fn start_buyer(at: SocketAddr, strategy: &str) -> TcpStream {
     let mut stream = TcpStream::connect(at).await.expect("connected");
     let request = format!(
         "POST /api/v1/ticket/sell?strategy={strategy} HTTP/1.1\r\nhost: localhost\r\ncontent-length: 0\r\n\r\n"
@@ -28,22 +31,26 @@ async fn nothing_is_left_of_buyers_who_go_away() {
     for strategy in ["spin", "mutex", "fenced", "fair", "read-write", "semaphore"] {
         let name = format!("lock:ticket:{strategy}");
         if strategy == "semaphore" {
-            // The counter is long-lived, so create it before the idle keys are listed.
-            other.semaphore(&name).try_set_permits(8).await.expect("the permits");
+            // The counter is long-lived, so create it before the keys are listed.
+            other
+                .semaphore(&name)
+                .try_set_permits(PERMITS)
+                .await
+                .expect("the permits");
         }
-        let idle = redis.keys().await;
+        let keys_before = redis.keys().await;
 
         // Hold the lock from another keeper, so that the buyers must wait.
         let held: Box<dyn Send> = match strategy {
             "read-write" => Box::new(other.rwlock(&name).write().await.expect("the lock")),
-            "semaphore" => Box::new(other.semaphore(&name).acquire_many(8).await.expect("the permits")),
+            "semaphore" => Box::new(other.semaphore(&name).acquire_many(PERMITS).await.expect("the permits")),
             "fair" => Box::new(other.fair_mutex(&name).lock().await.expect("the lock")),
             _ => Box::new(other.mutex(&name).lock().await.expect("the lock")),
         };
 
         let mut buyers = Vec::new();
         for _ in 0..3 {
-            buyers.push(ask_and_wait(service.address(), strategy).await);
+            buyers.push(start_buyer(service.address(), strategy).await);
         }
         wait_until("three wait", SOON, async || service.buyers() == 3).await;
         if strategy == "fair" {
@@ -54,6 +61,7 @@ async fn nothing_is_left_of_buyers_who_go_away() {
             .await;
         }
 
+        // The buyers disconnect while they wait.
         drop(buyers);
         wait_until("the shop is empty", SOON, async || service.buyers() == 0).await;
         wait_until("nobody listens for the lock", SOON, async || {
@@ -64,11 +72,9 @@ async fn nothing_is_left_of_buyers_who_go_away() {
 
         drop(held);
         wait_until("only long-lived keys remain", SOON, async || {
-            let kept: Vec<String> = redis.keys().await;
-            let kept: Vec<String> = kept
-                .into_iter()
-                .filter(|key| !idle.contains(key) && !key.starts_with("redisson_lock_token"))
-                .collect();
+            // The fenced mutex's token key never expires.
+            let mut kept = redis.keys().await;
+            kept.retain(|key| !keys_before.contains(key) && !key.starts_with("redisson_lock_token"));
 
             // A semaphore's counter stays, but no permit may be held.
             let found = other.inspect(&name).await.expect("an answer");
@@ -91,14 +97,14 @@ async fn nothing_is_left_of_buyers_who_go_away() {
 async fn a_sale_that_holds_the_lock_survives_a_disconnect() {
     let service = start(|arguments| arguments.think = Duration::from_millis(300)).await;
 
-    for (number, strategy) in ["mutex", "fenced", "read-write", "semaphore"].into_iter().enumerate() {
-        let buyer = ask_and_wait(service.address(), strategy).await;
+    // The stock is not reset, so each strategy adds one sale to the books.
+    for (expected_sales, strategy) in (1..).zip(["mutex", "fenced", "read-write", "semaphore"]) {
+        let buyer = start_buyer(service.address(), strategy).await;
         wait_until("the buyer holds the lock", SOON, async || {
-            let found = service
-                .keeper()
-                .inspect(format!("lock:ticket:{strategy}"))
-                .await
-                .expect("an answer");
+            let name = format!("lock:ticket:{strategy}");
+            let found = service.keeper().inspect(name).await.expect("an answer");
+
+            // With the read-write lock, the sale begins only once the buyer is the writer.
             let writes = found.holders.iter().any(|holder| holder.writes);
             if found.is_held() && (strategy != "read-write" || writes) {
                 Ok(())
@@ -111,7 +117,7 @@ async fn a_sale_that_holds_the_lock_survives_a_disconnect() {
         drop(buyer);
         wait_until("the sale has finished", SOON, async || service.buyers() == 0).await;
         let books = service.stock().books(TICKET).await.expect("the books");
-        assert_eq!(books.sold, number as u64 + 1, "{strategy}");
+        assert_eq!(books.sold, expected_sales, "{strategy}");
         assert!(books.add_up());
     }
 

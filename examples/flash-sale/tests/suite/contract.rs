@@ -1,6 +1,6 @@
 //! The HTTP contract.
 
-use crate::fixture::{SOON, ask, buy, metrics_of, restock, start, start_process};
+use crate::fixture::{SOON, ask, buy, metrics_of, restock, start, start_process, start_run};
 use lockkeeper_testkit::wait_until;
 use serde_json::json;
 use std::net::SocketAddr;
@@ -16,7 +16,7 @@ async fn responses_report_sales_and_remaining_stock() {
 
     let first = buy(at, "mutex").await;
     assert_eq!(first.status, 200);
-    assert_eq!(first.kind.as_str(), "application/json");
+    assert_eq!(first.content_type, "application/json");
     let ticket = first.json();
     assert_eq!(ticket["strategy"], "mutex");
     assert_eq!(ticket["left"], 1);
@@ -36,35 +36,32 @@ async fn responses_report_sales_and_remaining_stock() {
 
 #[test(stores)]
 async fn a_coupon_is_taken_under_the_lock_of_its_number() {
+    const COUPONS_PER_ID: u64 = 100;
     let service = start(|arguments| arguments.wait = Duration::from_millis(500)).await;
     let at = service.address();
+    let take = async |id: u32| ask(at, "GET", &format!("/api/v1/coupon/add?coupon_id={id}"), None).await;
 
-    let taken = ask(at, "GET", "/api/v1/coupon/add?coupon_id=7", None).await.json();
-    assert_eq!(taken["coupon_id"], 7);
-    assert_eq!(taken["left"], 99);
+    let first = take(7).await.json();
+    assert_eq!(first["coupon_id"], 7);
+    assert_eq!(first["left"], COUPONS_PER_ID - 1);
 
+    // While the lock of id 7 is held, only other ids are served.
     let guard = service.keeper().mutex("lock:coupon:7").lock().await.expect("the lock");
-    let busy = ask(at, "GET", "/api/v1/coupon/add?coupon_id=7", None).await;
+    let busy = take(7).await;
     busy.assert_problem(409, "lock-timeout");
     assert_eq!(busy.retry_after.as_deref(), Some("1"));
-    assert_eq!(ask(at, "GET", "/api/v1/coupon/add?coupon_id=8", None).await.status, 200);
+    assert_eq!(take(8).await.status, 200);
 
     guard.unlock().await.expect("freed");
-    assert_eq!(
-        ask(at, "GET", "/api/v1/coupon/add?coupon_id=7", None).await.json()["left"],
-        98
-    );
+    let second = take(7).await.json();
+    assert_eq!(second["left"], COUPONS_PER_ID - 2);
 
-    assert_eq!(
-        ask(at, "HEAD", "/api/v1/coupon/add?coupon_id=7", None).await.status,
-        405
-    );
-    assert_eq!(
-        ask(at, "GET", "/api/v1/coupon/add?coupon_id=7", None).await.json()["left"],
-        97,
-        "HEAD uses up no coupon"
-    );
+    let head = ask(at, "HEAD", "/api/v1/coupon/add?coupon_id=7", None).await;
+    assert_eq!(head.status, 405);
+    let third = take(7).await.json();
+    assert_eq!(third["left"], COUPONS_PER_ID - 3, "HEAD uses up no coupon");
 
+    // An id is a number from 1 to 10,000, and the only parameter.
     for bad in [
         "coupon_id=0",
         "coupon_id=10001",
@@ -75,6 +72,7 @@ async fn a_coupon_is_taken_under_the_lock_of_its_number() {
         let answer = ask(at, "GET", &format!("/api/v1/coupon/add?{bad}"), None).await;
         answer.assert_problem(400, "bad-request");
     }
+
     service.stop().await;
 }
 
@@ -83,6 +81,7 @@ async fn invalid_requests_are_rejected_with_a_reason() {
     let service = start(|_| {}).await;
     let at = service.address();
 
+    // The stock is a number up to ten million, alone in a JSON body of at most 4 KiB.
     let put = async |body: serde_json::Value| ask(at, "PUT", "/api/v1/stock", Some(&body)).await;
     put(json!({"left": -1})).await.assert_problem(400, "bad-request");
     put(json!({"left": 1, "right": 2}))
@@ -112,6 +111,7 @@ async fn invalid_requests_are_rejected_with_a_reason() {
     bogus.assert_problem(400, "bad-request");
     assert!(bogus.text.contains("read-write"), "it names what there is: {bogus:?}");
 
+    // An order needs some stock, at most 1,000 concurrent buyers, and known strategies without repetition.
     for order in [
         json!({"stock": 0, "requests": 1, "concurrency": 1, "strategies": ["none"]}),
         json!({"stock": 1, "requests": 1, "concurrency": 1_001, "strategies": ["none"]}),
@@ -119,14 +119,13 @@ async fn invalid_requests_are_rejected_with_a_reason() {
         json!({"stock": 1, "requests": 1, "concurrency": 1, "strategies": ["none", "none"]}),
         json!({"stock": 1, "requests": 1, "concurrency": 1, "strategies": ["<b>"]}),
     ] {
-        ask(at, "POST", "/api/v1/runs", Some(&order))
-            .await
-            .assert_problem(400, "bad-request");
+        start_run(at, &order).await.assert_problem(400, "bad-request");
     }
 
     ask(at, "DELETE", "/api/v1/runs/current", None)
         .await
         .assert_problem(404, "no-run");
+
     service.stop().await;
 }
 
@@ -134,6 +133,8 @@ async fn invalid_requests_are_rejected_with_a_reason() {
 async fn a_full_shop_turns_buyers_away_at_once() {
     let service = start(|arguments| arguments.max_waiters = 1).await;
     let at = service.address();
+
+    // One buyer waits for a lock that the test holds, which fills the shop.
     let guard = service
         .keeper()
         .mutex("lock:ticket:mutex")
@@ -150,6 +151,7 @@ async fn a_full_shop_turns_buyers_away_at_once() {
     guard.unlock().await.expect("freed");
     assert_eq!(waiting.await.expect("no panic").status, 200);
     assert_eq!(buy(at, "mutex").await.status, 200);
+
     service.stop().await;
 }
 
@@ -162,6 +164,7 @@ async fn a_timed_out_request_leaves_the_queue() {
         .lock()
         .await
         .expect("the lock");
+
     let late = buy(service.address(), "fair").await;
     late.assert_problem(503, "timed-out");
     assert_eq!(late.retry_after.as_deref(), Some("5"));
@@ -180,6 +183,8 @@ async fn a_timed_out_request_leaves_the_queue() {
 #[test(stores)]
 async fn pages_of_other_sites_may_not_use_the_api() {
     let service = start(|_| {}).await;
+
+    // A browser says in `Sec-Fetch-Site` where a request comes from. `none` means the user's own navigation.
     for (site, status) in [
         ("cross-site", 403),
         ("same-site", 403),
@@ -190,10 +195,11 @@ async fn pages_of_other_sites_may_not_use_the_api() {
         let text = ask_plainly(service.address(), "/api/v1/stock", &headers).await;
         assert!(text.starts_with(&format!("HTTP/1.1 {status} ")), "{site}: {text}");
     }
+
     service.stop().await;
 }
 
-/// Sends exactly these headers.
+/// Sends a `GET` with these headers and `connection: close`, and returns the raw response.
 async fn ask_plainly(address: SocketAddr, path: &str, headers: &str) -> String {
     let mut stream = TcpStream::connect(address).await.expect("connected");
     let request = format!("GET {path} HTTP/1.1\r\nconnection: close\r\n{headers}\r\n");
@@ -244,6 +250,7 @@ async fn liveness_is_independent_of_readiness() {
     ill.assert_problem(503, "not-ready");
     assert!(ill.text.contains("lock server"), "{ill:?}");
     assert_eq!(ask(at, "GET", "/health/live", None).await.status, 204);
+
     service.stop().await;
 }
 
@@ -254,11 +261,13 @@ async fn metrics_have_a_port_of_their_own() {
     let metrics = metrics_of(&mut process).await;
     assert_eq!(buy(at, "mutex").await.status, 200);
 
+    // Neither port serves the paths of the other.
     ask(at, "GET", "/metrics", None).await.assert_problem(404, "not-found");
     ask(metrics, "GET", "/api/v1/stock", None)
         .await
         .assert_problem(404, "not-found");
 
+    // The metrics count the one sale.
     let text = ask(metrics, "GET", "/metrics", None).await.text;
     for part in [
         "flash_sale_purchases_total{strategy=\"mutex\",result=\"sold\"}",
@@ -271,7 +280,7 @@ async fn metrics_have_a_port_of_their_own() {
     }
     assert!(
         !text.contains("strategy=mutex\""),
-        "a path that a client made up is no label"
+        "a label has the route, and not the query that a client chose"
     );
 }
 
@@ -282,12 +291,13 @@ async fn the_page_is_strict_and_asks_nothing_of_other_hosts() {
 
     let page = ask(at, "GET", "/", None).await;
     assert_eq!(page.status, 200);
-    assert_eq!(page.kind.as_str(), "text/html; charset=utf-8");
+    assert_eq!(page.content_type, "text/html; charset=utf-8");
     let policy = page.headers["content-security-policy"].to_str().expect("text");
     assert!(policy.starts_with("default-src 'none'; script-src 'self'"), "{policy}");
     assert!(!policy.contains("unsafe"), "{policy}");
     assert_eq!(page.headers["x-content-type-options"], "nosniff");
 
+    // No asset names another host or inserts markup. SVG's namespace looks like a URL, but is never fetched.
     for name in ["style.css", "chart.js", "sale.js", "icon.svg", "page.html"] {
         let file = ask(at, "GET", &format!("/assets/{name}"), None).await;
         assert_eq!(file.status, 200, "{name}");
@@ -298,6 +308,7 @@ async fn the_page_is_strict_and_asks_nothing_of_other_hosts() {
         assert!(!text.contains("innerHTML"), "{name}");
         assert!(!text.contains("insertAdjacentHTML"), "{name}");
     }
+
     service.stop().await;
 }
 
@@ -318,15 +329,13 @@ async fn the_description_in_the_tree_is_that_of_the_service() {
         serde_json::from_str::<serde_json::Value>(&kept).expect("JSON")
     );
 
-    // Each path that is described exists.
-    for path in served.json()["paths"]
-        .as_object()
-        .expect("paths")
-        .keys()
-        .filter(|path| !path.ends_with("events"))
-    {
+    // Each described path exists: an unsupported method gets 405 there, and not 404.
+    let description = served.json();
+    let paths = description["paths"].as_object().expect("paths");
+    for path in paths.keys().filter(|path| !path.ends_with("events")) {
         let answer = ask(service.address(), "PATCH", path, None).await;
         answer.assert_problem(405, "method-not-allowed");
     }
+
     service.stop().await;
 }

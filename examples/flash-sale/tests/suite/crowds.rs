@@ -19,6 +19,7 @@ async fn clients_that_never_read_shut_nobody_out() {
     let at = service.address();
     assert_eq!(ask(at, "GET", "/health/live", None).await.status, 204);
 
+    // More clients than the service has connections send many requests each, and read no response.
     let mut crowd = Vec::new();
     for _ in 0..20 {
         let mut stream = TcpStream::connect(at).await.expect("the service listens");
@@ -28,6 +29,7 @@ async fn clients_that_never_read_shut_nobody_out() {
         crowd.push(stream);
     }
 
+    // The service closes a connection whose response makes no progress for ten seconds, which makes room.
     lockkeeper_testkit::wait_until("an answer for somebody else", SOON, async || {
         is_answered(&service).await
     })

@@ -23,7 +23,7 @@ impl Drop for Server {
     }
 }
 
-fn present(program: &str) -> bool {
+fn is_installed(program: &str) -> bool {
     let found = Command::new(program)
         .arg("--version")
         .stdout(Stdio::null())
@@ -46,9 +46,11 @@ async fn opened(url: &str) -> Stock {
     wait_until("the database answers", SOON, async || Stock::open(Some(url)).await).await
 }
 
-/// The checks that every database must pass.
+/// The checks that every database must pass. They end with one ticket sold.
 async fn assert_sells(stock: Stock, dialect: Dialect) {
     assert_eq!(stock.dialect(), dialect);
+
+    // The second `put_if_new` changes nothing.
     stock.put_if_new(TICKET, 5).await.expect("for sale");
     stock.put_if_new(TICKET, 9).await.expect("it was there");
     let seen = stock.read(TICKET).await.expect("an answer").expect("for sale");
@@ -62,6 +64,7 @@ async fn assert_sells(stock: Stock, dialect: Dialect) {
     };
     let record = async |token, condition| stock.record(sale(token), condition).await.expect("an answer");
 
+    // The first sale has a token as large as a real one. A holder with a lower token is then fenced off.
     let high = 1_796_275_421_548_002;
     if dialect == Dialect::Postgres {
         let begin = async |token| stock.begin_fenced("lock", token, Duration::MAX).await;
@@ -75,6 +78,7 @@ async fn assert_sells(stock: Stock, dialect: Dialect) {
         assert_eq!(stock.highest_token(TICKET).await.expect("an answer"), high);
     }
 
+    // The first sale has outdated the snapshot. The second sale uses a new one, and the third overwrites the second.
     assert!(!record(0, Condition::Unchanged(seen)).await);
     let seen = stock.read(TICKET).await.expect("an answer").expect("for sale");
     assert!(record(0, Condition::Unchanged(seen)).await);
@@ -82,12 +86,15 @@ async fn assert_sells(stock: Stock, dialect: Dialect) {
         record(0, Condition::Overwrite(seen)).await,
         "an overwrite loses the sale before it"
     );
+
+    // Three sales have lowered the stock by only two.
     let books = stock.books(TICKET).await.expect("the books");
     assert_eq!(books.stock, 5);
     assert_eq!(books.left, 3);
     assert_eq!(books.sold, 3);
     assert_eq!(books.lost_updates, 1);
 
+    // A new stock of one ticket allows one sale.
     stock.put(TICKET, 1).await.expect("for sale");
     assert!(record(0, Condition::SomeLeft).await);
     assert!(!record(0, Condition::SomeLeft).await);
@@ -152,16 +159,13 @@ async fn mariadb_over_tls() {
         return;
     };
     let url = format!("mariadb://root@127.0.0.1:{port}/test");
-    let known = "ssl-mode=VERIFY_IDENTITY&ssl-ca=";
+    let queries = TlsQueries {
+        verified: "ssl-mode=VERIFY_IDENTITY&ssl-ca=",
+        unverified: "ssl-mode=REQUIRED",
+        plaintext: "ssl-mode=DISABLED",
+    };
 
-    sells_over_tls_alone(
-        &url,
-        &authority,
-        known,
-        ["ssl-mode=REQUIRED", "ssl-mode=DISABLED"],
-        Dialect::MySql,
-    )
-    .await;
+    assert_sells_only_over_tls(&url, &authority, queries, Dialect::MySql).await;
 }
 
 #[cfg(feature = "tls")]
@@ -171,42 +175,50 @@ async fn postgres_over_tls() {
     let builder = PostgresServer::builder().tls(&authority.issue(&["127.0.0.1"]), &authority);
     let server = builder.access_rules("hostssl all all 127.0.0.1/32 trust").start().await;
     let url = server.url();
-    let known = "sslmode=verify-full&sslrootcert=";
+    let queries = TlsQueries {
+        verified: "sslmode=verify-full&sslrootcert=",
+        unverified: "sslmode=require",
+        plaintext: "sslmode=disable",
+    };
 
-    sells_over_tls_alone(
-        &url,
-        &authority,
-        known,
-        ["sslmode=require", "sslmode=disable"],
-        Dialect::Postgres,
-    )
-    .await;
+    assert_sells_only_over_tls(&url, &authority, queries, Dialect::Postgres).await;
 }
 
-/// Tests a server that requires TLS. `known` is the query string that precedes the CA file's path. `other` has the
-/// query strings for unverified TLS and for no TLS.
+/// The query strings with which a database's URL chooses how to connect.
 #[cfg(feature = "tls")]
-async fn sells_over_tls_alone(url: &str, authority: &Authority, known: &str, other: [&str; 2], dialect: Dialect) {
-    let with = |said: &str| format!("{url}?{said}");
-    let vouched_by = |authority: &Authority| with(&format!("{known}{}", authority.file().display()));
-    let [any, none] = other;
+struct TlsQueries {
+    /// The path of the CA file follows this text.
+    verified: &'static str,
+    unverified: &'static str,
+    plaintext: &'static str,
+}
 
-    assert_sells(opened(&vouched_by(authority)).await, dialect).await;
-    Stock::open(Some(&with(any))).await.expect("over TLS");
-    for refused in [with(none), vouched_by(&Authority::new())] {
+/// Tests a server that requires TLS, and whose certificate `authority` has issued.
+#[cfg(feature = "tls")]
+async fn assert_sells_only_over_tls(url: &str, authority: &Authority, queries: TlsQueries, dialect: Dialect) {
+    let with = |query: &str| format!("{url}?{query}");
+    let trusting = |authority: &Authority| with(&format!("{}{}", queries.verified, authority.file().display()));
+
+    assert_sells(opened(&trusting(authority)).await, dialect).await;
+    Stock::open(Some(&with(queries.unverified))).await.expect("over TLS");
+
+    // A connection fails without TLS, and if the client trusts only another authority.
+    for refused in [with(queries.plaintext), trusting(&Authority::new())] {
         Stock::open(Some(&refused)).await.expect_err(&refused);
     }
 }
 
 /// Starts a server with a database `test`. With a certificate, it requires TLS.
 fn start_mariadb(certificate: Option<&Identity>) -> Option<(Server, u16)> {
-    if !present("mariadbd") || !present("mariadb-install-db") {
+    if !is_installed("mariadbd") || !is_installed("mariadb-install-db") {
         lockkeeper_testkit::lanes::skip("mariadbd is missing: install the package mariadb-server");
         return None;
     }
 
     let folder = tempfile::tempdir().expect("a folder");
     let data = folder.path().join("data");
+
+    // MariaDB runs as root only if it is told to. The other option is a harmless filler.
     let user = if is_root() {
         "--user=root"
     } else {

@@ -1,6 +1,6 @@
-//! Runs the sale on every kind of deployment, with two instances that share the locks and a database.
+//! Runs the sale on every kind of deployment. Most tests use two instances that share the locks and a database.
 
-use crate::fixture::{SOON, ask, buy, on_redis, restock, start};
+use crate::fixture::{SOON, ask, buy, current_run, on_redis, restock, start, start_run, wait_for_run_state};
 use crate::sales::{assert_sold_out, sell};
 use flash_sale::arguments::StoreArguments;
 use flash_sale::deployment::Deployment;
@@ -10,7 +10,7 @@ use lockkeeper_testkit::{PostgresServer, RedisCluster, RedisServer, ReplicatedGr
 use serde_json::json;
 
 /// Sells out with the locks at `url`, and the stock in SQLite.
-async fn sells_each_ticket_once(url: &str) {
+async fn assert_sells_each_ticket_once(url: &str) {
     let folder = tempfile::tempdir().expect("a folder");
     let stores = StoreArguments {
         database: Some(flash_sale::stock::sqlite_url(&folder.path().join("stock.db")).expect("text")),
@@ -30,8 +30,8 @@ async fn assert_sells_out(stores: &StoreArguments, deployment: Deployment) {
     for target in &targets {
         assert_eq!(ask(*target, "GET", "/health/ready", None).await.status, 204);
     }
-    let view = ask(targets[0], "GET", "/api/v1/runs/current", None).await.json();
-    assert_eq!(view["engine"], deployment.name());
+    let run = current_run(targets[0]).await;
+    assert_eq!(run["engine"], deployment.name());
 
     for strategy in Strategy::ALL {
         if strategy.prevents_overselling() && deployment.supports(strategy) {
@@ -40,6 +40,7 @@ async fn assert_sells_out(stores: &StoreArguments, deployment: Deployment) {
         }
     }
 
+    // The coupons work too. Each id has 100 of them.
     let coupon = ask(targets[1], "GET", "/api/v1/coupon/add?coupon_id=7", None).await;
     assert_eq!(coupon.status, 200, "{coupon:?}");
     assert_eq!(coupon.json()["left"], 99, "{coupon:?}");
@@ -52,7 +53,7 @@ async fn assert_sells_out(stores: &StoreArguments, deployment: Deployment) {
 #[test(stores)]
 async fn one_server() {
     let redis = RedisServer::start();
-    sells_each_ticket_once(&redis.url()).await;
+    assert_sells_each_ticket_once(&redis.url()).await;
 
     // The semaphore's counter and the fenced token stay. A yield record may stay for some minutes.
     let kept = redis.keys().await;
@@ -77,21 +78,22 @@ async fn one_postgres_for_both_stock_and_locks() {
 #[test(long)]
 async fn sentinel() {
     let group = ReplicatedGroup::start().await;
-    sells_each_ticket_once(&group.url()).await;
+    assert_sells_each_ticket_once(&group.url()).await;
 }
 
 #[test(long)]
 async fn cluster() {
     let cluster = RedisCluster::start(3, false).await;
-    sells_each_ticket_once(&cluster.url()).await;
+    assert_sells_each_ticket_once(&cluster.url()).await;
 }
 
 #[test(long)]
 async fn a_quorum_whole_and_without_one_of_its_masters() {
     let (masters, url) = independent_masters(3);
-    sells_each_ticket_once(&url).await;
+    assert_sells_each_ticket_once(&url).await;
+
     masters[1].kill();
-    sells_each_ticket_once(&url).await;
+    assert_sells_each_ticket_once(&url).await;
 }
 
 /// The service continues on the new master, and sells no ticket twice during the failover.
@@ -114,6 +116,7 @@ async fn a_sale_goes_on_after_a_failover() {
         }
     })
     .await;
+
     assert!(service.stock().books(TICKET).await.expect("the books").add_up());
     service.stop().await;
 }
@@ -125,6 +128,7 @@ async fn a_quorum_rejects_unsupported_strategies_with_a_reason() {
     let at = service.address();
     restock(at, 10).await;
 
+    // A purchase with an unsupported strategy is rejected, and so is a run that includes it.
     let unsupported = ["read-write", "fair", "semaphore"];
     for strategy in unsupported {
         let answer = buy(at, strategy).await;
@@ -134,34 +138,33 @@ async fn a_quorum_rejects_unsupported_strategies_with_a_reason() {
         assert!(detail.contains("is not supported on this deployment: "), "{detail}");
 
         let order = json!({"stock": 5, "requests": 5, "concurrency": 2, "strategies": ["mutex", strategy]});
-        let answer = ask(at, "POST", "/api/v1/runs", Some(&order)).await;
+        let answer = start_run(at, &order).await;
         answer.assert_problem(422, "strategy-unsupported");
         let detail = answer.json()["detail"].to_string();
         assert!(detail.contains("a quorum supports only mutexes"), "{detail}");
         assert!(detail.contains(strategy), "{detail}");
     }
 
-    let view = ask(at, "GET", "/api/v1/runs/current", None).await.json();
-    assert_eq!(view["state"], "idle");
-    assert_eq!(view["unsupported"], json!(unsupported));
+    // No run has started, and nothing was sold.
+    let run = current_run(at).await;
+    assert_eq!(run["state"], "idle");
+    assert_eq!(run["unsupported"], json!(unsupported));
     let books = service.stock().books(TICKET).await.expect("the books");
     assert_eq!(books.sold, 0, "nothing of it was sold");
     assert_eq!(books.left, 10, "nothing of it was sold");
     assert_eq!(service.buyers(), 0);
 
-    let order =
-        json!({"stock": 20, "requests": 30, "concurrency": 4, "strategies": ["optimistic", "spin", "mutex", "fenced"]});
-    let started = ask(at, "POST", "/api/v1/runs", Some(&order)).await;
+    // A run with the supported strategies sells out in each lap.
+    let supported = ["optimistic", "spin", "mutex", "fenced"];
+    let order = json!({"stock": 20, "requests": 30, "concurrency": 4, "strategies": supported});
+    let started = start_run(at, &order).await;
     assert_eq!(started.status, 202, "{started:?}");
-    let view = wait_until("the run ends", SOON, async || {
-        let view = ask(at, "GET", "/api/v1/runs/current", None).await.json();
-        if view["state"] == "done" { Ok(view) } else { Err(view) }
-    })
-    .await;
+    let run = wait_for_run_state(at, "done").await;
 
-    for lap in view["laps"].as_array().expect("laps") {
+    for lap in run["laps"].as_array().expect("laps") {
         assert_eq!(lap["figures"]["sold"], 20);
         assert_eq!(lap["figures"]["failed"], 0);
     }
+
     service.stop().await;
 }

@@ -3,7 +3,7 @@
 use flash_sale::arguments::{ServeArguments, StoreArguments};
 use flash_sale::load::Client;
 use flash_sale::service::{LISTENS, Service};
-use lockkeeper_testkit::Process;
+use lockkeeper_testkit::{Process, wait_until};
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -18,7 +18,8 @@ pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_flash-sale");
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
-    pub(crate) kind: String,
+    /// The `Content-Type` header.
+    pub(crate) content_type: String,
     pub(crate) retry_after: Option<String>,
     pub(crate) headers: hyper::HeaderMap,
     pub(crate) text: String,
@@ -30,11 +31,11 @@ impl Answer {
         serde_json::from_str(&self.text).unwrap_or_else(|error| panic!("{error} in {self:?}"))
     }
 
-    /// Checks that it is a problem of this kind.
+    /// Asserts that the response is an error with this status, whose problem type is `/problems/{name}`.
     #[track_caller]
     pub(crate) fn assert_problem(&self, status: u16, name: &str) {
         assert_eq!(self.status, status, "{self:?}");
-        assert_eq!(self.kind.as_str(), "application/problem+json", "{self:?}");
+        assert_eq!(self.content_type, "application/problem+json", "{self:?}");
         let body = self.json();
         assert_eq!(body["type"], format!("/problems/{name}"), "{self:?}");
         assert_eq!(body["status"], status);
@@ -43,7 +44,7 @@ impl Answer {
     }
 }
 
-/// A service in this process, on an embedded engine and a SQLite file of its own.
+/// Starts a service in this process. Unless `change` says otherwise, it has an embedded engine and its own SQLite file.
 pub(crate) async fn start(change: impl FnOnce(&mut ServeArguments)) -> Service {
     let mut arguments = ServeArguments::default();
     change(&mut arguments);
@@ -71,34 +72,43 @@ pub(crate) async fn ask(address: SocketAddr, method: &str, path: &str, body: Opt
     };
     Answer {
         status: parts.status.as_u16(),
-        kind: header("content-type").unwrap_or_default(),
+        content_type: header("content-type").unwrap_or_default(),
         retry_after: header("retry-after"),
         text: String::from_utf8(body.to_vec()).expect("text"),
         headers: parts.headers,
     }
 }
 
-/// Tries to buy a ticket.
+/// Tries to buy a ticket. A strategy with a lock uses the name `lock:ticket:{strategy}`.
 pub(crate) async fn buy(address: SocketAddr, strategy: &str) -> Answer {
-    ask(
-        address,
-        "POST",
-        &format!("/api/v1/ticket/sell?strategy={strategy}"),
-        None,
-    )
-    .await
+    let path = format!("/api/v1/ticket/sell?strategy={strategy}");
+    ask(address, "POST", &path, None).await
 }
 
 /// Puts tickets up for sale.
 pub(crate) async fn restock(address: SocketAddr, left: u64) {
-    let answer = ask(
-        address,
-        "PUT",
-        "/api/v1/stock",
-        Some(&serde_json::json!({ "left": left })),
-    )
-    .await;
+    let stock = serde_json::json!({ "left": left });
+    let answer = ask(address, "PUT", "/api/v1/stock", Some(&stock)).await;
     assert_eq!(answer.status, 200, "{answer:?}");
+}
+
+/// Orders a run: a load that the service sends to itself, with one sale, or *lap*, for each strategy of the order.
+pub(crate) async fn start_run(address: SocketAddr, order: &Value) -> Answer {
+    ask(address, "POST", "/api/v1/runs", Some(order)).await
+}
+
+/// The state and the figures of the latest run.
+pub(crate) async fn current_run(address: SocketAddr) -> Value {
+    ask(address, "GET", "/api/v1/runs/current", None).await.json()
+}
+
+/// Waits until the latest run has this state, and returns the run.
+pub(crate) async fn wait_for_run_state(address: SocketAddr, state: &str) -> Value {
+    wait_until(&format!("the run is {state}"), SOON, async || {
+        let run = current_run(address).await;
+        if run["state"] == state { Ok(run) } else { Err(run) }
+    })
+    .await
 }
 
 /// Starts the built program on free ports, and waits until it serves.
@@ -106,6 +116,7 @@ pub(crate) async fn start_process(arguments: &[&str]) -> (Process, SocketAddr) {
     let ports = ["--listen", "127.0.0.1:0", "--metrics-listen", "127.0.0.1:0"];
     let arguments: Vec<&str> = ports.iter().chain(arguments).copied().collect();
     let mut process = Process::start(PROGRAM, &arguments).expect("a process");
+
     let line = process.line_starting_with(LISTENS, SOON).await.expect("it serves");
     let address = line.trim_start_matches("http://").trim_end_matches('/').parse();
     (process, address.expect("an address"))

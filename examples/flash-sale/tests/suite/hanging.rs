@@ -7,8 +7,8 @@ use lockkeeper_testkit::{RedisServer, wait_until};
 use sqlx::{Connection, Executor, SqliteConnection};
 use std::time::Duration;
 
-/// Blocks all other writers until the connection is closed.
-async fn writer(database: &str) -> SqliteConnection {
+/// Opens a write transaction, which blocks all other writers until the connection is closed.
+async fn block_writes(database: &str) -> SqliteConnection {
     let mut writer = SqliteConnection::connect(database).await.expect("the database");
     writer.execute("begin immediate").await.expect("nobody writes");
     writer
@@ -32,7 +32,8 @@ async fn a_hung_sale_releases_the_lock() {
     .await;
 
     for strategy in ["mutex", "fenced", "read-write", "semaphore"] {
-        let writer = writer(&database).await;
+        // The sale hangs in the database until `max_hold` ends its hold.
+        let writer = block_writes(&database).await;
         buy(service.address(), strategy).await.assert_problem(503, "lock-lost");
         wait_until("the lock is free", SOON, async || !is_held(&service, strategy).await).await;
 
@@ -59,7 +60,7 @@ async fn a_hung_sale_does_not_block_shutdown() {
         arguments.grace = Duration::from_millis(200);
     })
     .await;
-    let _writer = writer(&database).await;
+    let _writer = block_writes(&database).await;
 
     // The client disconnects, so only the task that holds the lock remains.
     let at = service.address();

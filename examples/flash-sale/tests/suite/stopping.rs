@@ -20,6 +20,7 @@ async fn shutdown_completes_a_running_sale_and_releases_its_lock() {
     process.terminate();
     let answer = buying.await.expect("no panic");
     assert_eq!(answer.status, 200, "{answer:?}");
+
     assert!(process.wait(SOON).await.expect("it ends").success());
     assert!(!keeper.inspect("lock:ticket:mutex").await.expect("an answer").is_held());
     tokio::net::TcpStream::connect(at)
@@ -37,19 +38,15 @@ async fn waiters_get_503_after_the_grace_period() {
     let held = keeper.fair_mutex("lock:ticket:fair").lock().await.expect("the lock");
     let waiting = tokio::spawn(async move { buy(at, "fair").await });
     wait_until("a buyer is queued", SOON, async || {
-        keeper
-            .inspect("lock:ticket:fair")
-            .await
-            .expect("an answer")
-            .waiting
-            .len()
-            == 1
+        let found = keeper.inspect("lock:ticket:fair").await.expect("an answer");
+        found.waiting.len() == 1
     })
     .await;
 
     process.terminate();
     waiting.await.expect("no panic").assert_problem(503, "stopping");
     assert!(process.wait(SOON).await.expect("it ends").success());
+
     let found = keeper.inspect("lock:ticket:fair").await.expect("an answer");
     assert!(found.waiting.is_empty(), "{found:?}");
     held.unlock().await.expect("freed");
@@ -70,6 +67,7 @@ async fn a_second_signal_ends_the_grace() {
     })
     .await;
 
+    // The first signal closes the listener. The waiting buyer would now keep the process alive for an hour.
     process.terminate();
     wait_until("nobody is let in any more", SOON, async || {
         tokio::net::TcpStream::connect(at).await.is_err()
@@ -84,6 +82,8 @@ async fn a_second_signal_ends_the_grace() {
 #[test(stores)]
 fn invalid_settings_fail_at_startup() {
     let database = format!("postgres://shop@{}/shop", lockkeeper_testkit::free_address());
+
+    // No server listens at either address. `reason` is a part of the error message.
     for (option, value, reason) in [
         // untimed: the lease is rejected
         ("--lease", "1ms", "lease"),
@@ -91,14 +91,8 @@ fn invalid_settings_fail_at_startup() {
         ("--locks", "redis://127.0.0.1:1", "refused"),
     ] {
         let output = std::process::Command::new(crate::fixture::PROGRAM)
-            .args([
-                "--listen",
-                "127.0.0.1:0",
-                "--metrics-listen",
-                "127.0.0.1:0",
-                option,
-                value,
-            ])
+            .args(["--listen", "127.0.0.1:0", "--metrics-listen", "127.0.0.1:0"])
+            .args([option, value])
             .output()
             .expect("it runs");
 

@@ -1,4 +1,6 @@
 //! Three processes on each store, whose work fails, panics, or is running when SIGTERM arrives.
+//!
+//! The processes run `replica.rs` and share one log. `Trial::run` says what must hold for each kind of work.
 
 use std::time::{Duration, SystemTime};
 
@@ -13,12 +15,14 @@ use crate::replica::{MARGIN, PERIOD, Work, job};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
+/// One kind of work, on one store and under a lock name of its own.
 struct Trial<'a> {
     url: &'a str,
     observer: &'a Keeper,
     name: String,
     work: Work,
     log: Log,
+    /// Holds the gate: a file whose creation lets the replicas' work finish.
     folder: TempDir,
 }
 
@@ -34,17 +38,19 @@ impl Trial<'_> {
 
     /// Waits until `count` lines of the log contain `text`.
     async fn wait_for_log(&self, count: usize, text: &str) {
-        wait_until(
-            &format!("{count} times {text:?} on {}", self.url),
-            TIMEOUT,
-            async || {
-                let log = self.log.read();
-                (log.matches(text).count() >= count).then_some(()).ok_or(log)
-            },
-        )
+        let what = format!("{count} times {text:?} on {}", self.url);
+        wait_until(&what, TIMEOUT, async || {
+            let log = self.log.read();
+            if log.matches(text).count() >= count {
+                Ok(())
+            } else {
+                Err(log)
+            }
+        })
         .await;
     }
 
+    /// The events `start PID` and `finish PID` in the log, in order.
     fn starts_and_finishes(&self) -> Vec<String> {
         let log = self.log.read();
         let events = log.lines().filter_map(|line| Some(line.split_once("event: ")?.1));
@@ -52,10 +58,15 @@ impl Trial<'_> {
         of_work.map(str::to_owned).collect()
     }
 
+    fn open_gate(&self) {
+        std::fs::write(self.folder.path().join("gate"), "").unwrap();
+    }
+
     async fn assert_exits_cleanly(&self, mut replica: Process) {
         assert!(replica.wait(TIMEOUT).await.unwrap().success(), "{}", self.log.read());
     }
 
+    /// Asserts that each replica still runs, and that it exits cleanly on SIGTERM.
     async fn stop(&self, replicas: Vec<Process>) {
         for replica in replicas {
             assert!(replica.is_running(), "{}", self.log.read());
@@ -70,54 +81,60 @@ impl Trial<'_> {
         replicas
     }
 
-    /// Records the previous time, so that a new replica runs the job at once. Returns the time of that run.
+    /// Records a run for the previous period, so that a new replica runs the job at once. Returns the time now due.
     async fn make_job_due(&self) -> SystemTime {
         let previous = job(self.observer, &self.name).due(SystemTime::now() - PERIOD);
         previous.run(async |_| Ok::<_, Error>(())).await.unwrap();
         self.mark().await.unwrap() + PERIOD
     }
 
+    /// The job's mark on the server: the due time of its last completed run.
     async fn mark(&self) -> Option<SystemTime> {
         self.observer.inspect(&self.name).await.unwrap().mark
     }
 
-    /// A fourth term shows that a replica has campaigned again.
-    async fn leaders_go_on(&self, message: &str) {
+    /// Each term ends with `message` in the log. A fourth term shows that one of the three has campaigned again.
+    async fn assert_leaders_go_on(&self, message: &str) {
         let replicas = self.start_three().await;
         self.wait_for_log(4, message).await;
         self.stop(replicas).await;
     }
 
-    async fn replicas_survive_a_panic(&self) {
+    /// Each replica tries the due job, logs its panic and stays alive. The job remains due for a replica that joins.
+    async fn assert_replicas_survive_a_panic(&self) {
         self.make_job_due().await;
         let mut replicas = self.start_three().await;
         self.wait_for_log(3, "it panicked: the report is empty").await;
+
         replicas.push(self.start());
         self.wait_for_log(4, "it panicked: the report is empty").await;
+
         self.stop(replicas).await;
     }
 
-    /// Sends SIGTERM to the replica that works, whose work then needs `time_left`.
+    /// Sends SIGTERM to the replica that works, and lets its work finish `time_left` later.
+    ///
+    /// No other replica may start the work before then.
     async fn assert_work_finishes_alone(&self, time_left: Duration) {
         let mut replicas = self.start_three().await;
         self.wait_for_log(1, "event: start").await;
+
         let start = self.starts_and_finishes().remove(0);
-        let position = replicas
-            .iter()
-            .position(|replica| start == format!("start {}", replica.pid()));
-        let working = replicas.remove(position.unwrap());
+        let has_started = |replica: &Process| start == format!("start {}", replica.pid());
+        let working = replicas.remove(replicas.iter().position(has_started).unwrap());
         let expected = [start, format!("finish {}", working.pid())];
 
         working.terminate();
         self.wait_for_log(1, "event: closing").await;
         tokio::time::sleep(time_left).await;
-        std::fs::write(self.folder.path().join("gate"), "").unwrap();
+        self.open_gate();
 
         self.assert_exits_cleanly(working).await;
         self.stop(replicas).await;
         assert!(self.starts_and_finishes().starts_with(&expected), "{}", self.log.read());
     }
 
+    /// The job runs through a shutdown, with one start and one finish in all, and its run is marked as completed.
     async fn assert_job_completes_once(&self, time_left: Duration) {
         let due = self.make_job_due().await;
         self.assert_work_finishes_alone(time_left).await;
@@ -127,9 +144,9 @@ impl Trial<'_> {
 
     async fn run(self) {
         match self.work {
-            Work::FailingLeader => self.leaders_go_on("the query has failed").await,
-            Work::ReturningLeader => self.leaders_go_on("work has returned").await,
-            Work::PanickingJob => self.replicas_survive_a_panic().await,
+            Work::FailingLeader => self.assert_leaders_go_on("the query has failed").await,
+            Work::ReturningLeader => self.assert_leaders_go_on("work has returned").await,
+            Work::PanickingJob => self.assert_replicas_survive_a_panic().await,
             Work::AbandonedCarry => self.assert_work_finishes_alone(2 * MARGIN).await,
             Work::BlockingJob | Work::AtMostOnceJob => self.assert_job_completes_once(2 * MARGIN).await,
             Work::JobWithinMargin => self.assert_job_completes_once(MARGIN / 3).await,

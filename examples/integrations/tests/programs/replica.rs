@@ -12,17 +12,27 @@ use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tracing::info;
 
+/// How long work has to stop after its hold is lost. A shutdown must wait for running work beyond this time.
 pub(crate) const MARGIN: Duration = Duration::from_millis(300);
+/// The job's period. It is over a year, so that the job does not come due by itself during a test.
 pub(crate) const PERIOD: Duration = Duration::from_secs(400 * 24 * 3600);
 
+/// What a replica does. The last four kinds of work last until the test opens the gate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Work {
+    /// A leader whose work returns an error.
     FailingLeader,
+    /// A leader whose work returns at once.
     ReturningLeader,
+    /// A job that panics.
     PanickingJob,
+    /// Work under `Mutex::carry`, whose caller is cancelled as soon as the work begins.
     AbandonedCarry,
+    /// A job on a blocking thread, which cannot be cancelled.
     BlockingJob,
+    /// The same job, which the test lets finish within its margin.
     JobWithinMargin,
+    /// A job that could be cancelled, and that is never retried.
     AtMostOnceJob,
 }
 
@@ -42,10 +52,12 @@ pub(crate) fn job(keeper: &Keeper, name: &str) -> Job {
     keeper.job(name).once_per(PERIOD).margin(MARGIN)
 }
 
+/// Logs `event: EVENT PID`, which the test reads.
 fn report(event: &str) {
     info!("event: {event} {}", std::process::id());
 }
 
+/// Blocks until the test opens the gate, by creating the file that `GATE` names.
 fn wait_for_gate() {
     let gate = var("GATE").unwrap();
     block_until("the gate", Duration::from_secs(60), || Path::new(&gate).exists());
@@ -92,19 +104,22 @@ async fn serve(keeper: &Keeper, name: &str, work: Work) -> Result<()> {
         Work::AtMostOnceJob => job(keeper, name).at_most_once().repeat(cancellable).await,
         Work::AbandonedCarry => {
             let mutex = keeper.mutex(name).margin(MARGIN);
-            let (leave, client_leaves) = oneshot::channel();
+            let (began, has_begun) = oneshot::channel();
             let payment = mutex.carry(|hold| {
-                leave.send(()).unwrap();
+                began.send(()).unwrap();
                 cancellable(hold)
             });
+
+            // Drop the call once its work has begun, as a server does when its client disconnects.
             tokio::select! {
                 _ = payment => Ok(()),
-                _ = client_leaves => Ok(()),
+                _ = has_begun => Ok(()),
             }
         }
     }
 }
 
+/// Not a test of its own: the replica's process. It serves until SIGTERM, and then closes its keeper.
 #[test(worker)]
 async fn main() {
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();

@@ -1,4 +1,7 @@
-//! Runs three replicas of the example `service` through a deployment, a crash and an outage.
+//! Runs three replicas of the example `service` through a deployment, a crash and an outage. Also tests its shutdown.
+//!
+//! The example has a payment handler, a leader that cleans batches, and a job that writes a report. The job's *mark* on
+//! the server is the due time of its last completed run.
 
 use std::io::Write;
 use std::net::SocketAddr;
@@ -14,9 +17,12 @@ use tokio::net::TcpStream;
 use crate::log::Log;
 use crate::on_each_store;
 
-/// The example's settings.
+/// The time between two runs of the example's job.
 const GAP: Duration = Duration::from_secs(10);
+/// The lease of all of the example's locks.
 const LEASE: Duration = Duration::from_secs(3);
+/// A report has eight pages, which take 200 ms each.
+const REPORT_PAGES: usize = 8;
 const REPORT_TIME: Duration = Duration::from_millis(1600);
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -27,6 +33,7 @@ struct Replica {
 }
 
 impl Replica {
+    /// Sends a request to pay, and returns the connection without reading the response.
     async fn pay(&self, order: u32) -> TcpStream {
         let mut client = TcpStream::connect(self.address).await.unwrap();
         let request = format!("POST /orders/{order}/pay HTTP/1.1\r\nHost: shop\r\nConnection: close\r\n\r\n");
@@ -34,6 +41,7 @@ impl Replica {
         client
     }
 
+    /// Sends SIGTERM, and asserts a clean exit that waits for little more than a running report.
     async fn stop(&mut self) {
         let began = Instant::now();
         self.process.terminate();
@@ -50,6 +58,7 @@ async fn status_of(client: &mut TcpStream) -> u16 {
     response.split(' ').nth(1).unwrap().parse().unwrap()
 }
 
+/// Replicas that share one log, and reach the store through a relay. The observer connects directly.
 struct Deployment {
     url: String,
     relay: Relay,
@@ -73,6 +82,8 @@ impl Deployment {
         command.env("LOCKKEEPER_URL", &self.url).env("LISTEN", "127.0.0.1:0");
         command.stderr(self.log.writer());
         let mut process = Process::from_command(command).unwrap();
+
+        // The example's first line is a hint: `curl -i -X POST http://ADDRESS/orders/1/pay`.
         let hint = process.next_line(TIMEOUT).await.unwrap();
         let address = hint.split('/').nth(2).unwrap().parse().unwrap();
         Replica { process, address }
@@ -95,7 +106,7 @@ impl Deployment {
     }
 
     /// Waits until a replica has begun the report of `due`, and returns its index.
-    async fn reporter(&self, replicas: &[Replica], due: SystemTime) -> usize {
+    async fn wait_for_reporter(&self, replicas: &[Replica], due: SystemTime) -> usize {
         let line = |replica: &Replica| {
             format!(
                 "process {} writes page 1 of the report {}",
@@ -114,8 +125,8 @@ impl Deployment {
         .await
     }
 
-    /// Waits for the mark after `last`, and notes it in the log.
-    async fn next_mark(&self, last: Option<SystemTime>) -> SystemTime {
+    /// Waits for the mark after `last`, notes it in the log, and asserts that no due time was skipped.
+    async fn wait_for_next_mark(&self, last: Option<SystemTime>) -> SystemTime {
         let read = async || match self.observer.inspect("lock:report").await.map(|found| found.mark) {
             Ok(Some(mark)) if Some(mark) > last => Ok(mark),
             other => Err(other),
@@ -137,47 +148,54 @@ impl Deployment {
     /// Each fault strikes during a run of the job.
     async fn assert_survives_faults(self) {
         let mut replicas = [self.start().await, self.start().await, self.start().await];
-        let mut mark = self.next_mark(None).await;
+        let mut mark = self.wait_for_next_mark(None).await;
 
-        let reporter = self.reporter(&replicas, mark + GAP).await;
+        // A rolling deployment begins with the replica that is writing a report. Each page is written once.
+        let reporter = self.wait_for_reporter(&replicas, mark + GAP).await;
         replicas.swap(reporter, 0);
         for replica in &mut replicas {
             replica.stop().await;
             *replica = self.start().await;
         }
-        mark = self.next_mark(Some(mark)).await;
-        let pages = self
-            .log
-            .read()
-            .matches(&format!("of the report {}", format_rfc3339(mark)))
-            .count();
-        assert_in_time!(pages == 8, "a deployment has cut a run short:\n{}", self.log.read());
 
-        let reporter = self.reporter(&replicas, mark + GAP).await;
+        mark = self.wait_for_next_mark(Some(mark)).await;
+        let page_of_report = format!("of the report {}", format_rfc3339(mark));
+        let pages = self.log.read().matches(&page_of_report).count();
+        assert_in_time!(
+            pages == REPORT_PAGES,
+            "a deployment has cut a run short:\n{}",
+            self.log.read()
+        );
+
+        // The writer of the next report crashes. The report is still completed.
+        let reporter = self.wait_for_reporter(&replicas, mark + GAP).await;
         replicas[reporter].process.kill().unwrap();
         replicas[reporter] = self.start().await;
-        mark = self.next_mark(Some(mark)).await;
+        mark = self.wait_for_next_mark(Some(mark)).await;
 
-        self.reporter(&replicas, mark + GAP).await;
+        // An outage cuts all replicas off from the store for a whole lease, so a payment fails.
+        self.wait_for_reporter(&replicas, mark + GAP).await;
         self.relay.hold();
         let mut cut_off = replicas[0].pay(1).await;
         tokio::time::sleep(LEASE).await;
         assert_eq!(status_of(&mut cut_off).await, 503);
 
+        // After the outage, the report is completed and a leader cleans again.
         self.relay.release();
         let outage_end = self.log.read().len();
-        self.next_mark(Some(mark)).await;
+        self.wait_for_next_mark(Some(mark)).await;
         wait_until("the leader", TIMEOUT, async || {
             self.log.read()[outage_end..].contains("cleaned")
         })
         .await;
 
         self.assert_pays_and_stops(replicas).await;
-        check_order(&self.log.read());
+        assert_log_is_in_order(&self.log.read());
     }
 
-    /// One client stays through the shutdown, and one has left before it.
+    /// Stops the replicas one by one, each after or during a payment.
     async fn assert_pays_and_stops(&self, [mut first, mut second, mut third]: [Replica; 3]) {
+        // The test holds the order's lock, so the payment is a conflict.
         let _busy = self.observer.mutex("lock:order:2").lock().await.unwrap();
         wait_until("status 409", TIMEOUT, async || {
             status_of(&mut first.pay(2).await).await == 409
@@ -185,18 +203,21 @@ impl Deployment {
         .await;
         first.stop().await;
 
+        // A client that stays through the shutdown gets its response.
         let mut staying = self.begin_payment(&second, 3).await;
         second.stop().await;
         assert_in_time!(status_of(&mut staying).await == 200, "{}", self.log.read());
 
+        // The payment of a client that has disconnected is finished too.
         drop(self.begin_payment(&third, 4).await);
         third.stop().await;
         assert_in_time!(self.log.read().contains("paid for order 4"), "{}", self.log.read());
     }
 }
 
-/// If two workers overlapped, a line with the older token would follow one with the newer.
-fn check_order(log: &str) {
+/// Asserts that the log shows one worker at a time, and no report after its mark.
+fn assert_log_is_in_order(log: &str) {
+    // If two workers overlapped, a line with the older token would follow one with the newer.
     for work in ["a batch", "the report"] {
         let lines = log.lines().filter(|line| line.contains(work));
         let tokens: Vec<u64> = lines
@@ -206,6 +227,7 @@ fn check_order(log: &str) {
         assert!(tokens.first() < tokens.last(), "no takeover for {work}:\n{log}");
     }
 
+    // `wait_for_next_mark` has written the lines `marked DUE`.
     for (position, prefix) in log.match_indices("marked ") {
         let (due, later) = log[position + prefix.len()..].split_once('\n').unwrap();
 
@@ -261,6 +283,7 @@ async fn another_ctrl_c_ends_the_shutdown() {
     let deployment = Deployment::on(&server.url(), server.address());
     let (mut replica, _stalled) = with_stalled_client(&deployment).await;
 
+    // The stalled client delays the shutdown that the first Ctrl-C begins. A later one exits with 130.
     let ctrl_c = format!("kill -INT {}", replica.process.pid());
     wait_until("the exit", TIMEOUT, async || {
         Command::new("sh").args(["-c", &ctrl_c]).status().unwrap();

@@ -2,7 +2,7 @@
 //!
 //! To update the README's screenshots, run `FLASH_SALE_SCREENSHOTS=1 cargo test -p flash-sale browser`.
 
-use crate::fixture::{SOON, ask, buy, on_redis, start};
+use crate::fixture::{SOON, buy, current_run, on_redis, start, start_run};
 use flash_sale::sale::TICKET;
 use flash_sale::service::Service;
 use lockkeeper_testkit::browser::{Browser, Window};
@@ -54,6 +54,7 @@ impl Pictures {
     }
 }
 
+/// Opens the service's page, and waits until it is connected. Returns `None` if no browser is installed.
 async fn opened(window: Window, service: &Service) -> Option<Browser> {
     let browser = Browser::open(window).await?;
     browser.visit(&format!("http://{}/", service.address())).await;
@@ -107,33 +108,32 @@ async fn the_page_starts_a_run_and_matches_the_api() {
     browser.fill("#concurrency", "30").await;
     browser.click("#start").await;
 
-    wait_until(
-        "somebody is at the counter of a mutex, and others wait",
-        RUN_TIMEOUT,
-        async || {
-            let seen = browser.run(
-                "return [document.querySelector('#lock').textContent, document.querySelectorAll('#queue li').length, \
-             document.querySelectorAll('#served li').length]",
-            );
-            let seen = seen.await;
+    // Wait for a moment that makes a good screenshot.
+    wait_until("one buyer holds a mutex, and several wait", RUN_TIMEOUT, async || {
+        let script = "return { \
+        lock: document.querySelector('#lock').textContent, \
+        queued: document.querySelectorAll('#queue li').length, \
+        served: document.querySelectorAll('#served li').length }";
+        let seen = browser.run(script).await;
 
-            // One sale alone is so short that a slow browser can miss it.
-            let locks = ["lock:ticket:mutex", "lock:ticket:fenced", "lock:ticket:fair"];
-            if locks.iter().any(|lock| seen[0] == *lock) && seen[1].as_u64() > Some(3) && seen[2] == 1 {
-                Ok(())
-            } else {
-                Err(seen)
-            }
-        },
-    )
+        // One sale alone is so short that a slow browser can miss it.
+        let mutexes = ["lock:ticket:mutex", "lock:ticket:fenced", "lock:ticket:fair"];
+        let is_mutex = mutexes.iter().any(|lock| seen["lock"] == *lock);
+        if is_mutex && seen["queued"].as_u64() > Some(3) && seen["served"] == 1 {
+            Ok(())
+        } else {
+            Err(seen)
+        }
+    })
     .await;
     pictures.take(&browser, "running.png").await;
 
     wait_for_end_of_run(&browser).await;
-    let view = ask(service.address(), "GET", "/api/v1/runs/current", None).await.json();
-    let laps = view["laps"].as_array().expect("laps");
-    assert_eq!(laps.len(), 5, "as many as are chosen at first");
+    let run = current_run(service.address()).await;
+    let laps = run["laps"].as_array().expect("laps");
+    assert_eq!(laps.len(), 5, "the page preselects five strategies");
 
+    // Each cell of the page's table has the API's figure.
     for lap in laps {
         let figures = &lap["figures"];
         let strategy = figures["strategy"].as_str().expect("a name");
@@ -161,9 +161,10 @@ async fn the_page_starts_a_run_and_matches_the_api() {
         .await;
     assert_eq!(red, "rgb(207, 34, 46)", "what was oversold is red");
 
-    let last = laps.last().expect("one")["figures"]["sold"].clone();
+    // Each lap restocks, so the database has the figures of the last one.
+    let sold_in_last_lap = laps.last().expect("one")["figures"]["sold"].clone();
     let books = service.stock().books(TICKET).await.expect("the books");
-    assert_eq!(last, books.sold);
+    assert_eq!(sold_in_last_lap, books.sold);
 
     browser.assert_fits().await;
     assert_eq!(browser.complaints().await, Vec::<String>::new());
@@ -180,13 +181,9 @@ async fn it_is_readable_at_night_and_on_a_phone() {
         return;
     };
 
-    let order = json!({"stock": 80, "requests": 120, "concurrency": 24, "strategies": ["none", "optimistic", "mutex", "fenced", "fair"]});
-    assert_eq!(
-        ask(service.address(), "POST", "/api/v1/runs", Some(&order))
-            .await
-            .status,
-        202
-    );
+    let strategies = ["none", "optimistic", "mutex", "fenced", "fair"];
+    let order = json!({"stock": 80, "requests": 120, "concurrency": 24, "strategies": strategies});
+    assert_eq!(start_run(service.address(), &order).await.status, 202);
 
     // Both windows show a run that neither of them started.
     wait_for_end_of_run(&phone).await;
@@ -197,7 +194,7 @@ async fn it_is_readable_at_night_and_on_a_phone() {
     let paper = night
         .run("return getComputedStyle(document.body).backgroundColor")
         .await;
-    assert_eq!(paper, "rgb(19, 22, 26)");
+    assert_eq!(paper, "rgb(19, 22, 26)", "the background of the dark theme");
 
     let pictures = Pictures::new();
     pictures.take(&phone, "phone.png").await;
@@ -213,6 +210,7 @@ async fn a_refusal_is_shown_and_a_run_can_be_stopped() {
         return;
     };
 
+    // Turn off the browser's own validation, so that an invalid order reaches the service.
     choose(&browser, &["mutex"]).await;
     browser.run("document.querySelector('#order').noValidate = true").await;
     browser.fill("#stock", "0").await;
@@ -222,6 +220,7 @@ async fn a_refusal_is_shown_and_a_run_can_be_stopped() {
     })
     .await;
 
+    // A valid order clears the error. It is large enough to be still running when it is stopped.
     browser.fill("#stock", "90000").await;
     browser.fill("#requests", "90000").await;
     browser.click("#start").await;
@@ -247,6 +246,7 @@ async fn unsupported_strategies_are_disabled_and_rejected() {
         return;
     };
 
+    // The locks are on a quorum, which supports neither `fair`, `read-write` nor `semaphore`.
     let fair = "input[name=strategy][value=fair]";
     wait_until("it cannot be chosen", SOON, async || {
         let box_state = browser
@@ -263,12 +263,8 @@ async fn unsupported_strategies_are_disabled_and_rejected() {
     .await;
 
     assert_eq!(browser.text("#engine").await, "locks: quorum");
-    assert_eq!(
-        browser
-            .run("return document.querySelectorAll('input[name=strategy]:disabled').length")
-            .await,
-        3
-    );
+    let count_disabled = "return document.querySelectorAll('input[name=strategy]:disabled').length";
+    assert_eq!(browser.run(count_disabled).await, 3);
 
     // Simulate a stale page on which the strategy is still enabled.
     browser
@@ -287,6 +283,7 @@ async fn unsupported_strategies_are_disabled_and_rejected() {
     })
     .await;
 
+    // The other strategies still run.
     choose(&browser, &["none", "optimistic", "spin", "mutex", "fenced"]).await;
     browser.fill("#stock", "20").await;
     browser.fill("#requests", "30").await;
@@ -311,16 +308,12 @@ async fn names_with_markup_are_shown_as_they_are() {
         return;
     };
 
+    // A slow run keeps the page's list of buyers on display.
     let order = json!({"stock": 500, "requests": 500, "concurrency": 2, "strategies": ["fair"]});
-    assert_eq!(
-        ask(service.address(), "POST", "/api/v1/runs", Some(&order))
-            .await
-            .status,
-        202
-    );
+    assert_eq!(start_run(service.address(), &order).await.status, 202);
     let at = service.address();
 
-    // One more buyer beside the run's own.
+    // One more buyer beside the run's own, with markup as its name.
     let buying = tokio::spawn(async move {
         for _ in 0..200 {
             let client = flash_sale::load::Client::new();
@@ -344,10 +337,10 @@ async fn names_with_markup_are_shown_as_they_are() {
         }
     })
     .await;
-    assert_eq!(
-        browser.run("return document.querySelectorAll('main img').length").await,
-        0
-    );
+
+    // As markup, the name would have added an image and changed the title.
+    let images = browser.run("return document.querySelectorAll('main img').length").await;
+    assert_eq!(images, 0);
     assert_eq!(browser.run("return document.title").await, "Flash sale");
 
     buying.abort();
