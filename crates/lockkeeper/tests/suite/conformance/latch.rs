@@ -33,7 +33,7 @@ async fn set_and_warm_up(latch: &CountDownLatch, count: u32) {
 /// Waits until each of `waits` waiters has checked the latch twice. They then sleep until a signal or a re-check.
 ///
 /// `before` is the keeper's number of round trips before the waiters started.
-async fn wait_until_waiters_sleep(store: &StoreUnderTest, keeper: &Keeper, name: &str, before: u64, waits: u64) {
+async fn wait_for_sleeping_waiters(store: &StoreUnderTest, keeper: &Keeper, name: &str, before: u64, waits: u64) {
     if store.has_sessions() {
         // The waiters of a process share their requests here, and one check is enough. This call runs after it.
         keeper.latch(name).count().await.unwrap();
@@ -107,7 +107,7 @@ async fn every_local_waiter_continues_with_the_last_count_down(store: StoreUnder
         let latch = latch.clone();
         threads.push(tokio::task::spawn_blocking(move || keeper.block_on(latch.wait())));
     }
-    wait_until_waiters_sleep(&store, &first, "all", before, 5 + 2).await;
+    wait_for_sleeping_waiters(&store, &first, "all", before, 5 + 2).await;
 
     for left in (0..5).rev() {
         assert!(waits.iter().chain(&threads).all(|wait| !wait.is_finished()), "{left}");
@@ -165,7 +165,7 @@ async fn a_timed_wait_ends_with_the_latch_or_on_time(store: StoreUnderTest) {
         let latch = latch.clone();
         async move { latch.max_wait(SOON).wait().await }
     });
-    wait_until_waiters_sleep(&store, &first, "timed", before, 1).await;
+    wait_for_sleeping_waiters(&store, &first, "timed", before, 1).await;
 
     second.latch("timed").count_down().await.unwrap();
     assert_eq!(soon("a long wait", long).await.unwrap().unwrap(), LatchEnd::Open);
@@ -197,7 +197,7 @@ async fn a_removed_latch_ends_waits_with_a_result_of_its_own(store: StoreUnderTe
 
     let before = first.round_trips();
     let waits: Vec<_> = (0..3).map(|_| start_waiter(&latch)).collect();
-    wait_until_waiters_sleep(&store, &first, "removed", before, 3).await;
+    wait_for_sleeping_waiters(&store, &first, "removed", before, 3).await;
 
     assert!(second.latch("removed").remove().await.unwrap());
     for wait in waits {
@@ -223,7 +223,7 @@ async fn a_wait_outlives_a_latch_that_is_set_again(store: StoreUnderTest) {
         set_and_warm_up(&other, 1).await;
         let before = first.round_trips();
         let wait = start_waiter(&latch);
-        wait_until_waiters_sleep(&store, &first, "again", before, 1).await;
+        wait_for_sleeping_waiters(&store, &first, "again", before, 1).await;
 
         if ended == LatchEnd::Open {
             assert_eq!(other.count_down().await.unwrap(), 0);
@@ -282,7 +282,7 @@ async fn closing_ends_waits(store: StoreUnderTest) {
 
     let before = keeper.round_trips();
     let wait = start_waiter(&latch);
-    wait_until_waiters_sleep(&store, &keeper, "closing", before, 1).await;
+    wait_for_sleeping_waiters(&store, &keeper, "closing", before, 1).await;
 
     keeper.close().await;
     assert!(matches!(soon("the waiter", wait).await.unwrap(), Err(Error::Closed)));

@@ -16,10 +16,10 @@ mod request;
 mod typed;
 
 use self::merged::{CallRow, MergedAddition, MergedRequest};
-pub(super) use self::reply::TransactReply;
 pub(super) use self::request::TransactRequest;
 use self::typed::TypedProcedure;
 use super::procedure::ProcedureCall;
+use super::rows::SnapshotRow;
 use super::schema::SchemaUse;
 use crate::backend::session::store::MAX_ENTRIES_PER_COMMIT;
 use crate::base::random::HashMap;
@@ -43,6 +43,15 @@ pub(super) struct TransactBatch {
     reads: Vec<Vec<usize>>,
     /// The cheaper procedure that can serve all of the calls, if there is one.
     typed: Option<TypedProcedure>,
+}
+
+/// The result of one call.
+#[derive(Debug)]
+pub(super) struct TransactReply {
+    pub(crate) is_applied: bool,
+    /// How many of the call's removals found their entry.
+    pub(crate) removed: usize,
+    pub(crate) snapshots: Vec<SnapshotRow>,
 }
 
 impl TransactBatch {

@@ -3,20 +3,11 @@
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::TransactBatch;
 use super::typed::{self, TypedProcedure};
+use super::{TransactBatch, TransactReply};
 use crate::backend::postgres::error::malformed_reply;
 use crate::backend::postgres::rows::SnapshotRow;
 use crate::engine::StepError;
-
-/// The result of one call.
-#[derive(Debug)]
-pub(in crate::backend::postgres) struct TransactReply {
-    pub(crate) is_applied: bool,
-    /// How many of the call's removals found their entry.
-    pub(crate) removed: usize,
-    pub(crate) snapshots: Vec<SnapshotRow>,
-}
 
 /// The result of the SQL function `transact`, which sends it as a JSON array.
 #[derive(Deserialize)]

@@ -10,8 +10,8 @@
 
 use tokio_postgres::types::Type;
 
+use super::TransactReply;
 use super::merged::{MergedAddition, MergedRequest};
-use super::reply::TransactReply;
 use super::request::{AdditionRow, TransactRequest};
 use crate::backend::postgres::error::malformed_reply;
 use crate::backend::postgres::procedure::ProcedureCall;
