@@ -91,13 +91,14 @@ fn a_reload_ends_neither_the_leader_nor_a_standby() {
     let standby = candidate(&server, &["--verbose"], "two");
     wait_for("the standby's start", || standby.errors().contains("connecting"));
 
-    // The exit code shows that the standby has outlived the first three signals.
+    // The standby ignores the three reload signals. Its exit code shows that only SIGTERM has ended it.
     for signal in [Signal::SIGHUP, Signal::SIGUSR1, Signal::SIGUSR2, Signal::SIGTERM] {
         standby.signal(signal);
     }
     assert_eq!(standby.wait_for_exit_code(), Some(exit::BY_SIGTERM));
 
-    // The leader's command ends, but the CLI campaigns again.
+    // The leader only forwards SIGHUP. After a request to stop it would exit with its command, so a second term shows
+    // that it has not taken the signal as one.
     leader.signal(Signal::SIGHUP);
     leader.finish_command();
     wait_for("another term", || {
@@ -142,7 +143,7 @@ fn a_deposed_leader_is_stopped_and_campaigns_again() {
     let first_command = format!("/proc/{first_pid}");
     assert!(
         !std::path::Path::new(&first_command).exists(),
-        "the first command is gone"
+        "the first command still runs in the second term"
     );
 }
 
@@ -158,11 +159,14 @@ fn once_ends_with_79_if_the_leader_is_deposed() {
 }
 
 #[test(wire)]
-fn once_ends_with_the_commands_code() {
+fn elect_exits_after_once_a_missing_command_or_bad_usage() {
     let server = RedisServer::start();
+
+    // With `--once`, the CLI exits with the command's code.
     let output = run(&server, &["elect", "--once", "jobs", "--", "sh", "-c", "exit 7"]);
     assert_eq!(code(&output), 7, "{output:?}");
 
+    // Even without `--once`, a command that cannot start ends the CLI.
     let output = run(&server, &["elect", "jobs", "--", "no-such-command-anywhere"]);
     assert_eq!(
         code(&output),
@@ -179,7 +183,7 @@ fn once_ends_with_the_commands_code() {
 }
 
 #[test(long)]
-fn a_killed_leader_takes_its_command_along_and_costs_its_lease() {
+fn a_killed_leader_is_replaced_after_its_lease() {
     let server = RedisServer::start();
     let lease = ["--lease", "2s"];
     let first = candidate(&server, &lease, "one").wait_for_start();

@@ -134,6 +134,7 @@ async fn a_cron_job_needs_its_zone_and_reports_a_mark_in_the_future() {
     assert_eq!(call(&leap_days), success("ran\n"));
 }
 
+/// `unlock` sees a held mutex, but the holder stores the mark and releases before `unlock` acts.
 #[test(wire)]
 async fn a_forced_unlock_keeps_the_mark_of_a_holder_that_has_just_finished() {
     let server = RedisServer::start();
@@ -157,7 +158,7 @@ async fn a_forced_unlock_keeps_the_mark_of_a_holder_that_has_just_finished() {
     inspection.release();
 
     assert!(unlock.wait().unwrap().success());
-    assert_eq!(show(&server, "job")["kind"], "job");
+    assert_eq!(show(&server, "job")["kind"], "job", "the mark is gone");
 }
 
 #[test(wire)]
@@ -239,8 +240,10 @@ fn a_job_outlasts_a_short_outage_in_silence() {
 /// An outage that is longer than one request may take, and shorter than a call retries.
 const OUTAGE: Duration = Duration::from_secs(4);
 
-/// Starts the same job on several machines, and checks that exactly one runs it while `outage` passes.
-async fn assert_one_run(url: &str, machines: usize, outage: impl Future<Output = ()>) {
+/// Starts the same job on several machines, and checks that exactly one runs it and that none reports an error.
+///
+/// The caller has begun the outage. `end_outage` runs once all have started, and is empty if it ends by itself.
+async fn assert_one_run(url: &str, machines: usize, end_outage: impl Future<Output = ()>) {
     let start = |_| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_lockkeeper"));
         command.args(["run", "--url", url, ONCE, "job", "--", "echo", "ran"]);
@@ -253,7 +256,7 @@ async fn assert_one_run(url: &str, machines: usize, outage: impl Future<Output =
     };
 
     let machines: Vec<_> = (0..machines).map(start).collect();
-    outage.await;
+    end_outage.await;
     let outputs: Vec<_> = machines
         .into_iter()
         .map(|machine| machine.wait_with_output().unwrap())
@@ -271,11 +274,11 @@ async fn one_machine_runs_the_job_after_a_master_was_frozen() {
     let master = cluster.master(cluster.first_master_of(cluster.slot("job").await));
     master.freeze();
 
-    let outage = async {
+    let end_outage = async {
         tokio::time::sleep(OUTAGE).await;
         master.thaw();
     };
-    assert_one_run(&cluster.url(), 3, outage).await;
+    assert_one_run(&cluster.url(), 3, end_outage).await;
 }
 
 #[test(long)]
@@ -291,13 +294,13 @@ async fn one_machine_runs_the_job_after_writes_were_paused() {
 async fn one_machine_runs_the_job_after_replicas_were_missing() {
     RedisFeature::MinReplicasInScripts.require();
     let server = RedisServer::builder().config("min-replicas-to-write", "1").start();
-    let outage = async {
+    let end_outage = async {
         tokio::time::sleep(OUTAGE).await;
         let () = server
             .query(cmd("CONFIG").arg(("SET", "min-replicas-to-write", 0)))
             .await;
     };
-    assert_one_run(&server.url(), 3, outage).await;
+    assert_one_run(&server.url(), 3, end_outage).await;
 }
 
 #[cfg(feature = "postgres")]

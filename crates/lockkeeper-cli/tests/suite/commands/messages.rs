@@ -30,7 +30,8 @@ fn a_waiter_names_the_holder_and_verbose_reports_each_stage() {
     let (_, printed) = several.wait_for_exit();
     assert_eq!(printed.lines().count(), 1);
     let (_, printed) = verbose.wait_for_exit();
-    // Each line begins with "lockkeeper:", so this is the first word of each message.
+    // Each line begins with "lockkeeper:", so this is the first word of each message. The fourth message is "the
+    // command exited with code 0".
     let first_words: Vec<_> = printed.lines().filter_map(|line| line.split(' ').nth(1)).collect();
     assert_eq!(
         first_words,

@@ -16,6 +16,8 @@ use crate::exit;
 #[test(wire)]
 fn the_command_runs_under_the_lock_and_its_code_comes_back() {
     let server = RedisServer::start();
+
+    // The command prints two lines while it holds the lock: the output of `show`, and its own variables.
     let program = env!("CARGO_BIN_EXE_lockkeeper");
     let script =
         format!("{program} show --json job; echo \"$LOCKKEEPER_NAME $LOCKKEEPER_TOKEN $LOCKKEEPER_OWNER\"; exit 7");
@@ -37,8 +39,9 @@ fn the_command_runs_under_the_lock_and_its_code_comes_back() {
     // Most of the default lease of 30 s is left.
     assert!(holder["ttl_ms"].as_u64().unwrap() > 25_000);
 
-    let printed = format!("job {} {}", held["token"], holder["owner"].as_str().unwrap());
-    assert_eq!(lines.next().unwrap(), printed);
+    let variables = format!("job {} {}", held["token"], holder["owner"].as_str().unwrap());
+    assert_eq!(lines.next().unwrap(), variables);
+
     assert_eq!(show(&server, "job")["state"], "free");
 }
 
@@ -54,6 +57,7 @@ fn a_command_that_cannot_run_frees_the_lock() {
         assert_eq!(show(&server, "job")["state"], "free");
     }
 
+    // A command that starts but dies of a signal gives the code that a shell would report.
     let output = run(&server, &["run", "job", "--", "sh", "-c", "kill -TERM $$"]);
     assert_eq!(code(&output), exit::BY_SIGTERM);
 }
@@ -152,11 +156,9 @@ fn a_force_unlock_stops_the_holder(names: &[&str]) {
     let (status, text) = holder.wait_for_exit();
     assert_eq!(status.code(), Some(exit::LOST), "{text}");
     assert!(text.contains("\"job\" was lost while the command ran"), "{text}");
-    assert_eq!(
-        show(&server, "other")["state"],
-        "free",
-        "it is released before it expires"
-    );
+
+    // A holder of two names releases the one that it has not lost, instead of letting it expire.
+    assert_eq!(show(&server, "other")["state"], "free");
 }
 
 #[test(timed)]
@@ -290,7 +292,9 @@ async fn the_password_file_is_read_for_each_connection() {
     let url = format!("redis://job@{}", server.address());
     let options = ["--url", &url, "--password-file", file.path().to_str().unwrap()];
 
-    // The second run finds the file empty, and keeps its password.
+    // In each round the holder is disconnected, and must log in with "second" to release the lock.
+    // Round 1: it starts with "first", and finds the new password in the file.
+    // Round 2: it starts with "second", finds the file empty, and keeps the password that it has.
     for contents in ["second", ""] {
         let holder = Background::start(&server, &options, "job").wait_for_start();
 

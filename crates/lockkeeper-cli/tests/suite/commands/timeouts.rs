@@ -1,5 +1,6 @@
 //! Tests that the timeout `--wait` covers connecting, waiting and clean-up, even if the server does not respond.
 
+use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 use lockkeeper_testkit::{Matcher, Need, Proxy, RedisServer};
@@ -8,8 +9,11 @@ use nix::sys::signal::Signal;
 use super::fixture::{Background, code, lockkeeper, preloadable, side_by_side, wait_for};
 use crate::exit;
 
-/// The delay that a busy machine may add to a timeout. The faults under test add at least five seconds.
+/// The delay that a busy machine may add to a timeout.
 const LEEWAY: Duration = Duration::from_millis(2_500);
+
+/// How long the CLI may clean up after `--wait` has ended.
+const CLEANUP_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[test(timed)]
 fn a_server_that_freezes_meanwhile_does_not_outlast_the_wait() {
@@ -65,26 +69,34 @@ fn a_server_that_freezes_meanwhile_does_not_outlast_the_wait() {
 #[test(timed)]
 fn a_frozen_server_adds_nothing_to_the_wait() {
     const WAIT: Duration = Duration::from_secs(2);
+    const TOLERANCE: Duration = Duration::from_millis(200);
     let server = RedisServer::start();
     let _holder = Background::start(&server, &[], "job").wait_for_start();
 
-    // A busy machine delays some runs, but a timeout longer than `--wait` delays all of them.
-    let is_on_time = |_| {
-        let waiter = Background::start(&server, &["--wait", "2s", "--verbose"], "job");
-        wait_for("the start of the wait", || waiter.errors().contains("connecting"));
-        let started = Instant::now();
-        wait_for("its report", || waiter.errors().lines().count() > 1);
+    // A busy machine delays some runs, but a timeout longer than `--wait` delays all of them. So one of five suffices.
+    for _ in 0..5 {
+        let (status, took) = freeze_during_a_wait_of_two_seconds(&server);
+        if status.code() == Some(exit::UNREACHABLE) && took < WAIT + TOLERANCE {
+            return;
+        }
+    }
+    panic!("no waiter has reported the unreachable server on time");
+}
 
-        server.freeze();
-        let (status, printed) = waiter.wait_for_exit();
-        let took = started.elapsed();
-        server.thaw();
+/// Starts a waiter for "job", and freezes the server until it exits. Returns its status and how long it has waited.
+fn freeze_during_a_wait_of_two_seconds(server: &RedisServer) -> (ExitStatus, Duration) {
+    let waiter = Background::start(server, &["--wait", "2s", "--verbose"], "job");
+    wait_for("the start of the wait", || waiter.errors().contains("connecting"));
+    let started = Instant::now();
+    wait_for("its report", || waiter.errors().lines().count() > 1);
 
-        note!("{status} after {took:?}: {printed}");
-        status.code() == Some(exit::UNREACHABLE) && took < WAIT + Duration::from_millis(200)
-    };
+    server.freeze();
+    let (status, printed) = waiter.wait_for_exit();
+    let took = started.elapsed();
+    server.thaw();
 
-    assert!((0..5).any(is_on_time));
+    note!("{status} after {took:?}: {printed}");
+    (status, took)
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -119,7 +131,7 @@ fn a_server_that_answers_nothing_does_not_outlast_the_wait() {
     let proxy = Proxy::start(server.address());
     let url = proxy.url();
 
-    let try_run = |wait: &str, options: &[&str]| {
+    let time_unreachable_run = |wait: &str, options: &[&str]| {
         let started = Instant::now();
         let words = [&["run", "--wait", wait], options, &["job", "--", "true"]].concat();
         let output = lockkeeper(&server).env("LOCKKEEPER_URL", &url).args(words).output();
@@ -133,10 +145,11 @@ fn a_server_that_answers_nothing_does_not_outlast_the_wait() {
     side_by_side(
         [&[][..], &["--as", "permit"], &["--as", "permit", "--permits", "2"]],
         |options| {
-            // A single attempt may take 2 s. A wait of 500 ms may be followed by 500 ms of clean-up.
-            for (wait, timeout) in [("0", 2), ("500ms", 1)] {
-                let (took, output) = try_run(wait, options);
-                assert_in_time!(took < Duration::from_secs(timeout) + LEEWAY, "{took:?}: {output:?}");
+            let single_attempt = Duration::from_secs(2);
+            let wait_and_cleanup = Duration::from_millis(500) + CLEANUP_TIMEOUT;
+            for (wait, timeout) in [("0", single_attempt), ("500ms", wait_and_cleanup)] {
+                let (took, output) = time_unreachable_run(wait, options);
+                assert_in_time!(took < timeout + LEEWAY, "{took:?}: {output:?}");
             }
         },
     );
@@ -145,13 +158,14 @@ fn a_server_that_answers_nothing_does_not_outlast_the_wait() {
     drop(hole);
     proxy.clear();
     let _hole = proxy.on(Matcher::any()).black_hole();
-    let (took, output) = try_run("3s", &[]);
+    let (took, output) = time_unreachable_run("3s", &[]);
     assert_in_time!(took < Duration::from_millis(4_500), "{took:?}: {output:?}");
 
-    let (took, output) = try_run("100ms", &[]);
+    let (took, output) = time_unreachable_run("100ms", &[]);
     assert_in_time!(took < Duration::from_millis(1_500), "{took:?}: {output:?}");
 }
 
+/// In the CLI, the first name lookup works, and each later one hangs for 20 seconds. The CLI must not wait for those.
 #[test(long)]
 fn a_name_lookup_that_hangs_does_not_outlast_the_wait() {
     needs!(Need::CCompiler);
@@ -163,7 +177,9 @@ fn a_name_lookup_that_hangs_does_not_outlast_the_wait() {
 
     let started = Instant::now();
     let output = lockkeeper(&server).env("LD_PRELOAD", library).args(words).output();
-    // The first connection may still acquire the lock. Its release then has five seconds.
+
+    // The first connection may still acquire the lock, so success is possible too. The bound of 7 s covers the wait and
+    // the release timeout of 5 s.
     assert_in_time!(started.elapsed() < Duration::from_secs(7) + LEEWAY, "{output:?}");
     assert!(matches!(
         code(&output.unwrap()),
@@ -178,6 +194,7 @@ fn a_guardian_that_is_killed_during_the_wait_is_replaced() {
     let holder = Background::start(&server, &[], "job").wait_for_start();
     let waiter = Background::start(&server, &["--quiet"], "job");
 
+    // The guardian is the only child of a CLI that is still waiting.
     wait_for("the guardian", || waiter.children().len() == 1);
     for pid in waiter.children() {
         nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), Signal::SIGKILL).unwrap();
@@ -187,6 +204,7 @@ fn a_guardian_that_is_killed_during_the_wait_is_replaced() {
         wait_for("the helper's end", || state().contains(") Z "));
     }
 
+    // The waiter can run its command only with a new guardian.
     holder.finish_command();
     waiter.finish_command();
     let (status, errors) = waiter.wait_for_exit();

@@ -27,6 +27,7 @@ async fn a_single_member_is_a_warning(store: Store) {
     for part in [
         "1 voting member, session timeout 30s",
         "[too-few-members]",
+        // The name of the store, and the start of its version.
         &format!("{} 3.", store.scheme()),
     ] {
         assert_contains(&report.to_lowercase(), part);
@@ -55,8 +56,8 @@ async fn a_lock_is_tried_and_nothing_is_left(store: Store) {
         return;
     }
 
-    // Only containers have no owner, and no data but Lockkeeper's signature. The server removes them once they are
-    // empty.
+    // ZooKeeper removes empty container nodes only later, so those may remain. Each node must look like one: it belongs
+    // to no session, and has no data except Lockkeeper's signature.
     let client = zookeeper_client(ensemble).await;
     let mut paths = vec![root];
     while let Some(path) = paths.pop() {

@@ -13,21 +13,23 @@ use crate::console::watching::{next_change, start_watch};
 async fn every_kind_of_lock_excludes_names_its_holder_and_can_be_unlocked(store: SessionStore) {
     let url = fresh_url(store).await;
 
-    // The columns are the name, and the further arguments of the holder and of its rival: options, or a second name.
-    for (name, first, second) in [
+    for (name, holder_args, rival_args) in [
         ("a/b", "--as mutex", "--as fair"),
+        // Each locks two names, and they have only "multi" in common.
         ("multi", "other", "another"),
         ("read", "--as read", "--as write"),
         ("write", "--as write", "--as read"),
         ("permit", "--as permit --permits 1", "--as permit"),
     ] {
-        let mut holder = start_holding(&url, &format!("run {first} {name}")).await;
+        let mut holder = start_holding(&url, &format!("run {holder_args} {name}")).await;
         let pid = format!("(pid {})", holder.pid());
-        let rival = format!("run --wait 0 {second} {name} -- true");
+        let rival = format!("run --wait 0 {rival_args} {name} -- true");
 
+        // The rival is excluded. Its error and `ls` name the holder.
         assert_contains(&assert_exit(exit::NOT_ACQUIRED, &url, &rival), &pid);
         assert_contains(&assert_exit(0, &url, &format!("ls {name}")), &pid);
 
+        // A forced unlock lets the rival in, and the holder reports the loss when it ends.
         assert_contains(&assert_exit(0, &url, &format!("unlock --force {name}")), &pid);
         assert_exit(0, &url, &rival);
 
@@ -35,6 +37,7 @@ async fn every_kind_of_lock_excludes_names_its_holder_and_can_be_unlocked(store:
         assert_eq!(wait_for_exit_code(holder).await, Some(exit::LOST), "{name}");
     }
 
+    // Only Redis has layouts.
     assert_contains(
         &assert_exit(exit::USAGE, &url, "run --layout plain job -- true"),
         "Redis",
@@ -104,25 +107,34 @@ async fn the_command_is_stopped_when_the_server_goes_silent(store: SessionStore)
 
 #[test(multi_thread, stores = [SessionStore::Postgres], long = Store::ALL)]
 async fn an_orderly_end_leaves_the_mark_but_no_session(store: SessionStore) {
-    let SessionStore::Consensus(store) = store else {
-        let server = PostgresServer::start().await;
-        let sessions = async || server.sql("SELECT id FROM lockkeeper.session").await.len();
-        return assert_ends_orderly(&server.url(), exit::BROKEN, sessions).await;
-    };
+    match store {
+        SessionStore::Postgres => {
+            let server = PostgresServer::start().await;
+            let sessions = async || server.sql("SELECT id FROM lockkeeper.session").await.len();
 
-    let ensemble = Ensemble::start(store, 1).await;
-    let sessions = async || match store {
-        // One line is the heading, and one lease is the mark's.
-        Store::Etcd => etcdctl(&ensemble, "lease list").lines().count() - 2,
-        // ZooKeeper's dump lists each session on a line that begins with a tab and its id.
-        Store::ZooKeeper => ensemble.ask(0, "dump").await.matches("\n\t0x").count(),
-    };
-    assert_ends_orderly(&ensemble.url(), exit::WEAKENED, sessions).await;
+            // The doctor objects to the test server, which does not sync its writes.
+            run_commands_to_their_end(&server.url(), exit::BROKEN).await;
+            assert_only_a_guard_keeps_a_session(&server.url(), sessions).await;
+        }
+        SessionStore::Consensus(store) => {
+            let ensemble = Ensemble::start(store, 1).await;
+            let sessions = async || match store {
+                // One line is the heading, and one lease is the mark's.
+                Store::Etcd => etcdctl(&ensemble, "lease list").lines().count() - 2,
+                // ZooKeeper's dump lists each session on a line that begins with a tab and its id.
+                Store::ZooKeeper => ensemble.ask(0, "dump").await.matches("\n\t0x").count(),
+            };
+
+            // The doctor warns of the single member.
+            run_commands_to_their_end(&ensemble.url(), exit::WEAKENED).await;
+            assert_only_a_guard_keeps_a_session(&ensemble.url(), sessions).await;
+        }
+    }
 }
 
-/// `verdict` is the doctor's exit code for the test server, which is alone or does not sync.
-async fn assert_ends_orderly(url: &str, verdict: i32, sessions: impl AsyncFn() -> usize) {
-    // A session that is not closed outlasts the test.
+/// Runs a job and the other subcommands, and lets each exit normally. Checks that the job's mark remains.
+async fn run_commands_to_their_end(url: &str, doctor_code: i32) {
+    // With a lease of ten minutes, a session that the CLI fails to close cannot expire during the test.
     let job = "run --lease 10m --once-per 400d job -- true";
     for line in [
         job,
@@ -134,21 +146,26 @@ async fn assert_ends_orderly(url: &str, verdict: i32, sessions: impl AsyncFn() -
         assert_exit(0, url, line);
     }
 
-    // The mark has outlasted its session, so the second call of the job is skipped in silence.
+    // The job has run, so a second call succeeds in silence.
     assert_eq!(assert_exit(0, url, job), "");
-    assert_exit(verdict, url, "doctor");
+    assert_exit(doctor_code, url, "doctor");
 
+    // `watch` lists the job, so its mark has outlasted the session that wrote it.
     let mut watch = start_watch(url, &["--json"]);
     assert_eq!(next_change(&mut watch).await.1["kind"], "job");
+
     for process in [watch, Console::at(url, &[], &[]).await.process] {
         process.terminate();
         assert_eq!(wait_for_exit_code(process).await, Some(0));
     }
+}
 
-    // A guard keeps the session of a dropped keeper open.
+/// Checks that the CLI has left no session, and that a dropped keeper's session lasts exactly as long as its guard.
+async fn assert_only_a_guard_keeps_a_session(url: &str, sessions: impl AsyncFn() -> usize) {
     let lease = lockkeeper::Lease::renewed(std::time::Duration::from_secs(600));
     let mutex = Keeper::connect(url).await.unwrap().mutex("kept").lease(lease);
     let guard = mutex.lock().await.unwrap();
+
     drop(mutex);
     wait_until("one session is left", TIMEOUT, async || sessions().await == 1).await;
     assert_eq!(show(url, "kept")["state"], "held");

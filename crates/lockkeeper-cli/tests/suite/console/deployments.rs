@@ -13,6 +13,8 @@ use std::time::Duration;
 /// Longer than any of these tests.
 const LEASE: Duration = Duration::from_secs(600);
 
+const NAMES: [&str; 3] = ["order:1", "order:2", "order:3"];
+
 async fn lock(keeper: &Keeper, name: &str) -> MutexGuard {
     let mutex = keeper.mutex(name).lease(Lease::fixed(LEASE));
     mutex.lock().await.expect("it is free")
@@ -57,54 +59,82 @@ async fn wait_for_change(watch: &mut Process, change: &str, name: &str) -> Value
     .await
 }
 
-/// Lists, watches and force-unlocks locks at `url`. `stored_on` returns the indices of the servers that store a name.
-async fn assert_seen_and_freed(url: &str, stored_on: impl AsyncFn(&str) -> Vec<usize>, servers: &[&RedisServer]) {
-    let keeper = Keeper::connect(url).await.expect("a deployment");
-    let names = ["order:1", "order:2", "order:3"];
-    let mut guards = Vec::new();
-    for name in names {
-        guards.push(lock(&keeper, name).await);
-    }
-
+/// Checks that `ls` reports the locks of [`NAMES`] with the owner ids that the servers store.
+async fn assert_listed_as_stored(
+    url: &str,
+    guards: &[MutexGuard],
+    stored_on: &impl AsyncFn(&str) -> Vec<usize>,
+    servers: &[&RedisServer],
+) {
     let found = listed(url, &["order:*"]);
-    assert_eq!(found.keys().collect::<Vec<_>>(), names);
-    for (name, guard) in names.iter().zip(&guards) {
-        for place in stored_on(name).await {
-            let is_stored = async || exists(servers[place], name).await;
+    assert_eq!(found.keys().collect::<Vec<_>>(), NAMES);
+
+    for (name, guard) in NAMES.iter().zip(guards) {
+        for index in stored_on(name).await {
+            let is_stored = async || exists(servers[index], name).await;
             wait_until("it is stored everywhere", TIMEOUT, is_stored).await;
-            assert_reported(&found[*name], guard, &owner(servers[place], name).await);
+            assert_reported(&found[*name], guard, &owner(servers[index], name).await);
         }
     }
+}
 
-    // `watch` reports these locks, and another one that comes and goes.
-    let mut watch = start_watch(url, &["--json", "order:*"]);
-    for name in names {
-        wait_for_change(&mut watch, "added", name).await;
-    }
-
-    let fourth = lock(&keeper, "order:4").await;
-    let mut seen = wait_for_change(&mut watch, "added", "order:4").await;
+/// Checks that `watch` reports a further lock with its token, and then its release.
+async fn assert_new_lock_is_watched(url: &str, keeper: &Keeper, watch: &mut Process) {
+    let fourth = lock(keeper, "order:4").await;
+    let mut seen = wait_for_change(watch, "added", "order:4").await;
     // On a quorum, a poll may come before the token is written back to a majority.
     while url.starts_with("quorum") && seen["token"] != fourth.token().get() {
-        seen = wait_for_change(&mut watch, "changed", "order:4").await;
+        seen = wait_for_change(watch, "changed", "order:4").await;
     }
     assert_eq!(seen["token"], fourth.token().get());
 
     fourth.unlock().await.expect("held");
-    wait_for_change(&mut watch, "removed", "order:4").await;
+    wait_for_change(watch, "removed", "order:4").await;
+}
 
-    // The console frees each of them.
+async fn wait_for_empty_list(console: &Console) {
+    wait_until("the console sees it", TIMEOUT, async || {
+        let view = console.get("/api/locks").json();
+        if view["locks"] == Value::Array(Vec::new()) {
+            Ok(())
+        } else {
+            Err(view)
+        }
+    })
+    .await;
+}
+
+/// Acquires [`NAMES`] at `url`, and checks that `ls` lists them, `watch` follows them, and the console frees them.
+///
+/// `stored_on` returns the indices into `servers` of those that must store a name.
+async fn assert_seen_and_freed(url: &str, stored_on: impl AsyncFn(&str) -> Vec<usize>, servers: &[&RedisServer]) {
+    let keeper = Keeper::connect(url).await.expect("a deployment");
+    let mut guards = Vec::new();
+    for name in NAMES {
+        guards.push(lock(&keeper, name).await);
+    }
+
+    assert_listed_as_stored(url, &guards, &stored_on, servers).await;
+
+    let mut watch = start_watch(url, &["--json", "order:*"]);
+    for name in NAMES {
+        wait_for_change(&mut watch, "added", name).await;
+    }
+
+    assert_new_lock_is_watched(url, &keeper, &mut watch).await;
+
+    // The console frees each lock. The servers, `watch` and the holder must all notice.
     let console = Console::at(url, &["--pattern", "order:*"], &[]).await;
     let page = console.open();
-    for (name, guard) in names.iter().zip(guards) {
+    for (name, guard) in NAMES.iter().zip(guards) {
         let unlock_request = unlock_request(&console, name).await;
         let response = send_unlock(&console, &page, &unlock_request);
         assert_eq!(response.status, 200, "{response:?}");
         assert_eq!(response.json()["freed"], true, "{response:?}");
 
-        for place in stored_on(name).await {
+        for index in stored_on(name).await {
             // A quorum does not wait for its slowest node.
-            let is_freed = async || !exists(servers[place], name).await;
+            let is_freed = async || !exists(servers[index], name).await;
             wait_until("it is freed everywhere", TIMEOUT, is_freed).await;
         }
         wait_for_change(&mut watch, "removed", name).await;
@@ -116,29 +146,23 @@ async fn assert_seen_and_freed(url: &str, stored_on: impl AsyncFn(&str) -> Vec<u
         );
     }
 
-    wait_until("the console sees it", TIMEOUT, async || {
-        let view = console.get("/api/locks").json();
-        if view["locks"] == Value::Array(Vec::new()) {
-            Ok(())
-        } else {
-            Err(view)
-        }
-    })
-    .await;
+    wait_for_empty_list(&console).await;
     assert!(listed(url, &["order:*"]).is_empty());
 }
 
 #[test(long, multi_thread)]
-async fn sentinel_before_and_after_a_failover() {
+async fn locks_are_seen_and_freed_before_and_after_a_sentinel_failover() {
     let group = ReplicatedGroup::start().await;
     let url = group.url();
-    assert_seen_and_freed(&url, async |_| vec![0], &[&group.nodes()[0]]).await;
+    let first_master = &group.nodes()[0];
+    assert_seen_and_freed(&url, async |_| vec![0], &[first_master]).await;
 
+    // These tools start before the failover, and must follow it to the new master.
     let mut watch = start_watch(&url, &["--json", "order:*"]);
     let console = Console::at(&url, &[], &[]).await;
     let page = console.open();
 
-    execute(&group.nodes()[0], &["HSET", "order:before", JAVA, "1"]).await;
+    execute(first_master, &["HSET", "order:before", JAVA, "1"]).await;
     wait_for_change(&mut watch, "added", "order:before").await;
 
     let new = group.fail_over().await;
@@ -163,7 +187,7 @@ async fn sentinel_before_and_after_a_failover() {
 }
 
 #[test(stores, multi_thread)]
-async fn the_masters_of_a_cluster() {
+async fn locks_are_seen_and_freed_on_the_masters_of_a_cluster() {
     let cluster = RedisCluster::start(3, false).await;
     let masters: Vec<_> = cluster.nodes().collect();
     let stored_on = async |name: &str| vec![cluster.first_master_of(cluster.slot(name).await)];
@@ -173,11 +197,11 @@ async fn the_masters_of_a_cluster() {
 #[test(stores, multi_thread)]
 async fn a_quorum_whole_and_without_one_of_its_masters() {
     let (masters, url) = independent_masters(3);
-    let places: Vec<_> = masters.iter().collect();
-    assert_seen_and_freed(&url, async |_| vec![0, 1, 2], &places).await;
+    let servers: Vec<_> = masters.iter().collect();
+    assert_seen_and_freed(&url, async |_| vec![0, 1, 2], &servers).await;
 
     masters[0].kill();
-    assert_seen_and_freed(&url, async |_| vec![1, 2], &places).await;
+    assert_seen_and_freed(&url, async |_| vec![1, 2], &servers).await;
 }
 
 /// Another client wrote an object that a quorum does not support. The console lists it, and explains why it cannot

@@ -241,7 +241,7 @@ fn short_secrets_and_missing_files_are_rejected() {
 }
 
 #[test(wire, multi_thread)]
-async fn it_ends_with_an_open_page() {
+async fn sigterm_ends_the_console_although_a_page_is_open() {
     let server = RedisServer::start();
     let mut console = Console::start(&server, &[]).await;
 

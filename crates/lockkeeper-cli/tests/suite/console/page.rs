@@ -62,53 +62,13 @@ async fn locks_are_seen_as_they_change_and_markup_is_text() {
         return;
     };
 
-    wait_for_text(&browser, "#count", "6 in total, 6 held").await;
-    wait_for_text(&browser, &row("order:1"), JAVA_SHOWN).await;
+    assert_redisson_objects_are_shown(&browser).await;
+    assert_markup_is_only_text(&browser).await;
+    assert_lock_comes_and_goes_without_reload(&browser, &server).await;
 
-    for name in ["order:1", "queue"] {
-        browser.click(&format!("{} .expand", row(name))).await;
-    }
-    for text in ["2 holds", "token\n7", "left", "connection unknown"] {
-        wait_for_text(&browser, &row("order:1"), text).await;
-    }
-
-    let order = browser
-        .run("return [...document.querySelectorAll('[data-name=queue] .waiters li')].map((one) => one.textContent)");
-    assert_eq!(order.await, json!(["8f0c5b1e…:43", "9d0c5b1e…:7"]));
-
-    wait_for_text(&browser, &row("prices"), "reading").await;
-    wait_for_text(&browser, &row("permits"), "semaphore").await;
-
-    // Markup in a name is shown as text and is not executed.
-    wait_for_text(&browser, &row(MARKUP), MARKUP).await;
-    assert_eq!(browser.run("return document.title").await, "Lockkeeper console");
-    let injected = browser
-        .run("return document.querySelectorAll('#locks img, #locks b').length")
-        .await;
-    assert_eq!(injected, 0);
-
-    browser.click(&format!("{} .unlock", row(MARKUP))).await;
-    assert_eq!(browser.text("#unlock-name").await, MARKUP);
-    browser.click("#unlock-cancel").await;
-
-    // A lock appears and disappears without a reload.
-    execute(&server, &["HSET", "order:2", JAVA, "1"]).await;
-    wait_for_text(&browser, &row("order:2"), "no expiry").await;
-    execute(&server, &["DEL", "order:2"]).await;
-    wait_until_gone(&browser, &row("order:2")).await;
-
-    // Each sort order, with the two names that must come first.
     let _older = holder(&server, &[], "z-older").await;
     let _newer = holder(&server, &[], "z-newer").await;
-    for (order, first) in [
-        ("age", ["z-older", "z-newer"]),
-        ("waiters", ["queue", MARKUP]),
-        ("name", [MARKUP, "hand-written"]),
-    ] {
-        browser.click(&format!("thead [value={order}]")).await;
-        wait_for_text(&browser, "tbody:nth-of-type(1) th", first[0]).await;
-        wait_for_text(&browser, "tbody:nth-of-type(2) th", first[1]).await;
-    }
+    assert_each_sort_order(&browser).await;
 
     // The filter takes a pattern.
     browser.fill("#pattern", "order:*").await;
@@ -130,6 +90,58 @@ async fn locks_are_seen_as_they_change_and_markup_is_text() {
 
     browser.assert_fits().await;
     assert_eq!(browser.complaints().await, Vec::<String>::new());
+}
+
+async fn assert_redisson_objects_are_shown(browser: &Browser) {
+    wait_for_text(browser, "#count", "6 in total, 6 held").await;
+    wait_for_text(browser, &row("order:1"), JAVA_SHOWN).await;
+
+    for name in ["order:1", "queue"] {
+        browser.click(&format!("{} .expand", row(name))).await;
+    }
+    for text in ["2 holds", "token\n7", "left", "connection unknown"] {
+        wait_for_text(browser, &row("order:1"), text).await;
+    }
+
+    let order = browser
+        .run("return [...document.querySelectorAll('[data-name=queue] .waiters li')].map((one) => one.textContent)");
+    assert_eq!(order.await, json!(["8f0c5b1e…:43", "9d0c5b1e…:7"]));
+
+    wait_for_text(browser, &row("prices"), "reading").await;
+    wait_for_text(browser, &row("permits"), "semaphore").await;
+}
+
+async fn assert_markup_is_only_text(browser: &Browser) {
+    wait_for_text(browser, &row(MARKUP), MARKUP).await;
+    assert_eq!(browser.run("return document.title").await, "Lockkeeper console");
+    let injected = browser
+        .run("return document.querySelectorAll('#locks img, #locks b').length")
+        .await;
+    assert_eq!(injected, 0);
+
+    browser.click(&format!("{} .unlock", row(MARKUP))).await;
+    assert_eq!(browser.text("#unlock-name").await, MARKUP);
+    browser.click("#unlock-cancel").await;
+}
+
+async fn assert_lock_comes_and_goes_without_reload(browser: &Browser, server: &RedisServer) {
+    execute(server, &["HSET", "order:2", JAVA, "1"]).await;
+    wait_for_text(browser, &row("order:2"), "no expiry").await;
+    execute(server, &["DEL", "order:2"]).await;
+    wait_until_gone(browser, &row("order:2")).await;
+}
+
+async fn assert_each_sort_order(browser: &Browser) {
+    // Each order, with the two names that must come first.
+    for (order, first) in [
+        ("age", ["z-older", "z-newer"]),
+        ("waiters", ["queue", MARKUP]),
+        ("name", [MARKUP, "hand-written"]),
+    ] {
+        browser.click(&format!("thead [value={order}]")).await;
+        wait_for_text(browser, "tbody:nth-of-type(1) th", first[0]).await;
+        wait_for_text(browser, "tbody:nth-of-type(2) th", first[1]).await;
+    }
 }
 
 #[test(long, multi_thread)]
@@ -239,11 +251,14 @@ async fn an_open_page_follows_a_restart_with_another_server() {
     let Some(browser) = open_browser(DESK, &console.url).await else {
         return;
     };
+
+    // This opens the unlock dialog, which must not stay open for another server.
     browser.click(&format!("{} .unlock", row("old"))).await;
 
     console.process.kill().expect("it runs");
     wait_for_text(&browser, "#link", "not connected").await;
     let stale = browser.run("return document.body.dataset.stale").await;
+    assert_eq!(stale, "yes");
 
     let _restarted = Console::start(&new, &["--listen", console.authority(), "--read-only"]).await;
     wait_for_text(&browser, &row("new"), JAVA_SHOWN).await;
@@ -251,7 +266,6 @@ async fn an_open_page_follows_a_restart_with_another_server() {
     assert!(shown.contains(&new.address().to_string()), "{shown}");
     assert_eq!(browser.text("#mode").await, "read only");
     assert!(!is_dialog_open(&browser).await);
-    assert_eq!(stale, "yes");
 }
 
 #[test(long, multi_thread)]
@@ -277,27 +291,48 @@ async fn ten_thousand_locks_are_sorted_filtered_and_paged() {
     })
     .await;
 
-    let wait_for_page = async |name, range| {
-        wait_for_text(&browser, "tbody th", name).await;
-        wait_for_text(&browser, "#range", range).await;
-    };
-
+    // At first, the lock with the most waiters is on top.
     wait_for_text(&browser, "#count", "10,001 in total, 10,001 held, 1,000 waiting").await;
-    wait_for_page("order:17777", "1–50 of 10,001").await;
+    wait_for_page(&browser, "order:17777", "1–50 of 10,001").await;
     wait_for_text(&browser, "tbody .waiting", "1,000").await;
 
-    // What a browser receives and renders does not grow with the number of locks or waiters.
+    assert_only_one_page_is_sent(&browser, &console).await;
+    assert_pages_turn_in_order_of_names(&browser, &console).await;
+    assert_visible_rows_are_refreshed_between_scans(&browser, &console, &server).await;
+
+    // The filter by kind finds the one lock with a queue, and that by connection finds the crashed holder.
+    browser.click("#kinds [value='fair mutex']").await;
+    wait_for_page(&browser, "order:17777", "1–1 of 1").await;
+
+    wait_for_text(&browser, "#disconnected", "1 not connected").await;
+    browser.click("#disconnected").await;
+    wait_for_page(&browser, "report", "1–1 of 1").await;
+
+    browser.assert_fits().await;
+    assert_eq!(browser.complaints().await, Vec::<String>::new());
+}
+
+async fn wait_for_page(browser: &Browser, first_name: &str, range: &str) {
+    wait_for_text(browser, "tbody th", first_name).await;
+    wait_for_text(browser, "#range", range).await;
+}
+
+/// What a browser receives and renders does not grow with the number of locks or waiters.
+async fn assert_only_one_page_is_sent(browser: &Browser, console: &Console) {
     let bytes = console.get("/api/locks?order=waiters").body.len();
     assert!(bytes < 20_000, "{bytes} bytes");
     assert_eq!(
         browser.run("return document.querySelectorAll('tbody').length").await,
         50
     );
+}
 
+/// Leaves the browser on the first page, sorted by name.
+async fn assert_pages_turn_in_order_of_names(browser: &Browser, console: &Console) {
     browser.click("thead [value=name]").await;
-    wait_for_page("order:10000", "1–50 of 10,001").await;
+    wait_for_page(browser, "order:10000", "1–50 of 10,001").await;
     browser.click("#next").await;
-    wait_for_page("order:10050", "51–100 of 10,001").await;
+    wait_for_page(browser, "order:10050", "51–100 of 10,001").await;
 
     // A page beyond the end gives the last one. Pages have 50 rows and count from 0.
     let last = console.get("/api/locks?page=999").json();
@@ -305,33 +340,25 @@ async fn ten_thousand_locks_are_sorted_filtered_and_paged() {
     assert_eq!(last["locks"][0]["name"], "report");
 
     browser.click("#previous").await;
-    wait_for_page("order:10000", "1–50 of 10,001").await;
+    wait_for_page(browser, "order:10000", "1–50 of 10,001").await;
+}
 
-    // Between two scans, only the visible rows are refreshed. A scan may come in between, so this is repeated.
-    let mut was_partial = false;
+/// Deletes a visible lock and one on another page. The row must disappear before a full scan has noticed both.
+///
+/// A full scan may come first by chance, so one success in five rounds suffices.
+async fn assert_visible_rows_are_refreshed_between_scans(browser: &Browser, console: &Console, server: &RedisServer) {
     for round in 0..5 {
-        // The first of these two names is on the visible page, and the second is not.
-        let names = [10_001 + round, 15_000 + round].map(|number| format!("order:{number}"));
-        execute(&server, &["DEL", &names[0], &names[1]]).await;
-        wait_until_gone(&browser, &row(&names[0])).await;
+        let visible = format!("order:{}", 10_001 + round);
+        let on_another_page = format!("order:{}", 15_000 + round);
+        execute(server, &["DEL", &visible, &on_another_page]).await;
+        wait_until_gone(browser, &row(&visible)).await;
 
         let count_after_a_full_scan = 10_001 - 2 * (round + 1);
-        was_partial |= console.get("/api/locks").json()["matching"] != count_after_a_full_scan;
-        if was_partial {
-            break;
+        if console.get("/api/locks").json()["matching"] != count_after_a_full_scan {
+            return;
         }
     }
-    assert!(was_partial);
-
-    browser.click("#kinds [value='fair mutex']").await;
-    wait_for_page("order:17777", "1–1 of 1").await;
-
-    wait_for_text(&browser, "#disconnected", "1 not connected").await;
-    browser.click("#disconnected").await;
-    wait_for_page("report", "1–1 of 1").await;
-
-    browser.assert_fits().await;
-    assert_eq!(browser.complaints().await, Vec::<String>::new());
+    panic!("each row disappeared only with a full scan");
 }
 
 #[test(long, multi_thread)]

@@ -1,4 +1,8 @@
-//! A forced unlock whose lock passes to another holder between the inspection and the release.
+//! Tests that a forced unlock spares a holder that the operator has not seen.
+//!
+//! 1. The operator's unlock inspects the lock. A proxy holds the reply back.
+//! 2. The test frees the lock, and a successor acquires it.
+//! 3. The outdated reply arrives. The unlock must fail, and the successor must keep its hold.
 
 use std::any::Any;
 
@@ -12,7 +16,7 @@ use crate::exit;
 
 const NAME: &str = "contested";
 
-/// The holds that the operator sees, and the one that follows them.
+/// The roles of the holders that the operator sees, and the role of their successor.
 type Takeover = (&'static [&'static str], &'static str);
 
 const TAKEOVERS: [Takeover; 6] = [
@@ -21,6 +25,7 @@ const TAKEOVERS: [Takeover; 6] = [
     (&["reader", "reader"], "writer"),
     (&["permit", "permit"], "permit"),
     (&["mutex"], "mutex"),
+    // The operator sees a free name. The console does not list those, so only the CLI has this row.
     (&[], "mutex"),
 ];
 
@@ -61,19 +66,23 @@ impl HeldLock {
         }
     }
 
-    /// Runs `unlock`, lets `next` take over before any release arrives, and checks that it keeps its hold.
+    /// Runs the three steps above with a successor in the role `next`, and checks that it keeps its hold.
+    ///
+    /// Returns the result of `unlock`, which must go through the proxy.
     async fn assert_spared_during<T: Send + 'static>(
         &self,
         next: &str,
         unlock: impl FnOnce() -> T + Send + 'static,
     ) -> T {
         let successor = Keeper::connect(&self.server.url()).await.unwrap();
+
+        // An inspection is recognized by the key of a job's mark, which it reads too.
         let inspections = Matcher::scripts().containing("lockkeeper_mark");
         let inspection = self.proxy.on(inspections).hold_replies();
         let unlocking = spawn_blocking(unlock);
         inspection.fired().await;
 
-        // The client repeats a slow request on a new connection, where it would see the successor.
+        // Refuse new connections meanwhile. The client would retry its slow request on one, and see the successor.
         self.proxy.refuse_connections();
         self.keeper.force_unlock(NAME).await.unwrap();
         let _next = hold(&successor, next).await;
@@ -106,7 +115,9 @@ async fn the_cli_spares_the_next_holder(takeover: Takeover) {
 async fn the_console_spares_the_next_holder(takeover: Takeover) {
     let (seen, next) = takeover;
     let lock = HeldLock::by(seen).await;
-    // Another console lists the lock, so that no poll crosses the proxy.
+
+    // Building the request lists the locks, and the proxy could take such a poll for the unlock's inspection. So a
+    // second console, without the proxy, builds it. The request then needs the token of the console under test.
     let mut request = unlock_request(&Console::start(&lock.server, &[]).await, NAME).await;
     let console = Console::at(&lock.proxy.url(), &[], &[]).await;
     request["token"] = console.token.clone().into();

@@ -1,6 +1,7 @@
 //! The lock covers every process that the command starts, whatever its group or session.
 //!
-//! In each test, the command's *main process* starts a *worker*. In the names of the tests, "they" are such workers.
+//! The command's *main process* starts a *worker*, which logs stop signals instead of exiting. The supervisor
+//! must not exit while the worker runs, because the lock would then have two holders.
 
 use super::exit;
 use super::launcher::{LONG_LEASE, Launcher, Lease, MARGIN_MS, Running};
@@ -10,7 +11,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::time::{Duration, Instant};
 
-/// The worker logs the signals that it gets, and stops only when the file `go` appears or its folder is removed.
+/// The worker logs HUP, INT and TERM in the file `signals`.
+///
+/// It stops only when the file `go` appears or its folder is removed.
 const WORKER: &str = r#"
 for name in HUP INT TERM; do trap "echo $name >>signals" $name; done
 echo $$ >worker
@@ -18,6 +21,8 @@ while [ -e worker ] && [ ! -e go ]; do sleep 0.02; done
 "#;
 
 /// Starts the worker in a session of its own, as `su` does.
+///
+/// A shell's `&` makes it ignore SIGINT, which `env --default-signal` undoes so that it can trap that signal.
 const IN_SESSION: &str = "setsid env --default-signal=INT sh work &";
 /// Starts it as an orphan, as a daemon does.
 const AS_ORPHAN: &str = "(setsid env --default-signal=INT sh work &);";
@@ -56,7 +61,7 @@ fn wait_for_signals(launcher: &Launcher, names: &str) {
 }
 
 #[test]
-fn each_stop_signal_reaches_them_once_and_they_are_awaited() {
+fn each_stop_signal_reaches_a_worker_once_and_it_is_awaited() {
     for how in [IN_SESSION, AS_ORPHAN] {
         let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
         let (running, main, worker) = start(&launcher, how);
@@ -65,7 +70,7 @@ fn each_stop_signal_reaches_them_once_and_they_are_awaited() {
         wait_for_signals(&launcher, "TERM\n");
         wait_for("the end of the main process", || is_reaped(main));
 
-        // A stopped process would never handle the signal.
+        // A stopped worker logs the next signal only if the supervisor also resumes it.
         signal(worker, Signal::SIGSTOP);
         wait_for("the stop", || is_stopped(worker));
         running.signal(Signal::SIGINT);
@@ -93,7 +98,7 @@ fn after_a_loss_none_remains() {
 }
 
 #[test]
-fn they_are_stopped_if_the_main_process_fails() {
+fn a_worker_is_stopped_if_the_main_process_fails() {
     // The main process dies of a signal, or with `None` exits with the code 3.
     for ending in [Some(Signal::SIGKILL), Some(Signal::SIGTERM), None] {
         let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
@@ -114,7 +119,7 @@ fn they_are_stopped_if_the_main_process_fails() {
 }
 
 #[test(timed)]
-fn those_that_outlast_sigterm_are_killed_after_ten_seconds() {
+fn a_worker_that_outlasts_sigterm_is_killed_after_ten_seconds() {
     let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     let (mut running, _, worker) = start(&launcher, IN_SESSION);
 
@@ -148,14 +153,18 @@ fn a_command_that_exits_with_0_on_request_leaves_no_daemon() {
 #[test]
 fn a_child_that_the_command_did_not_start_is_left_alone() {
     let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
+
+    // Here the command starts no worker. The start script does, and then becomes the supervisor through `exec`.
     let script = script(&launcher, "");
     let start_script = "env --default-signal=INT sh work & exec \"$@\"";
     let running = launcher.start_through(&["sh", "-c", start_script, "sh"], &["sh", "-c", &script]);
     let (_, stranger) = wait_for_both(&launcher);
 
+    // Without its guardian, the supervisor itself kills the command's processes.
     signal(guardian(running.number()).expect("a guardian"), Signal::SIGKILL);
     assert_eq!(running.wait_for_exit_code(), Some(exit::BY_SIGKILL));
 
+    // The stranger is still alive to log a signal, and has logged no other.
     signal(stranger, Signal::SIGINT);
     wait_for_signals(&launcher, "INT\n");
 }
@@ -184,6 +193,7 @@ fn a_killed_guardian_leaves_none() {
     }
 }
 
+/// The worker's parent is a second shell. The worker becomes an orphan only when SIGTERM has ended that shell.
 #[test]
 fn a_process_that_is_adopted_later_gets_the_request_too() {
     let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
@@ -209,7 +219,7 @@ fn a_stalled_supervisor_leaves_none() {
 
 /// The terminal signals only the supervisor's group.
 #[test]
-fn the_keys_of_the_terminal_reach_them() {
+fn the_keys_of_the_terminal_reach_a_worker() {
     let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     std::fs::write(launcher.path("script"), script(&launcher, IN_SESSION)).expect("written");
     let mut screen = Screen::shell();
@@ -219,7 +229,9 @@ fn the_keys_of_the_terminal_reach_them() {
 
     screen.type_keys(SUSPEND);
     screen.wait_for("Stopped");
-    // A shell cannot stop while the child that it has just forked is stopped before its `exec`.
+
+    // The signal may catch the worker's next `sleep` before its `exec`. The worker then blocks on that stopped child,
+    // without showing as stopped itself.
     wait_for("the worker's stop", || {
         is_stopped(worker) || super::processes::children(worker).into_iter().any(is_stopped)
     });

@@ -1,4 +1,4 @@
-//! Tests what happens to the command when SIGKILL ends the supervisor, which is "it" in the names of the tests.
+//! Tests what happens to the command when SIGKILL ends the supervisor.
 //!
 //! The *guardian* is the supervisor's helper process and the command's parent. It kills the command's processes if the
 //! supervisor cannot. One test suspends the guardian instead.
@@ -30,7 +30,7 @@ fn wait_for_end(processes: &[i32]) {
 }
 
 #[test]
-fn killed_it_leaves_neither_child_nor_grandchild() {
+fn a_killed_supervisor_leaves_neither_child_nor_grandchild() {
     let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     let (running, processes) = start_family(&launcher);
     let guardian = guardian(running.number()).expect("a guardian");
@@ -41,7 +41,7 @@ fn killed_it_leaves_neither_child_nor_grandchild() {
 }
 
 #[test]
-fn killed_with_its_group_it_leaves_nothing_either() {
+fn a_supervisor_killed_with_its_group_leaves_nothing() {
     let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
 
     // `setsid` forks if it already leads a group, so the script reports the guardian's process id.
@@ -85,7 +85,7 @@ fn a_suspended_guardian_does_not_keep_the_lock() {
 }
 
 #[test]
-fn killed_at_any_moment_of_the_start_it_leaves_nothing() {
+fn a_supervisor_killed_at_any_moment_of_the_start_leaves_nothing() {
     for microseconds in (0..40).map(|step| step * 250) {
         let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
         let running = launcher.script("echo $$ >began; sleep 300 & echo $! >grandchild; wait");
