@@ -26,7 +26,7 @@ fn a_loss_sends_term_and_ends_with_79() {
 }
 
 #[test]
-fn a_command_that_ignores_term_is_killed_before_the_key_expires() {
+fn a_command_that_ignores_term_is_killed_after_the_margin() {
     let margin = 300;
     let launcher = Launcher::new(LONG_LEASE, margin);
     let running = launcher.script("trap '' TERM; sleep 300 & echo $$ $! >ready; wait");

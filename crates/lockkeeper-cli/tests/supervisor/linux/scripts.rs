@@ -33,9 +33,9 @@ fn wait_for_sleep(process: i32) {
     wait_for("the start of sleep", || name().is_ok_and(|name| name == "sleep\n"));
 }
 
-/// Only a supervisor that still holds the lock forwards a signal.
+/// Asserts that the supervisor still runs, and so holds the lock: a SIGUSR2 that is sent to it reaches the service.
 fn assert_supervised(launcher: &Launcher, running: &Running) {
-    wait_for("a supervisor, without which there are two holders", || {
+    wait_for("a signal forwarded to the service", || {
         // The signal is lost if the supervisor has not yet learned of the script's end.
         running.signal(Signal::SIGUSR2);
         launcher.read("signals").contains("USR2")
@@ -54,7 +54,7 @@ fn the_lock_is_held_until_the_service_has_ended() {
 
         launcher.touch("go");
         assert_eq!(running.wait_for_exit_code(), Some(128 + signal as i32));
-        assert!(!is_running(service), "two holders");
+        assert!(!is_running(service), "the service has outlived the lock");
     }
 }
 
@@ -117,6 +117,11 @@ fn a_command_that_succeeds_may_leave_a_daemon() {
     assert!(is_running(launcher.wait_for_processes("ready")[1]));
 }
 
+/// The terminal sends the SIGINT of Ctrl-C to three processes:
+///
+/// - The script dies of it.
+/// - The service logs it and keeps running. It must get no further signal from the supervisor.
+/// - A leftover `sleep` ignores it, so the supervisor must end that process with SIGTERM.
 #[test]
 fn the_interrupt_key_is_not_repeated_and_sigterm_replaces_it_where_it_is_ignored() {
     let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
@@ -133,7 +138,8 @@ fn the_interrupt_key_is_not_repeated_and_sigterm_replaces_it_where_it_is_ignored
     screen.command(&format!("cd {}; {words}", launcher.path("").display()));
 
     let leftover = launcher.wait_for_processes("leftover")[0];
-    wait_for_sleep(launcher.wait_for_processes("ready")[0]);
+    let script = launcher.wait_for_processes("ready")[0];
+    wait_for_sleep(script);
     wait_for_sleep(leftover);
 
     screen.type_keys(INTERRUPT);
@@ -145,6 +151,8 @@ fn the_interrupt_key_is_not_repeated_and_sigterm_replaces_it_where_it_is_ignored
     assert_eq!(launcher.read("signals"), "INT\n");
 }
 
+/// The supervisor and the script start with SIGINT ignored, and only the service handles it. Ctrl-C ends none of them,
+/// but the supervisor must still record it as a request to stop.
 #[test]
 fn an_ignored_interrupt_key_counts_if_it_reaches_a_service_that_handles_it() {
     let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
@@ -162,8 +170,9 @@ fn an_ignored_interrupt_key_counts_if_it_reaches_a_service_that_handles_it() {
     screen.type_keys(INTERRUPT);
     launcher.wait_for_file("signals");
 
-    // This signal is handled after the key, and ends the script without being a request to stop.
-    let supervisor = parent(parent(script));
+    // SIGUSR1 ends the script. It is no request to stop, so only the key can make `was_asked_to_end` true.
+    let guardian = parent(script);
+    let supervisor = parent(guardian);
     kill(Pid::from_raw(supervisor), Signal::SIGUSR1).expect("signalled");
     wait_for("the script's end", || is_reaped(script));
 

@@ -2,10 +2,19 @@
 //!
 //! Usage: `SUBCOMMAND FOLDER LEASE_MS MARGIN_MS (renewed|fixed) COMMAND...`.
 //!
-//! Files in the folder control the lock. `busy` prevents the acquisition, and `waiting` appears once the wait has
-//! begun. `lose` makes the lock lost. `pause` contains the milliseconds to wait after the command exits, and
-//! `pausing` appears then. `elect` selects the rules of that subcommand. With `just-renewed`, each query finds a whole
-//! lease left, even after a pause. `asked-to-end` appears if the run has counted as stopped.
+//! A test controls the stand-in by creating files in the folder:
+//!
+//! - `busy` prevents the acquisition for as long as it exists.
+//! - `lose` makes the lock lost.
+//! - `elect` selects the rules of that subcommand.
+//! - `just-renewed` makes each query find a whole lease left, even after the process was stopped.
+//! - `pause` contains the milliseconds to wait after the command exits.
+//!
+//! The stand-in reports by creating files too:
+//!
+//! - `waiting` appears once it has found the lock busy.
+//! - `pausing` appears when the pause begins.
+//! - `asked-to-end` appears if the supervisor has recorded a request to stop.
 
 use lockkeeper_cli::exit::Exit;
 use lockkeeper_cli::supervisor::{
@@ -29,29 +38,32 @@ struct SimulatedHold {
     is_just_renewed: bool,
 }
 
+/// The supervisor's view of the hold, which the background thread renews.
 struct Shared(Arc<SimulatedHold>);
 
 impl Hold for Shared {
     fn status(&self) -> HoldStatus {
         if self.0.is_just_renewed {
-            self.0.granted(Moment::now())
+            granted(Moment::now(), self.0.lease, self.0.margin)
         } else {
-            self.0.now()
+            self.0.stored_status()
         }
     }
 }
 
 impl SimulatedHold {
-    fn now(&self) -> HoldStatus {
-        *self.status.lock().expect("no panic")
+    /// A hold that is granted now.
+    fn new(lease: Duration, margin: Duration, is_just_renewed: bool) -> Self {
+        Self {
+            status: Mutex::new(granted(Moment::now(), lease, margin)),
+            lease,
+            margin,
+            is_just_renewed,
+        }
     }
 
-    fn granted(&self, now: Moment) -> HoldStatus {
-        let stop_at = now.after(self.lease);
-        HoldStatus::Held {
-            stop_at,
-            kill_at: stop_at.after(self.margin),
-        }
+    fn stored_status(&self) -> HoldStatus {
+        *self.status.lock().expect("no panic")
     }
 
     /// Extends the deadline unless it has passed. Reads the clock once, because the program may be stopped at any
@@ -60,7 +72,7 @@ impl SimulatedHold {
         let mut status = self.status.lock().expect("no panic");
         let now = Moment::now();
         if matches!(*status, HoldStatus::Held { stop_at, .. } if now < stop_at) {
-            *status = self.granted(now);
+            *status = granted(now, self.lease, self.margin);
         }
     }
 
@@ -68,6 +80,15 @@ impl SimulatedHold {
         *self.status.lock().expect("no panic") = HoldStatus::Lost {
             kill_at: Moment::now().after(self.margin),
         };
+    }
+}
+
+/// The status of a hold that was granted or renewed at `now`.
+fn granted(now: Moment, lease: Duration, margin: Duration) -> HoldStatus {
+    let stop_at = now.after(lease);
+    HoldStatus::Held {
+        stop_at,
+        kill_at: stop_at.after(margin),
     }
 }
 
@@ -97,16 +118,11 @@ pub(crate) fn main(words: &[OsString]) -> Exit {
     let pausing = folder.join("pausing");
     let asked_to_end = folder.join("asked-to-end");
 
+    // This thread plays the keeper. It acquires the lock, passes the hold to the supervisor, and renews it.
     thread::spawn(move || {
-        acquire(&folder);
-        let hold = SimulatedHold {
-            status: Mutex::new(HoldStatus::Lost { kill_at: Moment::now() }),
-            lease,
-            margin,
-            is_just_renewed: folder.join("just-renewed").exists(),
-        };
-        *hold.status.lock().expect("no panic") = hold.granted(Moment::now());
-        let hold = Arc::new(hold);
+        wait_while_busy(&folder);
+        let is_just_renewed = folder.join("just-renewed").exists();
+        let hold = Arc::new(SimulatedHold::new(lease, margin, is_just_renewed));
         if promise.fulfil(Arc::clone(&hold)).is_ok() {
             renew_until_lost(&hold, &folder, renewed, &waker);
         }
@@ -118,16 +134,7 @@ pub(crate) fn main(words: &[OsString]) -> Exit {
         Waited::Gone => return Exit::Failure,
     };
 
-    let deadline = Moment::now().after(hold.0.lease);
-    let environment = HoldEnvironment {
-        names: vec![HeldName {
-            name: "jobs:nightly".into(),
-            token: Some(TOKEN),
-            owner: OWNER.into(),
-        }],
-        deadline,
-    };
-
+    let environment = environment(Moment::now().after(hold.0.lease));
     let ended = supervisor
         .run(command, &environment.variables(), &hold)
         .expect("supervised");
@@ -146,7 +153,19 @@ pub(crate) fn main(words: &[OsString]) -> Exit {
     }
 }
 
-fn acquire(folder: &Path) {
+/// The description of the hold that the command gets in its environment.
+fn environment(deadline: Moment) -> HoldEnvironment {
+    HoldEnvironment {
+        names: vec![HeldName {
+            name: "jobs:nightly".into(),
+            token: Some(TOKEN),
+            owner: OWNER.into(),
+        }],
+        deadline,
+    }
+}
+
+fn wait_while_busy(folder: &Path) {
     while folder.join("busy").exists() {
         std::fs::write(folder.join("waiting"), "").expect("written");
         thread::sleep(TICK);

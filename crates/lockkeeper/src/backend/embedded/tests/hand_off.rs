@@ -47,14 +47,15 @@ fn retry_after(milliseconds: u64) -> Notice {
 }
 
 impl WaitingProcess {
-    /// The messages on its process channel, oldest first.
-    fn messages(&self) -> Vec<Notice> {
+    /// Removes the messages from its process channel, and returns them oldest first.
+    fn take_messages(&self) -> Vec<Notice> {
         let channel = self.subscriptions[0].channel();
         std::iter::from_fn(|| channel.next_notice()).collect()
     }
 
+    /// Takes its messages, and returns whether the last one has handed it the lock.
     fn has_the_lock(&self) -> bool {
-        matches!(self.messages().last(), Some(Notice::Granted(..)))
+        matches!(self.take_messages().last(), Some(Notice::Granted(..)))
     }
 }
 
@@ -77,7 +78,7 @@ impl ContendedMutex {
     }
 
     /// The acquire of a waiter, which joins the queue if the lock is busy. It asks for a block of 7 tokens.
-    fn ask(&self, process: &WaitingProcess) -> Acquire {
+    fn acquire_step(&self, process: &WaitingProcess) -> Acquire {
         Acquire {
             if_busy: IfBusy {
                 entry: Some(EntryRequest { grace_ms: HANDOFF_TTL }),
@@ -94,13 +95,13 @@ impl ContendedMutex {
     }
 
     /// Sends the acquire of a waiter, which gets the lock if it is free.
-    fn wait(&self, process: &WaitingProcess) -> Acquired {
-        self.acquire(self.ask(process))
+    fn acquire_or_enqueue(&self, process: &WaitingProcess) -> Acquired {
+        self.acquire(self.acquire_step(process))
     }
 
     /// Sends an acquire that finds the lock busy and is enqueued.
     fn enqueue(&self, process: &WaitingProcess) -> Busy {
-        match self.wait(process) {
+        match self.acquire_or_enqueue(process) {
             Acquired::Busy(busy) => busy,
             other => panic!("{other:?}"),
         }
@@ -129,7 +130,7 @@ impl ContendedMutex {
     /// Sends the release with which a waiter removes its queue entry.
     fn leave_queue(&self, process: &WaitingProcess) -> Released {
         let step = Release {
-            queue_entry: self.ask(process).queue_entry(),
+            queue_entry: self.acquire_step(process).queue_entry(),
             ..Release::new(&self.target, &process.owner)
         };
         self.engine.reply(step).unwrap().outcome
@@ -145,7 +146,7 @@ impl ContendedMutex {
 fn a_release_hands_off_to_the_head_and_schedules_the_next_waiter() {
     let mutex = ContendedMutex::new();
     let [holder, first, second] = [(); 3].map(|()| mutex.process());
-    let Acquired::Granted { first_token: token, .. } = mutex.wait(&holder) else {
+    let Acquired::Granted { first_token: token, .. } = mutex.acquire_or_enqueue(&holder) else {
         panic!("it is free")
     };
 
@@ -156,7 +157,7 @@ fn a_release_hands_off_to_the_head_and_schedules_the_next_waiter() {
     mutex.enqueue(&first);
     assert_eq!(mutex.release(&holder), Released::Freed { receivers: 0 });
 
-    let messages = first.messages();
+    let messages = first.take_messages();
     let [Notice::Granted(owner, reported)] = &*messages else {
         panic!("{messages:?}")
     };
@@ -164,12 +165,12 @@ fn a_release_hands_off_to_the_head_and_schedules_the_next_waiter() {
     assert!(reported.first_token > token, "{reported:?}");
     assert_eq!(reported.block, 7, "{reported:?}");
     assert_eq!(reported.life, Duration::from_millis(HANDOFF_TTL));
-    assert_eq!(second.messages(), [retry_after(HANDOFF_TTL)]);
+    assert_eq!(second.take_messages(), [retry_after(HANDOFF_TTL)]);
 
     // This TTL applies until the new holder reacts. It then has the whole lease and the same tokens.
     assert_eq!(mutex.time_left(), Some(HANDOFF_TTL));
     assert_eq!(
-        mutex.wait(&first),
+        mutex.acquire_or_enqueue(&first),
         Acquired::Granted {
             first_token: reported.first_token,
             block: reported.block
@@ -182,21 +183,21 @@ fn a_release_hands_off_to_the_head_and_schedules_the_next_waiter() {
 fn an_unresponsive_waiter_costs_only_the_handoff_ttl() {
     let mutex = ContendedMutex::new();
     let [holder, first, second] = [(); 3].map(|()| mutex.process());
-    mutex.wait(&holder);
+    mutex.acquire_or_enqueue(&holder);
     mutex.enqueue(&first);
     mutex.engine.pass(1);
     mutex.enqueue(&second);
 
     mutex.release(&holder);
     mutex.engine.pass(HANDOFF_TTL);
-    assert!(matches!(mutex.wait(&second), Acquired::Granted { .. }));
+    assert!(matches!(mutex.acquire_or_enqueue(&second), Acquired::Granted { .. }));
 }
 
 #[test]
 fn a_disconnected_or_departed_process_is_skipped() {
     let mutex = ContendedMutex::new();
     let [holder, mut dead, mut gone, alive] = [(); 4].map(|()| mutex.process());
-    mutex.wait(&holder);
+    mutex.acquire_or_enqueue(&holder);
     for process in [&dead, &gone, &alive] {
         mutex.enqueue(process);
         mutex.engine.pass(1);
@@ -215,45 +216,50 @@ fn the_lock_is_free_where_nobody_listens() {
     let mutex = ContendedMutex::new();
     let holder = mutex.process();
     let mut dead = mutex.process();
-    mutex.wait(&holder);
+    mutex.acquire_or_enqueue(&holder);
     mutex.enqueue(&dead);
     dead.subscriptions.clear();
+
     mutex.release(&holder);
+
+    // `granted` panics unless this new owner gets the lock.
     mutex.engine.granted(&mutex.target, &mutex.engine.owner(), LEASE, 1);
 }
 
 /// Lets two processes alternate in holds of `LONG_TURN`. Returns the holds after which the queue yielded, from 0.
 fn holds_with_a_yield(mutex: &ContendedMutex, turns: usize) -> Vec<usize> {
     let [mut holder, mut waiting] = [(); 2].map(|()| mutex.process());
-    mutex.wait(&holder);
+    mutex.acquire_or_enqueue(&holder);
     mutex.enqueue(&waiting);
 
-    let mut free = Vec::new();
+    let mut yielded = Vec::new();
     for turn in 0..turns {
         mutex.engine.pass(LONG_TURN);
         mutex.release(&holder);
-        let left = mutex.enqueue(&holder).time_left_ms;
+        let time_left = mutex.enqueue(&holder).time_left_ms;
+
+        // Without a hand-off, the release has yielded. The head then acquires the lock itself when the yield ends.
         if !waiting.has_the_lock() {
-            free.push(turn);
-            mutex.engine.pass(left.expect("others come first"));
-            assert!(matches!(mutex.wait(&waiting), Acquired::Granted { .. }));
+            yielded.push(turn);
+            mutex.engine.pass(time_left.expect("the rest of the yield"));
+            assert!(matches!(mutex.acquire_or_enqueue(&waiting), Acquired::Granted { .. }));
         }
         std::mem::swap(&mut holder, &mut waiting);
     }
-    free
+    yielded
 }
 
 /// A round of two processes has two holds, so at most every second release yields.
 #[test]
 fn outside_subscribers_get_a_turn_however_long_the_holds_are() {
     let mutex = ContendedMutex::new();
-    let java = mutex.engine.listen(mutex.target.channel());
-    let free = holds_with_a_yield(&mutex, 12);
+    let outside_subscriber = mutex.engine.listen(mutex.target.channel());
+    let yielded = holds_with_a_yield(&mutex, 12);
     assert!(
-        free.len() >= 4 && free.len() <= 6,
-        "a third to a half of the turns: {free:?}"
+        yielded.len() >= 4 && yielded.len() <= 6,
+        "a third to a half of the turns: {yielded:?}"
     );
-    assert!(java.channel().messages() >= free.len() as u64);
+    assert!(outside_subscriber.channel().messages() >= yielded.len() as u64);
 }
 
 /// It takes eight holds of 40 ms until 1/64 of their time is the shortest yield of 5 ms.
@@ -270,7 +276,7 @@ fn a_new_subscriber_does_not_make_up_for_the_yields_before_it() {
     for (waited, expected) in [(1, 5), (40, 10), (200, 38)] {
         let mutex = ContendedMutex::new();
         let [first, second] = [(); 2].map(|()| mutex.process());
-        mutex.wait(&first);
+        mutex.acquire_or_enqueue(&first);
         mutex.enqueue(&second);
         mutex.release(&first);
 
@@ -280,7 +286,7 @@ fn a_new_subscriber_does_not_make_up_for_the_yields_before_it() {
 
         let _newcomer = mutex.process();
         mutex.release(&second);
-        assert_eq!(first.messages(), [retry_after(expected)]);
+        assert_eq!(first.take_messages(), [retry_after(expected)]);
     }
 }
 
@@ -294,7 +300,7 @@ fn tries_are_recorded_only_beside_a_queue_and_once_a_second() {
         mutex.engine.text(mutex.target.yield_key())
     };
 
-    mutex.wait(&mutex.process());
+    mutex.acquire_or_enqueue(&mutex.process());
     assert_eq!(record_after(0), None);
 
     mutex.enqueue(&mutex.process());
@@ -309,7 +315,7 @@ fn the_queue_yields_once_in_a_round() {
     let mutex = ContendedMutex::new();
     let processes = [(); 4].map(|()| mutex.process());
     for process in &processes {
-        mutex.wait(process);
+        mutex.acquire_or_enqueue(process);
         mutex.engine.pass(1);
     }
 
@@ -326,7 +332,7 @@ fn the_queue_yields_once_in_a_round() {
     let since_first_release: u64 = 2 * 1_000 + 3;
     mutex.release(&processes[3]);
     assert_eq!(
-        processes[0].messages().last(),
+        processes[0].take_messages().last(),
         Some(&retry_after(since_first_release.div_ceil(64)))
     );
 }
@@ -337,13 +343,13 @@ fn a_round_that_outlasts_the_yield_record_still_ends_with_a_yield() {
     let mutex = ContendedMutex::new();
     let processes = [(); 30].map(|()| mutex.process());
     for process in &processes {
-        mutex.wait(process);
+        mutex.acquire_or_enqueue(process);
         mutex.engine.pass(1);
     }
 
     for pair in processes.windows(2) {
         // Extends the lease of the hand-off.
-        assert!(matches!(mutex.wait(&pair[0]), Acquired::Granted { .. }));
+        assert!(matches!(mutex.acquire_or_enqueue(&pair[0]), Acquired::Granted { .. }));
         mutex.engine.pass(25_000);
         mutex.release(&pair[0]);
         mutex.engine.pass(1);
@@ -351,21 +357,21 @@ fn a_round_that_outlasts_the_yield_record_still_ends_with_a_yield() {
     }
 
     mutex.release(&processes[29]);
-    assert_eq!(processes[0].messages().last(), Some(&retry_after(100)));
+    assert_eq!(processes[0].take_messages().last(), Some(&retry_after(100)));
 }
 
 #[test]
 fn the_time_for_which_the_lock_was_free_earns_no_yield() {
     let mutex = ContendedMutex::new();
     let [first, second, third] = [(); 3].map(|()| mutex.process());
-    mutex.wait(&first);
+    mutex.acquire_or_enqueue(&first);
     mutex.enqueue(&second);
     mutex.release(&first);
     mutex.release(&second);
 
     // The queue was empty at the last release. If the next minute counted, it would earn a yield.
     mutex.engine.pass(60_000);
-    mutex.wait(&first);
+    mutex.acquire_or_enqueue(&first);
     mutex.enqueue(&third);
     mutex.engine.pass(1);
 
@@ -380,16 +386,16 @@ fn a_fair_waiter_gets_a_turn_and_is_woken() {
     let waiter = mutex.process();
     let fair_subscription = mutex.engine.listen(&fair.waiter_channel(waiter.owner.as_str()));
     let [holder, queued] = [(); 2].map(|()| mutex.process());
-    mutex.wait(&holder);
+    mutex.acquire_or_enqueue(&holder);
 
-    let wait = || {
+    let acquire_fair = || {
         mutex.acquire(Acquire {
             target: Arc::clone(&fair),
-            ..mutex.ask(&waiter)
+            ..mutex.acquire_step(&waiter)
         })
     };
 
-    assert!(matches!(wait(), Acquired::Busy(_)));
+    assert!(matches!(acquire_fair(), Acquired::Busy(_)));
     assert!(matches!(mutex.release(&holder), Released::Freed { receivers } if receivers > 0));
     assert_eq!(
         fair_subscription.channel().messages(),
@@ -398,7 +404,7 @@ fn a_fair_waiter_gets_a_turn_and_is_woken() {
     );
 
     // The fair waiter also gets a turn when the mutex has a queue.
-    mutex.wait(&holder);
+    mutex.acquire_or_enqueue(&holder);
     mutex.enqueue(&queued);
     mutex.release(&holder);
     assert!(queued.has_the_lock());
@@ -408,7 +414,7 @@ fn a_fair_waiter_gets_a_turn_and_is_woken() {
     mutex.enqueue(&holder);
     mutex.release(&queued);
     assert_eq!(fair_subscription.channel().messages(), 2);
-    assert!(matches!(wait(), Acquired::Granted { .. }));
+    assert!(matches!(acquire_fair(), Acquired::Granted { .. }));
 }
 
 #[test]
@@ -420,7 +426,7 @@ fn a_lone_holder_yields_for_as_long_as_another_client_polls() {
         };
         let holder = mutex.process();
 
-        let hold_and_return = |milliseconds| {
+        let release_and_retry_after = |milliseconds| {
             mutex.engine.pass(milliseconds);
             mutex.release(&holder);
             mutex.acquire(Acquire {
@@ -430,23 +436,23 @@ fn a_lone_holder_yields_for_as_long_as_another_client_polls() {
                     polls_for_ms: Some(300),
                     ..IfBusy::GIVE_UP
                 },
-                ..mutex.ask(&holder)
+                ..mutex.acquire_step(&holder)
             })
         };
 
-        mutex.wait(&holder);
+        mutex.acquire_or_enqueue(&holder);
         mutex.poll(300);
 
         // The first release writes the record. At the second, an eighth of 39 ms is too short for a yield.
-        assert!(matches!(hold_and_return(1), Acquired::Granted { .. }));
-        assert!(matches!(hold_and_return(39), Acquired::Granted { .. }));
+        assert!(matches!(release_and_retry_after(1), Acquired::Granted { .. }));
+        assert!(matches!(release_and_retry_after(39), Acquired::Granted { .. }));
 
         // An eighth of 39 + 41 ms is a yield of 10 ms, after which the holder gets the lock again.
-        assert_eq!(hold_and_return(41), Acquired::Busy(Busy::until(Some(10))));
-        assert!(matches!(hold_and_return(10), Acquired::Granted { .. }));
+        assert_eq!(release_and_retry_after(41), Acquired::Busy(Busy::until(Some(10))));
+        assert!(matches!(release_and_retry_after(10), Acquired::Granted { .. }));
 
         // The other client's 300 ms of polling have ended, and the record with them.
-        assert!(matches!(hold_and_return(210), Acquired::Granted { .. }));
+        assert!(matches!(release_and_retry_after(210), Acquired::Granted { .. }));
         assert_eq!(mutex.engine.text(mutex.target.yield_key()), None);
     }
 }
@@ -455,7 +461,7 @@ fn a_lone_holder_yields_for_as_long_as_another_client_polls() {
 fn a_clock_that_steps_back_starves_nobody() {
     let mutex = ContendedMutex::new();
     let [holder, first, second] = [(); 3].map(|()| mutex.process());
-    mutex.wait(&holder);
+    mutex.acquire_or_enqueue(&holder);
 
     // A record written while the clock was an hour ahead. It has the ends of the last yield and of the polling.
     let now = mutex
@@ -473,37 +479,44 @@ fn a_clock_that_steps_back_starves_nobody() {
     // Yields work as usual afterwards: an outside subscriber gets the signal of one.
     mutex.engine.pass(LONG_TURN);
     mutex.enqueue(&second);
-    let java = mutex.engine.listen(mutex.target.channel());
+    let outside_subscriber = mutex.engine.listen(mutex.target.channel());
     mutex.release(&first);
-    assert_eq!(java.channel().messages(), 1);
+    assert_eq!(outside_subscriber.channel().messages(), 1);
 }
 
 /// Starts a yield of 5 ms. Returns the process that has just released, and the head of the queue.
 fn start_yield(mutex: &ContendedMutex) -> (WaitingProcess, WaitingProcess) {
-    let [released, first] = [(); 2].map(|()| mutex.process());
-    mutex.wait(&first);
+    let [released, head] = [(); 2].map(|()| mutex.process());
+
+    // The first release under contention hands off, and writes the yield record.
+    mutex.acquire_or_enqueue(&head);
     mutex.enqueue(&released);
-    mutex.release(&first);
+    mutex.release(&head);
     assert!(released.has_the_lock());
 
+    // The second release yields for 1/64 of this time. It tells only the head, and does not wake the whole queue.
     mutex.engine.pass(5 * 64);
-    mutex.enqueue(&first);
-    let seen = first.subscriptions[1].channel().seen(Audience::Queue);
+    mutex.enqueue(&head);
+    let seen = head.subscriptions[1].channel().seen(Audience::Queue);
 
     mutex.release(&released);
-    assert_eq!(first.messages(), [retry_after(5)], "the turn of others");
+    assert_eq!(
+        head.take_messages(),
+        [retry_after(5)],
+        "the head retries after the yield"
+    );
     assert!(
-        first.subscriptions[1].channel().is_unchanged(seen),
+        head.subscriptions[1].channel().is_unchanged(seen),
         "the queue was woken"
     );
 
-    (released, first)
+    (released, head)
 }
 
 #[test]
 fn a_queueing_client_cannot_take_the_turn_of_outside_waiters() {
     let mutex = ContendedMutex::new();
-    let (released, _first) = start_yield(&mutex);
+    let (released, _head) = start_yield(&mutex);
 
     // The first attempt of a caller has no entry yet.
     let again = Acquire {
@@ -511,29 +524,31 @@ fn a_queueing_client_cannot_take_the_turn_of_outside_waiters() {
             yields: true,
             ..IfBusy::GIVE_UP
         },
-        ..mutex.ask(&released)
+        ..mutex.acquire_step(&released)
     };
 
     let Acquired::Busy(busy) = mutex.acquire(again) else {
         panic!("a process that comes back took the turn of those who wait")
     };
     assert!(busy.time_left_ms.is_some_and(|left| left > 0));
+
+    // The lock is free for a client outside the queue.
     assert!(matches!(mutex.try_once(), Acquired::Granted { .. }));
 }
 
 #[test]
 fn leaving_the_queue_of_a_free_lock_wakes_the_next_waiter() {
     let mutex = ContendedMutex::new();
-    let (released, first) = start_yield(&mutex);
+    let (released, head) = start_yield(&mutex);
     let left = mutex.enqueue(&released).time_left_ms.expect("the rest of the turn");
-    assert_eq!(released.messages(), []);
+    assert_eq!(released.take_messages(), []);
 
-    assert_eq!(mutex.leave_queue(&first), Released::NotThere);
-    assert_eq!(released.messages(), [retry_after(left)]);
+    assert_eq!(mutex.leave_queue(&head), Released::NotThere);
+    assert_eq!(released.take_messages(), [retry_after(left)]);
 
     // While the lock is held, the waiters are woken by its release.
     assert!(matches!(mutex.try_once(), Acquired::Granted { .. }));
-    mutex.enqueue(&first);
+    mutex.enqueue(&head);
     assert_eq!(mutex.leave_queue(&released), Released::NotThere);
-    assert_eq!(first.messages(), []);
+    assert_eq!(head.take_messages(), []);
 }

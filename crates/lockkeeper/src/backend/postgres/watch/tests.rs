@@ -28,6 +28,12 @@ fn entry(name: &str, id: i64) -> Entry {
     serde_json::from_value::<EntryRow>(row).unwrap().into_entry(name)
 }
 
+/// Polls a watch once, which registers it, and asserts that it has no event yet.
+#[track_caller]
+fn assert_starts_pending(watch: &mut (impl Future + Unpin)) {
+    assert!(watch.now_or_never().is_none());
+}
+
 #[test(paused)]
 async fn a_notification_that_overtakes_its_watch_starts_a_poll() {
     let watches = Arc::new(PolledWatches::new(CHANNEL));
@@ -37,33 +43,43 @@ async fn a_notification_that_overtakes_its_watch_starts_a_poll() {
     watches.deliver("1 seen");
 
     let mut waiters = ["newer", "seen"].map(|name| Box::pin(waiter(&watches, name, 2)));
-    assert!(waiters.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
+    for waiter in &mut waiters {
+        assert_starts_pending(waiter);
+    }
 
-    assert_eq!(watches.take_due().0, [PolledKey::Waiters("newer".to_owned())]);
+    let (due, ..) = watches.take_due();
+    assert_eq!(due, [PolledKey::Waiters("newer".to_owned())]);
 }
 
-/// The waiter is next if the holder is the entry 1. In a queue that stands still, it then polls every 100 ms, unless
-/// notifications arrive. Otherwise it polls once a second.
+/// The waiter is the entry 2, directly behind the entry 1. In a queue that stands still, it polls every 100 ms if it is
+/// next and the keeper gets no notifications. Otherwise it polls once a second.
 #[test(paused)]
 async fn only_the_next_waiter_of_a_quiet_queue_polls_often_and_only_without_notifications() {
-    for (is_listening, holder, expected_ms) in [(true, 1, 1_000), (false, 1, 100), (false, 9, 1_000)] {
+    const ENTRY_AHEAD: i64 = 1;
+    const ANOTHER_ENTRY: i64 = 9;
+
+    for (is_listening, holder, expected_ms) in [
+        (true, ENTRY_AHEAD, 1_000),
+        (false, ENTRY_AHEAD, 100),
+        (false, ANOTHER_ENTRY, 1_000),
+    ] {
         let watches = Arc::new(PolledWatches::new(CHANNEL));
         let keys = [PolledKey::Waiters("a".to_owned())];
         watches.set_listening(is_listening);
         let mut watch = Box::pin(waiter(&watches, "a", 2));
-        assert!((&mut watch).now_or_never().is_none());
+        assert_starts_pending(&mut watch);
 
-        // A poll reports the revision 1, the holder, and no entries that are gone. The queue then stands still.
-        watches.apply(
-            &keys,
-            &[],
-            &Ok(serde_json::from_value(json!([[[1, [SESSION, holder]]], []])).unwrap()),
-        );
+        // A poll reports the revision 1, the holder, and no entries that are gone.
+        let state_of_name = json!([1, [SESSION, holder]]);
+        let reply = serde_json::from_value(json!([[state_of_name], []])).unwrap();
+        watches.apply(&keys, &[], &Ok(reply));
+
+        // The interval is an eighth of the time since the queue has moved, so it now grows to its upper bound.
         sleep(Duration::from_secs(25)).await;
 
-        // The session ahead may have expired, so the waiter reads and watches again.
+        // The waiter starts a new watch, as it does after a timeout. That must not shorten the interval.
         watch.set(waiter(&watches, "a", 2));
-        assert!((&mut watch).now_or_never().is_none());
+        assert_starts_pending(&mut watch);
         assert_eq!(lock(&watches.table).interval(&keys[0]).as_millis(), expected_ms);
     }
 }
@@ -76,11 +92,14 @@ async fn a_holder_is_polled_however_many_callers_wait() {
     let mut waiters: Vec<_> = (0..ROWS_PER_POLL)
         .map(|name| Box::pin(waiter(&watches, &name.to_string(), 2)))
         .collect();
-    assert!((&mut holder).now_or_never().is_none());
-    assert!(waiters.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
+    assert_starts_pending(&mut holder);
+    for waiter in &mut waiters {
+        assert_starts_pending(waiter);
+    }
 
     sleep(QUIET_INTERVAL).await;
-    assert!(watches.take_due().0.iter().any(|key| key.name() == "held"));
+    let (due, ..) = watches.take_due();
+    assert!(due.iter().any(|key| key.name() == "held"));
 }
 
 /// A waiter reads the semaphore again when the session ahead of it may have expired, here after 3 s. But it waits at

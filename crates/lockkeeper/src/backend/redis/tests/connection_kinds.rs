@@ -48,7 +48,7 @@ async fn a_pair_is_two_requests_on_one_connection_of_the_callers_runtime() {
     }
     wait_for_our_connections(&redis, 2).await;
 
-    // An acquire and its release then need no further request.
+    // From then on, an acquire and its release take one request each.
     let cycle = async {
         redis.granted(&asking(&target, &owner)).await;
         redis.release(&target, &owner).await.unwrap();

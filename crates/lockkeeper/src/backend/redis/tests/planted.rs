@@ -13,14 +13,14 @@ use crate::engine::{Busy, EntryRequest, FAIR_MUTEX, IfBusy, ObjectSpec, SEMAPHOR
 /// The server CPU time allowed per script. Unlike elapsed time, it does not depend on the machine's load.
 ///
 /// Reading one of the values below in full takes more than twice as long.
-const MOST_WORK: Duration = Duration::from_millis(250);
+const MAX_CPU_TIME: Duration = Duration::from_millis(250);
 
 /// The prelude of the scripts below, which build a large value unless it exists.
 ///
 /// - `is_smaller` measures the key with `command`. If the value is too small, it deletes the key and returns true.
 /// - `huge` repeats a text up to 128 MB.
 /// - `fill` adds `count` members with `command`, a thousand at a time.
-const MAKING: &str = "
+const PRELUDE: &str = "
 local key, asker = KEYS[1], ARGV[1]
 local function is_smaller(size, command, ...)
   local known = redis.pcall(command, key, ...)
@@ -49,7 +49,7 @@ struct Planted {
     /// A script that writes the value. Collections include the requesting owner.
     make: &'static str,
     /// The keys of an object at which a script might read the value.
-    under: fn(&Target) -> Vec<String>,
+    keys: fn(&Target) -> Vec<String>,
 }
 
 const PLANTED: [Planted; 11] = [
@@ -60,62 +60,62 @@ const PLANTED: [Planted; 11] = [
               fill(128, 'HSET', function(i) return 'reader:' .. i, count end)
             end
             redis.call('HSET', key, 'mode', 'read', asker, '1')",
-        under: name,
+        keys: name_key,
     },
     Planted {
         what: "a text of 128 MB",
         make: "if is_smaller(2^27, 'STRLEN') then redis.call('SETRANGE', key, 2^27, '1') end",
-        under: texts,
+        keys: string_keys,
     },
     Planted {
-        what: "a text of 128 MB that ends",
+        what: "a text of 128 MB with a TTL",
         make: "if is_smaller(2^27, 'STRLEN') then redis.call('SETRANGE', key, 2^27, '1') end
             redis.call('PEXPIRE', key, 3600000)",
-        under: name,
+        keys: name_key,
     },
     Planted {
         what: "a thousand readers with a thousand holds each",
         make: "if is_smaller(1000, 'HLEN') then fill(1000, 'HSET', function(i) return 'reader:' .. i, '1000' end) end
             redis.call('HSET', key, 'mode', 'read', asker, '1')",
-        under: name,
+        keys: name_key,
     },
     Planted {
         what: "a writer beside readers with a thousand holds each",
         make: "if is_smaller(1000, 'HLEN') then fill(1000, 'HSET', function(i) return 'reader:' .. i, '1000' end) end
             redis.call('HSET', key, 'mode', 'write', asker, '1')",
-        under: name,
+        keys: name_key,
     },
     Planted {
         what: "many readers",
         make: "if is_smaller(300000, 'HLEN') then fill(300000, 'HSET', function(i) return 'reader:' .. i, '1' end) end
             redis.call('HSET', key, 'mode', 'read', asker, '1')",
-        under: name,
+        keys: name_key,
     },
     Planted {
         what: "a mode of 128 MB",
         make: "if is_smaller(2^27, 'HSTRLEN', 'mode') then redis.call('HSET', key, 'mode', huge('x')) end
             redis.call('HSET', key, asker, '1')",
-        under: name,
+        keys: name_key,
     },
     Planted {
         what: "a page of 128 MB",
         make: "if is_smaller(2^27, 'HSTRLEN', 'page') then redis.call('HSET', key, 'page', huge('x')) end",
-        under: name,
+        keys: name_key,
     },
     Planted {
-        what: "a barrier with a long memory",
+        what: "a barrier with 128 MB of broken rounds",
         make: "if is_smaller(2^27, 'HSTRLEN', 'broken_rounds') then
               redis.call('HSET', key, 'broken_rounds', huge('1 '))
             end
             redis.call('HSET', key, 'mode', 'barrier', 'parties', '2', 'round', '9', 'since', '1')
             redis.call('HDEL', key, 'broken')",
-        under: name,
+        keys: name_key,
     },
     Planted {
         what: "a long queue",
         make: "if is_smaller(300000, 'LLEN') then fill(300000, 'RPUSH', function(i) return 'waiter:' .. i end) end
             if redis.call('LINDEX', key, 0) ~= asker then redis.call('LPUSH', key, asker) end",
-        under: |target| vec![target.fair_queue_key().to_owned()],
+        keys: |target| vec![target.fair_queue_key().to_owned()],
     },
     Planted {
         what: "many members",
@@ -123,7 +123,7 @@ const PLANTED: [Planted; 11] = [
               fill(300000, 'ZADD', function(i) return '9000000000000', '1000 1 waiter:' .. i end)
             end
             redis.call('ZADD', key, '9000000000000', asker)",
-        under: |target| {
+        keys: |target| {
             vec![
                 target.queue_key().to_owned(),
                 target.timeout_key(),
@@ -136,11 +136,11 @@ const PLANTED: [Planted; 11] = [
     },
 ];
 
-fn name(target: &Target) -> Vec<String> {
+fn name_key(target: &Target) -> Vec<String> {
     vec![target.name.as_str().to_owned()]
 }
 
-fn texts(target: &Target) -> Vec<String> {
+fn string_keys(target: &Target) -> Vec<String> {
     vec![
         target.name.as_str().to_owned(),
         target.grant_key().to_owned(),
@@ -160,7 +160,7 @@ async fn plant(connection: &mut MultiplexedConnection, make: &str, key: &str, ki
         kind => samples::owner(kind).as_str().to_owned(),
     };
     let () = redis::cmd("EVAL")
-        .arg(format!("{MAKING}{make}"))
+        .arg(format!("{PRELUDE}{make}"))
         .arg(1)
         .arg(key)
         .arg(owner)
@@ -170,7 +170,7 @@ async fn plant(connection: &mut MultiplexedConnection, make: &str, key: &str, ki
 }
 
 /// The CPU time that the server's main thread has used.
-async fn work(connection: &mut MultiplexedConnection) -> Duration {
+async fn cpu_time(connection: &mut MultiplexedConnection) -> Duration {
     let reported: String = redis::cmd("INFO").arg("cpu").query_async(connection).await.unwrap();
     let of = |name: &str| -> Option<f64> { reported.lines().find_map(|line| line.strip_prefix(name)?.parse().ok()) };
     let of_thread = of("used_cpu_user_main_thread:").zip(of("used_cpu_sys_main_thread:"));
@@ -194,56 +194,82 @@ async fn slow_script(connection: &mut MultiplexedConnection) -> Option<&'static 
     })
 }
 
+/// A key at which a value is planted, and the object that uses it.
+struct Site {
+    kind: &'static ObjectSpec,
+    target: Arc<Target>,
+    key: String,
+}
+
+/// For each kind of object, those keys of `planted` that its scripts receive. Each site has a name of its own.
+fn sites(planted: &Planted) -> Vec<Site> {
+    let mut sites = Vec::new();
+    for (number, kind) in all_specs().enumerate() {
+        let target_for = |index: usize| samples::target(kind, Name::new(&format!("{number}:{index}")).unwrap());
+        let key_count = (planted.keys)(&target_for(0)).len();
+
+        for index in 0..key_count {
+            let target = target_for(index);
+            let key = (planted.keys)(&target).swap_remove(index);
+            if samples::keys(&target).contains(&key) {
+                sites.push(Site { kind, target, key });
+            }
+        }
+    }
+    sites
+}
+
+/// Plants the value at each of its sites, and runs each step of the object on it. Describes the steps that were slow.
+async fn slow_steps_on(
+    planted: &Planted,
+    redis: &EngineOnRedis,
+    connection: &mut MultiplexedConnection,
+) -> Vec<String> {
+    let mut slow = Vec::new();
+    let mut previous_key: Option<String> = None;
+
+    for Site { kind, target, key } in sites(planted) {
+        if let Some(previous_key) = &previous_key {
+            // Renaming is faster than rebuilding the value, if it still exists.
+            let mut rename = redis::cmd("RENAME");
+            let moved: redis::RedisResult<()> = rename.arg(previous_key).arg(&key).query_async(connection).await;
+            drop(moved);
+        }
+
+        for step in samples::steps(&target, &samples::owner(kind)) {
+            plant(connection, planted.make, &key, kind).await;
+
+            let before = cpu_time(connection).await;
+            drop(redis.perform(step).await);
+            let taken = cpu_time(connection).await.saturating_sub(before);
+
+            if taken >= MAX_CPU_TIME {
+                let script = slow_script(connection).await;
+                slow.push(format!(
+                    "{} under {key}, for {kind:?}: {taken:?} in {script:?}",
+                    planted.what
+                ));
+            }
+        }
+        previous_key = Some(key);
+    }
+    slow
+}
+
 #[test(long)]
 async fn no_planted_key_makes_a_script_run_long() {
     let redis = EngineOnRedis::new().await;
     let mut connection = redis.server.connection().await;
 
-    let timeout = MOST_WORK.as_micros().to_string();
+    let timeout = MAX_CPU_TIME.as_micros().to_string();
     // Identify a slow script through the slow log, instead of failing on BUSY replies.
     for (setting, value) in [("slowlog-log-slower-than", &*timeout), ("lua-time-limit", "0")] {
         let () = redis.ask(&["CONFIG", "SET", setting, value]).await;
     }
 
-    // Plant each value under each key that an object uses, and measure each of the object's steps on it.
     let mut found = Vec::new();
     for planted in PLANTED {
-        let mut last: Option<String> = None;
-        for (number, kind) in all_specs().enumerate() {
-            let target = |place: usize| samples::target(kind, Name::new(&format!("{number}:{place}")).unwrap());
-            for place in 0..(planted.under)(&target(0)).len() {
-                let target = target(place);
-                let key = (planted.under)(&target).swap_remove(place);
-                if !samples::keys(&target).contains(&key) {
-                    continue;
-                }
-
-                if let Some(last) = &last {
-                    // Renaming is faster than rebuilding the value, if it still exists.
-                    let mut rename = redis::cmd("RENAME");
-                    let moved: redis::RedisResult<()> = rename.arg(last).arg(&key).query_async(&mut connection).await;
-                    drop(moved);
-                }
-
-                for step in samples::steps(&target, &samples::owner(kind)) {
-                    plant(&mut connection, planted.make, &key, kind).await;
-                    let before = work(&mut connection).await;
-                    drop(redis.perform(step).await);
-                    let taken = work(&mut connection).await.saturating_sub(before);
-                    if taken < MOST_WORK {
-                        continue;
-                    }
-
-                    let script = slow_script(&mut connection).await;
-                    found.push(format!(
-                        "{} under {key}, for {kind:?}: {taken:?} in {script:?}",
-                        planted.what
-                    ));
-                }
-                last = Some(key);
-            }
-        }
-
+        found.extend(slow_steps_on(&planted, &redis, &mut connection).await);
         let () = redis.ask(&["FLUSHALL"]).await;
     }
 

@@ -109,7 +109,8 @@ async fn server_states_have_distinct_errors() {
     assert_eq!(class, Refusal::ReadOnly);
     assert_eq!(effect, Effect::None);
 
-    // Only a connection from before the demotion sends a replica anything.
+    // The engine sends a step to a replica only on a connection from before the demotion. So it first reconnects to the
+    // master, which then becomes a replica that serves no stale data.
     redis.ask::<()>(&["REPLICAOF", "NO", "ONE"]).await;
     redis
         .granted(&asking(&target(Layout::Redisson, "while master"), &owner()))
@@ -188,7 +189,7 @@ async fn a_missing_permission_is_reported_and_nothing_is_written() {
     let server = RedisServer::builder()
         .user("whole", &user("", "&*"))
         .user("noload", &user("script|load", "&*"))
-        .user("noset", &user("zadd", "&*"))
+        .user("nozadd", &user("zadd", "&*"))
         .user("noread", &user("hstrlen", "&*"))
         .user("nochannel", &user("", "resetchannels"))
         .start();
@@ -208,11 +209,11 @@ async fn a_missing_permission_is_reported_and_nothing_is_written() {
     };
 
     // An acquire without `ZADD` is refused, and the error shows no credentials.
-    as_user(&mut redis, "noset").await;
+    as_user(&mut redis, "nozadd").await;
     let (class, _, text) = refusal(&redis, "a").await;
     assert_eq!(class, Refusal::Permission, "{text}");
     assert!(!text.contains("hunter2"), "{text}");
-    assert!(!text.contains("noset"), "{text}");
+    assert!(!text.contains("nozadd"), "{text}");
     assert!(!redis.server.keys().await.contains(&"a".to_owned()));
 
     // A permission error is not a loss. The hold still exists.

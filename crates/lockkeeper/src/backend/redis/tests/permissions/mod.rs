@@ -1,4 +1,7 @@
 //! Checks on a real server that the guide's permissions are sufficient, and that each is necessary.
+//!
+//! `OBJECT_NEEDS` has the commands of each object, and `BASE` those that all objects need. A [`Trial`] is a server with
+//! a user who has exactly the permissions of one object. It runs that object's steps, and returns what the ACL denied.
 
 mod forbidding;
 mod lasting;
@@ -21,26 +24,27 @@ use crate::engine::{MUTEX, PLAIN_MUTEX};
 async fn each_object_works_with_these_commands_and_with_none_less() {
     RedisFeature::SubcommandRules.require();
 
-    let mut idle = Vec::new();
+    let mut unneeded = Vec::new();
     for needs in &*OBJECT_NEEDS {
         let trial = Trial::of(needs).await;
-        let refused = trial.everything().await;
+        let refused = trial.run_all_steps().await;
         assert!(refused.is_empty(), "{}: {refused:?}", needs.object);
 
+        // Without any one command, the server must deny that command.
         for command in &needs.commands {
             trial.set_user(&[&format!("-{command}")]).await;
-            let refused = trial.everything().await;
+            let refused = trial.run_all_steps().await;
             if !refused.contains(&("command".to_owned(), command.clone())) {
-                idle.push((&*needs.object, &**command));
+                unneeded.push((&*needs.object, &**command));
             }
             trial.set_user(&[&format!("+{command}")]).await;
         }
 
-        let refused = trial.everything().await;
+        let refused = trial.run_all_steps().await;
         assert!(refused.is_empty(), "{}: {refused:?}", needs.object);
     }
 
-    assert_eq!(idle, [], "nothing was refused without these");
+    assert_eq!(unneeded, [], "nothing was refused without these");
 }
 
 /// Redis does not undo a script that fails halfway. A forbidden `PEXPIRE` once left a lock without expiry.
@@ -52,13 +56,15 @@ async fn a_forbidden_command_is_named_and_leaves_nothing_half_written() {
     let mut tried = BTreeSet::from(["probe"]);
     for needs in &*OBJECT_NEEDS {
         let trial = Trial::forbidding(needs).await;
-        trial.everything().await;
+        trial.run_all_steps().await;
         for spec in specs(&needs.object) {
             for step in samples::steps(&trial.target(spec, "samples"), &samples::owner(spec)) {
                 trial.step(step).await;
             }
         }
-        tried.extend(trial.forbidding.unwrap().scripts.into_inner().unwrap().into_keys());
+
+        let scripts_run = trial.forbidding.unwrap().scripts.into_inner().unwrap();
+        tried.extend(scripts_run.into_keys());
     }
 
     let all = crate::backend::redis::loading::all();
@@ -70,14 +76,15 @@ async fn each_object_works_with_these_patterns_and_with_none_less() {
     RedisFeature::ChannelRules.require();
     for needs in &*OBJECT_NEEDS {
         let trial = Trial::of(needs).await;
-        let without = async |key: Option<&str>, channel: Option<&str>| {
+        let denials_without = async |key: Option<&str>, channel: Option<&str>| {
             let rules = rules_without(needs, key, channel);
             trial.set_user(&rules.split(' ').collect::<Vec<_>>()).await;
-            trial.everything().await
+            trial.run_all_steps().await
         };
 
+        // Without any one pattern, the server must deny a key or a channel that matches it.
         for start in keys(&needs.object) {
-            let refused = without(Some(&start), None).await;
+            let refused = denials_without(Some(&start), None).await;
             let object = format!("{start}{PREFIX}").replace(ANY_TAG, CLOCK_TAG);
             assert!(
                 refused
@@ -89,7 +96,7 @@ async fn each_object_works_with_these_patterns_and_with_none_less() {
         }
 
         for channel in channels(&needs.object) {
-            let refused = without(None, Some(&channel)).await;
+            let refused = denials_without(None, Some(&channel)).await;
             assert!(
                 refused
                     .iter()
@@ -99,7 +106,8 @@ async fn each_object_works_with_these_patterns_and_with_none_less() {
             );
         }
 
-        assert!(without(None, None).await.is_empty());
+        // With all patterns, nothing is denied.
+        assert!(denials_without(None, None).await.is_empty());
     }
 }
 
@@ -179,10 +187,10 @@ async fn the_guides_whole_user_works() {
 
     let trial = Trial::of(&OBJECT_NEEDS[0]).await;
     trial.set_user(&[&["reset", "on", ">hunter2"], &*rules].concat()).await;
-    assert!(trial.everything().await.is_empty());
+    assert!(trial.run_all_steps().await.is_empty());
 }
 
-/// `Trial::step` returns whether the server refused the step for lack of a permission.
+/// The user may access the names that start with `shop:`.
 #[test(wire)]
 async fn a_user_limited_to_one_prefix_reaches_no_other() {
     for needs in OBJECT_NEEDS.iter().filter(|needs| !specs(&needs.object).is_empty()) {
@@ -194,7 +202,8 @@ async fn a_user_limited_to_one_prefix_reaches_no_other() {
             for step in samples::steps(&target, &samples::owner(spec)) {
                 // A renewal reports its refusal entry by entry.
                 if !matches!(step, Step::Renew(_)) {
-                    assert!(trial.step(step.clone()).await, "{} {name}: {step:?}", needs.object);
+                    let is_refused = trial.step(step.clone()).await;
+                    assert!(is_refused, "{} {name}: {step:?}", needs.object);
                 }
             }
         }
@@ -203,6 +212,7 @@ async fn a_user_limited_to_one_prefix_reaches_no_other() {
     }
 }
 
+/// Forbids each base command in turn. A new engine must then run into the denial of that command.
 #[test(wire)]
 async fn each_base_permission_is_needed() {
     RedisFeature::SubcommandRules.require();
@@ -225,8 +235,10 @@ async fn each_base_permission_is_needed() {
             let target = trial.target(&MUTEX, "base");
             let step = asking(&target, &owner());
             drop(engine.perform(StepOrigin::Caller, step.into(), LIMIT).await);
+
             let subscription = engine.listen(target.channel());
-            if !["subscribe", "evalsha", "script|load"].contains(command) {
+            let must_become_live = !["subscribe", "evalsha", "script|load"].contains(command);
+            if must_become_live {
                 tokio::time::timeout(LONG_TIMEOUT, subscription.channel().becomes_live())
                     .await
                     .unwrap();
@@ -240,8 +252,9 @@ async fn each_base_permission_is_needed() {
             }
         }
 
-        // Of these commands, only a forbidden `TIME` makes connecting fail.
         wait_for_refusal(&trial, command).await;
+
+        // Of these commands, only a forbidden `TIME` makes connecting fail.
         assert_eq!(connected.is_err(), *command == "time", "{command}");
         trial.set_user(&[&format!("+{command}")]).await;
     }

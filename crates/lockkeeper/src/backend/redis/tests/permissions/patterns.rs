@@ -1,4 +1,7 @@
 //! The key and channel prefixes that each object's scripts receive.
+//!
+//! They are derived from sample calls for an object called `NAME`. The key `redisson_lock__channel:{NAME}`, for
+//! example, has the prefix `redisson_lock__channel:{`. An `object` is the name of a row in the permissions table.
 
 use std::collections::BTreeSet;
 
@@ -24,9 +27,12 @@ fn starts(keys: impl IntoIterator<Item = String>) -> BTreeSet<String> {
 pub(super) fn keys(object: &str) -> BTreeSet<String> {
     let name = Name::new(NAME).unwrap();
     let specs = specs(object);
+
+    // A row without a spec is for inspections.
     if specs.is_empty() {
         return starts(keys_of(&inspect_call(name).1).into_iter().map(str::to_owned));
     }
+
     let keys = |spec| samples::keys(&samples::target(spec, name.clone()));
     starts(specs.into_iter().flat_map(keys))
 }
@@ -39,15 +45,24 @@ pub(super) fn clean_up_keys(spec: &'static ObjectSpec) -> BTreeSet<String> {
 
 /// The prefixes of an object's channels, including the process channels of a mutex's queue.
 pub(super) fn channels(object: &str) -> BTreeSet<String> {
-    let channels = specs(object).into_iter().flat_map(|spec| {
+    let mut channels = Vec::new();
+    for spec in specs(object) {
         let target = samples::target(spec, Name::new(NAME).unwrap());
-        let keys = samples::keys(&target);
-        let channels = [target.channel().to_string(), target.queue_key().to_owned()];
-        // The fair mutex reads that queue, but has a channel for each waiter instead.
-        let is_used = |channel: &String| *channel != target.queue_key() || !target.wakes_each_waiter();
-        channels.map(|channel| keys.contains(&channel).then_some(channel).filter(is_used))
-    });
-    starts(channels.flatten())
+        let passed_to_scripts = samples::keys(&target);
+
+        // The key of the queue is also the prefix of the process channels. The fair mutex reads that queue, but has a
+        // channel for each waiter instead.
+        let mut candidates = vec![target.channel().to_string()];
+        if !target.wakes_each_waiter() {
+            candidates.push(target.queue_key().to_owned());
+        }
+        channels.extend(
+            candidates
+                .into_iter()
+                .filter(|channel| passed_to_scripts.contains(channel)),
+        );
+    }
+    starts(channels)
 }
 
 /// The specs for one row of the permissions table.

@@ -25,6 +25,7 @@ use crate::engine::{
 };
 use crate::error::Refusal;
 
+/// A caller that joins the queue if the object is busy.
 const WAITS: IfBusy = IfBusy {
     entry: Some(EntryRequest { grace_ms: 2_000 }),
     ..IfBusy::GIVE_UP
@@ -69,6 +70,7 @@ impl Trial {
         }
     }
 
+    /// Runs a command as the default user, who has all permissions.
     pub(super) async fn admin(&self, words: &[&str]) -> Value {
         let mut command = redis::cmd(words[0]);
         command
@@ -110,16 +112,16 @@ impl Trial {
     }
 
     /// Runs the object's steps through every branch that uses another command. Returns the denials.
-    pub(super) async fn everything(&self) -> Refused {
+    pub(super) async fn run_all_steps(&self) -> Refused {
         self.admin(&["FLUSHDB"]).await;
         self.admin(&["ACL", "LOG", "RESET"]).await;
 
         for kind in specs(&self.needs.object) {
             match kind {
-                spec if spec == &LATCH => self.latch().await,
-                spec if [&SEMAPHORE, &COUNTING_SEMAPHORE].contains(&spec) => self.semaphore(kind).await,
-                spec if spec == &BARRIER => self.barrier().await,
-                spec if spec == &JOB => self.job().await,
+                spec if spec == &LATCH => self.use_latch().await,
+                spec if [&SEMAPHORE, &COUNTING_SEMAPHORE].contains(&spec) => self.use_semaphore(kind).await,
+                spec if spec == &BARRIER => self.use_barrier().await,
+                spec if spec == &JOB => self.use_job().await,
                 kind if !kind.kind.has_holders() => {
                     let target = self.target(kind, "sample");
                     for _ in 0..2 {
@@ -130,24 +132,26 @@ impl Trial {
                     }
                 }
                 kind => {
-                    self.held(kind, "shared").await;
-                    self.special(kind).await;
+                    self.use_lock(kind, "shared").await;
+                    self.use_special_cases(kind).await;
                 }
             }
         }
 
+        // A row without a spec is for inspecting or listing names.
         if specs(&self.needs.object).is_empty() {
             if self.needs.object == LISTING {
                 let everything = Pattern::new("*").unwrap();
                 let listing = self.redis.engine.list(Cursor::default(), &everything, LIMIT);
                 drop(listing.await);
             }
-            self.checks().await;
+            self.inspect_each_kind().await;
         }
 
         self.refused().await
     }
 
+    /// Reads the user's denials from the server's ACL log.
     pub(super) async fn refused(&self) -> Refused {
         let log: Vec<BTreeMap<String, Value>> = self.redis.ask(&["ACL", "LOG", "128"]).await;
         let field = |entry: &BTreeMap<String, Value>, name: &str| {
@@ -217,6 +221,7 @@ impl Trial {
         self.step(Step::Release(Release::new(target, owner))).await;
     }
 
+    /// Acquires as `owner` by converting the hold of `from`.
     async fn convert(&self, target: &Arc<Target>, owner: &Owner, from: &Owner) {
         self.step(Step::Acquire(Acquire {
             from: Some(from.clone()),
@@ -225,13 +230,13 @@ impl Trial {
         .await;
     }
 
-    async fn force(&self, target: &Arc<Target>) {
+    async fn force_release(&self, target: &Arc<Target>) {
         let target = Arc::clone(target);
         self.step(Step::ForceRelease(ForceRelease(target))).await;
     }
 
     /// Acquires, retries, waits, renews and releases, also with other clients' keys present.
-    async fn held(&self, kind: &'static ObjectSpec, name: &str) {
+    async fn use_lock(&self, kind: &'static ObjectSpec, name: &str) {
         let target = self.target(kind, name);
         let first = owner();
         let second = owner();
@@ -241,6 +246,7 @@ impl Trial {
         self.admin(&["SET", target.peer_token_key(), "4000000000000000"]).await;
         self.admin(&["ZADD", target.clock_key(), "7", "old"]).await;
 
+        // The first owner acquires, and retries with a longer lease. Two others wait twice, and then try once.
         self.acquire(&target, &first, 5_000, WAITS).await;
         self.acquire(&target, &first, 60_000, WAITS).await;
         for if_busy in [WAITS, WAITS, IfBusy::GIVE_UP] {
@@ -270,11 +276,15 @@ impl Trial {
         self.acquire(&target, &second, 5_000, WAITS).await;
         self.release(&target, &second).await;
 
-        self.force(&target).await;
-        self.force(&target).await;
+        self.force_release(&target).await;
+        self.force_release(&target).await;
         self.admin(&["DEL", target.key()]).await;
 
-        // Keys of other kinds.
+        self.meet_keys_of_other_kinds(&target, &first).await;
+    }
+
+    /// Runs a lock's steps while its key is a list, one of two foreign hashes, or a string.
+    async fn meet_keys_of_other_kinds(&self, target: &Arc<Target>, owner: &Owner) {
         for words in [
             ["RPUSH", "x"].as_slice(),
             &["HSET", "mode", "other"],
@@ -286,92 +296,104 @@ impl Trial {
             self.admin(&["DEL", target.key()]).await;
             self.admin(&stray).await;
 
-            self.acquire(&target, &first, 5_000, IfBusy::GIVE_UP).await;
-            self.renew(&target, &first, 5_000, 5_000).await;
-            self.release(&target, &first).await;
-            self.force(&target).await;
+            self.acquire(target, owner, 5_000, IfBusy::GIVE_UP).await;
+            self.renew(target, owner, 5_000, 5_000).await;
+            self.release(target, owner).await;
+            self.force_release(target).await;
         }
 
         self.admin(&["DEL", target.key()]).await;
     }
 
     /// Runs the steps that are specific to one kind.
-    async fn special(&self, kind: &'static ObjectSpec) {
+    async fn use_special_cases(&self, kind: &'static ObjectSpec) {
         let target = self.target(kind, "special");
         let first = owner();
         let second = owner();
 
         match kind {
             spec if [&MUTEX, &PLAIN_MUTEX].contains(&spec) => {
-                // Uncontended, with a token from a quorum that is near the clock and one that is far ahead.
-                self.acquire(&target, &first, 5_000, IfBusy::GIVE_UP).await;
-                for token in [7, 1 << 52] {
-                    let raise = Operation::new(
-                        &target,
-                        Action::RaiseToken {
-                            token,
-                            granted_at_us: 7,
-                        },
-                        &first,
-                    );
-                    self.step(Step::Operate(raise)).await;
-                }
-                self.release(&target, &first).await;
-
-                // A release that meets a poller.
-                self.acquire(&target, &first, 5_000, IfBusy::GIVE_UP).await;
-                let polling = Acquire {
-                    if_busy: IfBusy {
-                        polls_for_ms: Some(1_000),
-                        ..IfBusy::GIVE_UP
-                    },
-                    ..asking(&target, &second)
-                };
-                self.step(polling.into()).await;
-                self.release(&target, &first).await;
+                self.raise_token_and_meet_poller(&target, &first, &second).await;
             }
-            spec if spec == &FAIR_MUTEX => {
-                // A waiter that accepts a hand-off, and whose timeout was evicted.
-                let waiter = OwnerSource::new().next().accepting_handoff(1_000);
-                self.acquire(&target, &second, 60_000, IfBusy::GIVE_UP).await;
-                self.admin(&["RPUSH", target.fair_queue_key(), waiter.as_str()]).await;
-                self.acquire(&target, &waiter, 5_000, WAITS).await;
-                self.release(&target, &second).await;
-                self.release(&target, &waiter).await;
-
-                // A dead waiter ahead, and one that is not the head while the lock is free.
-                self.admin(&["RPUSH", target.fair_queue_key(), "dead:1", "alive:2"])
-                    .await;
-                self.admin(&["ZADD", &target.timeout_key(), "1", "dead:1"]).await;
-                self.admin(&["ZADD", &target.timeout_key(), "9000000000000", "alive:2"])
-                    .await;
-                self.acquire(&target, &first, 5_000, WAITS).await;
-                self.acquire(&target, &first, 5_000, WAITS).await;
-            }
-            spec if spec == &READER => {
-                let writing = self.target(&WRITER, "special");
-                self.acquire(&target, &first, 5_000, WAITS).await;
-                self.acquire(&target, &second, 9_000, WAITS).await;
-                self.acquire(&writing, &owner(), 5_000, WAITS).await;
-                self.acquire(&target, &owner(), 5_000, WAITS).await;
-
-                self.release(&target, &second).await;
-                self.convert(&writing, &second, &first).await;
-                self.acquire(&target, &owner(), 5_000, WAITS).await;
-                self.convert(&target, &first, &second).await;
-                self.release(&target, &first).await;
-            }
+            spec if spec == &FAIR_MUTEX => self.meet_unusual_fair_waiters(&target, &first, &second).await,
+            spec if spec == &READER => self.mix_readers_and_writers(&target, &first, &second).await,
             _ => {}
         }
     }
 
-    async fn latch(&self) {
+    async fn raise_token_and_meet_poller(&self, target: &Arc<Target>, first: &Owner, second: &Owner) {
+        // Uncontended, with a token from a quorum that is near the clock and one that is far ahead.
+        self.acquire(target, first, 5_000, IfBusy::GIVE_UP).await;
+        for token in [7, 1 << 52] {
+            let raise = Operation::new(
+                target,
+                Action::RaiseToken {
+                    token,
+                    granted_at_us: 7,
+                },
+                first,
+            );
+            self.step(Step::Operate(raise)).await;
+        }
+        self.release(target, first).await;
+
+        // A release that meets a poller.
+        self.acquire(target, first, 5_000, IfBusy::GIVE_UP).await;
+        let polling = Acquire {
+            if_busy: IfBusy {
+                polls_for_ms: Some(1_000),
+                ..IfBusy::GIVE_UP
+            },
+            ..asking(target, second)
+        };
+        self.step(polling.into()).await;
+        self.release(target, first).await;
+    }
+
+    async fn meet_unusual_fair_waiters(&self, target: &Arc<Target>, first: &Owner, second: &Owner) {
+        // A waiter that accepts a hand-off, and whose timeout was evicted.
+        let waiter = OwnerSource::new().next().accepting_handoff(1_000);
+        self.acquire(target, second, 60_000, IfBusy::GIVE_UP).await;
+        self.admin(&["RPUSH", target.fair_queue_key(), waiter.as_str()]).await;
+        self.acquire(target, &waiter, 5_000, WAITS).await;
+        self.release(target, second).await;
+        self.release(target, &waiter).await;
+
+        // A dead waiter ahead, and one that is not the head while the lock is free.
+        self.admin(&["RPUSH", target.fair_queue_key(), "dead:1", "alive:2"])
+            .await;
+        self.admin(&["ZADD", &target.timeout_key(), "1", "dead:1"]).await;
+        self.admin(&["ZADD", &target.timeout_key(), "9000000000000", "alive:2"])
+            .await;
+        self.acquire(target, first, 5_000, WAITS).await;
+        self.acquire(target, first, 5_000, WAITS).await;
+    }
+
+    async fn mix_readers_and_writers(&self, target: &Arc<Target>, first: &Owner, second: &Owner) {
+        let writing = self.target(&WRITER, "special");
+
+        // Two readers hold the lock. A writer then asks, and after it a third reader.
+        self.acquire(target, first, 5_000, WAITS).await;
+        self.acquire(target, second, 9_000, WAITS).await;
+        self.acquire(&writing, &owner(), 5_000, WAITS).await;
+        self.acquire(target, &owner(), 5_000, WAITS).await;
+
+        // The remaining reader converts its hold to a write hold, and back.
+        self.release(target, second).await;
+        self.convert(&writing, second, first).await;
+        self.acquire(target, &owner(), 5_000, WAITS).await;
+        self.convert(target, first, second).await;
+        self.release(target, first).await;
+    }
+
+    async fn use_latch(&self) {
         let target = self.target(&LATCH, "latch");
         let act = async |action| {
             let operation = Operation::new(&target, action, &owner());
             self.step(Step::Operate(operation)).await
         };
 
+        // The latch ends once by reaching zero, and once by its removal.
         for last in [Action::CountDown, Action::RemoveLatch] {
             for action in [
                 Action::SetCount(2),
@@ -392,14 +414,14 @@ impl Trial {
         self.admin(&["DEL", target.key()]).await;
     }
 
-    async fn job(&self) {
+    async fn use_job(&self) {
         let target = self.target(&JOB, "job");
         for _ in 0..2 {
             for action in samples::operations(&JOB) {
                 self.step(Step::Operate(Operation::new(&target, action, &owner())))
                     .await;
             }
-            self.force(&target).await;
+            self.force_release(&target).await;
 
             // The second round finds a key of another kind.
             self.admin(&["DEL", &target.mark_key()]).await;
@@ -408,7 +430,7 @@ impl Trial {
         self.admin(&["DEL", &target.mark_key()]).await;
     }
 
-    async fn barrier(&self) {
+    async fn use_barrier(&self) {
         let target = self.target(&BARRIER, "barrier");
         let act = async |action, idempotency_key: &Owner| {
             let operation = Operation::new(&target, Action::Barrier(action), idempotency_key);
@@ -417,6 +439,7 @@ impl Trial {
         let parties = 2;
         let lease_ms = 9_000;
 
+        // Both parties arrive. The second then opens the barrier in one round, and leaves it in the other.
         for last in [BarrierAction::Open { lease_ms }, BarrierAction::Leave { lease_ms }] {
             let first = owner();
             let second = owner();
@@ -448,18 +471,18 @@ impl Trial {
         self.admin(&["DEL", target.key()]).await;
     }
 
-    async fn semaphore(&self, kind: &'static ObjectSpec) {
+    async fn use_semaphore(&self, kind: &'static ObjectSpec) {
         let target = self.target(kind, "semaphore");
         let act = async |action| {
             let operation = Operation::new(&target, action, &owner());
             self.step(Step::Operate(operation)).await
         };
-        let ids = || match kind {
+        let new_owner = || match kind {
             spec if spec == &SEMAPHORE => OwnerSource::new().next_permits(1),
             _ => owner(),
         };
-        let first = ids();
-        let second = ids();
+        let first = new_owner();
+        let second = new_owner();
 
         for life_ms in [None, Some(60_000)] {
             act(Action::TrySetPermits { permits: 2, life_ms }).await;
@@ -492,12 +515,12 @@ impl Trial {
             self.admin(&["ZADD", &ends, "1", "dead", "922337203685477", "java"])
                 .await;
             act(Action::CountPermits).await;
-            self.acquire(&target, &ids(), 50_000, WAITS).await;
+            self.acquire(&target, &new_owner(), 50_000, WAITS).await;
             self.admin(&["ZADD", &ends, "1", "dead"]).await;
             self.release(&target, &second).await;
 
             act(Action::DrainPermits).await;
-            self.acquire(&target, &ids(), 50_000, WAITS).await;
+            self.acquire(&target, &new_owner(), 50_000, WAITS).await;
             act(Action::RemovePermits).await;
             act(Action::RemovePermits).await;
             self.admin(&["DEL", target.key(), &ends]).await;
@@ -515,7 +538,7 @@ impl Trial {
     }
 
     /// Inspects a mutex, a read-write lock, a string and a number, each without and with a fair queue.
-    async fn checks(&self) {
+    async fn inspect_each_kind(&self) {
         let name = Name::new(&format!("{PREFIX}seen")).unwrap();
         let target = self.target(&FAIR_MUTEX, "seen");
 
