@@ -159,6 +159,7 @@ async fn terms_end_at_once_and_no_job_starts_but_other_calls_are_served(store: S
     let keeper = &pair.closing;
     let _leading = lead(keeper);
     let candidacy = keeper.election("standing").stand().unwrap();
+    // This job's first scheduled time comes during the drain, and it must not start.
     let _due_during_the_drain = pair.repeat(keeper.job("job").once_per(secs(7)).at_most_once());
     pair.abandon_payment().await;
 
@@ -221,6 +222,8 @@ async fn the_loops_return_when_a_dropped_close_has_finished(store: Store) {
     assert_eq!(log.count_info("waiting for running"), 1);
 }
 
+/// A job's work calls `close`, which must not wait for that work. The job then runs another job and a payment, and
+/// is recorded as a success. Each of the three ways to call a job is tried.
 #[test(paused, model = STORES)]
 async fn draining_work_may_close_its_keeper_and_start_more_work(store: Store) {
     for caller in ["repeat", "run", "carry"] {
@@ -229,7 +232,7 @@ async fn draining_work_may_close_its_keeper_and_start_more_work(store: Store) {
         let events = Arc::clone(&pair.events);
         let leading = lead(&pair.closing);
 
-        let closing = async move |_| {
+        let closing_work = async move |_| {
             let inner_loop = keeper.election("inner").lead(|_| pending::<Result<(), Error>>());
             keeper.close().await;
             inner_loop.await?;
@@ -239,13 +242,13 @@ async fn draining_work_may_close_its_keeper_and_start_more_work(store: Store) {
 
         let job = job(&pair.closing).due(utc("2027-01-10 10:00:00"));
         let result = match caller {
-            "repeat" => within_an_hour(job.repeat(closing)).await,
-            "run" => within_an_hour(job.run(closing)).await.map(drop),
-            _ => within_an_hour(job.carry(closing)).await.map(drop),
+            "repeat" => within_an_hour(job.repeat(closing_work)).await,
+            "run" => within_an_hour(job.run(closing_work)).await.map(drop),
+            _ => within_an_hour(job.carry(closing_work)).await.map(drop),
         };
         result.unwrap();
 
-        soon("the close", leading).await.unwrap().unwrap();
+        soon("the end of the leader's loop", leading).await.unwrap().unwrap();
         assert_eq!(pair.events(), "payment starts, payment ends", "{caller}");
         assert!(pair.is_marked().await, "{caller}");
     }
@@ -255,12 +258,18 @@ async fn draining_work_may_close_its_keeper_and_start_more_work(store: Store) {
 async fn a_leader_may_close_its_keeper(store: Store) {
     let pair = Pair::on(store);
     pair.abandon_payment().await;
+
     let election = pair.closing.election("leader");
     let leading = election.lead(|_| succeeding(pair.closing.close().map(drop)));
     within_an_hour(leading).await.unwrap();
+
     assert_eq!(pair.events(), "payment starts, payment ends");
 }
 
+/// The work holds locks of two keepers. The second closes after a second, and must let the work finish.
+///
+/// The work then closes a keeper of which it holds no lock. That is an ordinary close with a full report, whereas work
+/// that closes its own keeper gets an empty one.
 #[test(paused)]
 async fn each_keeper_drains_the_work_under_its_own_locks() {
     let [first, second, unrelated] = [(); 3].map(|()| Keeper::embedded());
@@ -271,8 +280,10 @@ async fn each_keeper_drains_the_work_under_its_own_locks() {
         Ok::<_, Error>(unrelated.close().await.freed)
     });
 
-    let (freed, _) = tokio::join!(working, sleep(secs(1)).then(|()| second.close()));
-    assert_eq!(freed.unwrap(), ["c"]);
+    let closing_second = sleep(secs(1)).then(|()| second.close());
+    let (freed_by_unrelated, _) = tokio::join!(working, closing_second);
+
+    assert_eq!(freed_by_unrelated.unwrap(), ["c"]);
 }
 
 #[test(paused, model = STORES)]
@@ -449,18 +460,21 @@ async fn a_fixed_lease_bounds_the_drain_of_work_that_never_yields(store: Store) 
     assert!(secs(55) < took && took < secs(60), "{took:?}");
 }
 
+/// Work under a lock of `outer` carries more work under a lock of `inner`, and that closes `outer`. The close must
+/// not wait for its own caller, and `outer` must still run a job for it.
 #[test(paused)]
 async fn work_under_another_keepers_lock_is_still_part_of_the_outer_work() {
     let [outer, inner] = [(); 2].map(|()| Keeper::embedded());
     let mutex = outer.mutex("a");
-    let closing = async move |_| {
+    let close_outer_and_run_a_job = async move |_| {
         outer.close().await;
         runs(&hourly(&outer, "job")).await
     };
 
-    let working = mutex.carry(async move |_| inner.mutex("b").carry(closing).await);
+    let working = mutex.carry(async move |_| inner.mutex("b").carry(close_outer_and_run_a_job).await);
 
-    assert!(soon("the work", working).await.unwrap());
+    let has_job_run = soon("the work", working).await.unwrap();
+    assert!(has_job_run);
 }
 
 const WORK_DROPPED: &str = "carried work was cut short";

@@ -28,6 +28,7 @@ pub(crate) fn request(wait_timeout: WaitTimeout) -> Request {
     }
 }
 
+/// `handed_off` returns a grant if it trusts the message, and `None` if a request must confirm the hand-off.
 #[test(paused)]
 async fn a_handoff_with_extra_tokens_or_after_a_long_sleep_or_a_failed_request_must_be_confirmed() {
     let server = Arc::new(EmbeddedEngine::new());
@@ -43,29 +44,30 @@ async fn a_handoff_with_extra_tokens_or_after_a_long_sleep_or_a_failed_request_m
     let request = request(WaitTimeout::Unlimited);
     let [holder, waiter] = [(); 2].map(|()| Arc::new(Attempt::new(&core, &target, &request, 1)));
 
+    // The holder gets the lock, and the waiter gets a busy reply.
     let retry_deadline = RetryDeadline::until(Moment::MAX, core.now());
     holder.run_in_turn(&core, RequestClass::Waiter, retry_deadline).await;
     waiter.run_in_turn(&core, RequestClass::Waiter, retry_deadline).await;
 
-    // The lock is handed off at the server time of the waiter's busy reply, in microseconds, which is also the token.
-    // Its lease of 10 s ends at a time in milliseconds. `None` from `handed_off` means that a request must confirm it.
-    let busy_at = waiter.replied_at().unwrap();
-    let message = remote_grant(busy_at, 1, busy_at / 1_000 + 10_000, Duration::from_secs(10));
+    // A hand-off of one token at the time of that reply is trusted. A token is a server time in microseconds.
+    let busy_at_micros = waiter.replied_at().unwrap();
+    let lease_ends_ms = busy_at_micros / 1_000 + 10_000;
+    let message = remote_grant(busy_at_micros, 1, lease_ends_ms, Duration::from_secs(10));
     assert!(waiter.handed_off(message, core.now()).is_some());
 
     let more_tokens_than_asked_for = RemoteGrant { block: 2, ..message };
     assert!(waiter.handed_off(more_tokens_than_asked_for, core.now()).is_none());
 
-    // The same hand-off ten minutes later. A clock drift of 1% would take six seconds from the lease.
+    // The same hand-off, but ten minutes after the busy reply, which is far longer than its lease.
     let late = RemoteGrant {
-        first_token: busy_at + 600_000_000,
-        ends: message.ends + 600_000,
+        first_token: busy_at_micros + 600_000_000,
+        ends: lease_ends_ms + 600_000,
         ..message
     };
-    let grant = waiter.handed_off(late, core.now().plus(Duration::from_secs(600)));
-    assert_eq!(grant.map(|grant| grant.trusted), None);
+    let ten_minutes_later = core.now().plus(Duration::from_secs(600));
+    assert!(waiter.handed_off(late, ten_minutes_later).is_none());
 
-    // A key of another type makes the waiter's next request fail.
+    // A key of another type makes the waiter's next request fail. Then even the first message is not trusted.
     server.put_foreign("seat", Foreign::List, None);
     waiter.run_in_turn(&core, RequestClass::Waiter, retry_deadline).await;
     assert!(waiter.handed_off(message, core.now()).is_none());

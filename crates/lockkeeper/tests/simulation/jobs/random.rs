@@ -28,7 +28,8 @@ struct History {
     started: BTreeSet<u32>,
     /// The periods whose work has returned `Ok` under the lock.
     succeeded: BTreeSet<u32>,
-    /// The period of each call that has not skipped. With `at_most_once`, it may have written the mark without a start.
+    /// The period of each call that has begun and has not skipped its work so far. With `at_most_once`, such a call may
+    /// have written the mark without a start.
     unskipped: Vec<u32>,
     /// The highest period whose run has ended with `Ok`, and so has written its mark under the lock.
     recorded: Option<u32>,
@@ -38,6 +39,7 @@ struct History {
 }
 
 impl History {
+    /// Notes that work starts, and asserts that it may.
     fn start(&mut self, period: u32, hold: &HoldView) {
         self.holders
             .retain(|other| !matches!(other.state(), HoldState::Lost(_)));
@@ -58,15 +60,40 @@ impl History {
         self.started.insert(period);
     }
 
+    /// Notes that a call has skipped its work, and asserts that another call may have marked the period.
     fn skip(&mut self, period: u32) {
-        let own = self.unskipped.iter().position(|other| *other == period);
-        self.unskipped.remove(own.unwrap());
+        let own_call = self.unskipped.iter().position(|other| *other == period);
+        self.unskipped.remove(own_call.unwrap());
 
         let may_be_marked = self.is_at_most_once && self.unskipped.contains(&period);
         let is_justified = self.succeeded.contains(&period) || may_be_marked;
         assert!(is_justified, "period {period} was skipped without a run");
         self.skipped = self.skipped.max(Some(period));
     }
+}
+
+/// Why a call has failed.
+#[derive(Debug)]
+enum RunError {
+    Work,
+    Library(Error),
+}
+
+impl From<Error> for RunError {
+    fn from(error: Error) -> Self {
+        Self::Library(error)
+    }
+}
+
+fn due_time(period: u32) -> std::time::SystemTime {
+    hour(0) + PERIOD * period
+}
+
+/// Some runs take longer than the period, but only while there are faults.
+fn random_work_length(is_faulty: bool) -> Duration {
+    let longest_ms = [30_000, 2_000, 20];
+    let choices = if is_faulty { 0..3 } else { 1..3 };
+    ms(fastrand::u64(..longest_ms[fastrand::usize(choices)]))
 }
 
 /// Calls the job once for `period`. While there are faults, its work may fail and the call may be cancelled.
@@ -78,27 +105,24 @@ async fn call(replica: &Replica, history: &RefCell<History>, period: u32) {
     }
 
     history.borrow_mut().unskipped.push(period);
-    let job = job.due(hour(0) + PERIOD * period);
+    let job = job.due(due_time(period));
     let skipped_before = history.borrow().skipped;
 
     let work = async |run: JobRun| {
         let hold = run.hold();
-        assert_eq!(run.due(), hour(0) + PERIOD * period);
+        assert_eq!(run.due(), due_time(period));
         assert!(skipped_before < Some(period), "period {period} ran after a skip");
         history.borrow_mut().start(period, hold);
 
-        // Some runs take longer than the period, but only while there are faults.
-        let first_choice = usize::from(!is_faulty);
-        let longest_ms = [30_000, 2_000, 20][fastrand::usize(first_choice..3)];
-        sleep(ms(fastrand::u64(..longest_ms))).await;
+        sleep(random_work_length(is_faulty)).await;
         if is_faulty && fastrand::u8(..4) == 0 {
-            return Err(None);
+            return Err(RunError::Work);
         }
 
         if !matches!(hold.state(), HoldState::Lost(_)) {
             history.borrow_mut().succeeded.insert(period);
         }
-        Ok::<_, Option<Error>>(())
+        Ok(())
     };
 
     let is_cancelled = is_faulty && fastrand::u8(..4) == 0;
@@ -108,19 +132,23 @@ async fn call(replica: &Replica, history: &RefCell<History>, period: u32) {
         secs(600)
     };
 
-    match timeout(time_allowed, job.run(work)).await {
-        Ok(Ok(None)) => history.borrow_mut().skip(period),
-        Ok(Ok(Some(()))) => {
+    let Ok(result) = timeout(time_allowed, job.run(work)).await else {
+        assert!(is_cancelled, "a call of period {period} hangs");
+        return;
+    };
+
+    match result {
+        Ok(None) => history.borrow_mut().skip(period),
+        Ok(Some(())) => {
             let mut history = history.borrow_mut();
             history.recorded = history.recorded.max(Some(period));
         }
-        Ok(Err(Some(Error::Superseded { due, mark, .. }))) => {
-            let is_called = |other: &u32| hour(0) + PERIOD * *other == mark;
+        // The mark is of a later period, for which there must have been a call.
+        Err(RunError::Library(Error::Superseded { due, mark, .. })) => {
             assert!(mark > due);
-            assert!(history.borrow().unskipped.iter().any(is_called));
+            assert!(history.borrow().unskipped.iter().any(|other| due_time(*other) == mark));
         }
-        Ok(Err(error)) => assert!(is_faulty, "period {period} failed without a fault: {error:?}"),
-        Err(_) => assert!(is_cancelled, "a call of period {period} hangs"),
+        Err(error) => assert!(is_faulty, "period {period} failed without a fault: {error:?}"),
     }
 }
 
@@ -166,7 +194,8 @@ fn inject_random_faults(fleet: &Fleet) {
             Fault::ResetInsteadOfReply,
             Fault::RefuseConnection,
         ];
-        fastrand::choice(faults).filter(|_| call.at < PERIOD * FAULTY_PERIODS && fastrand::u8(..one_in) == 0)
+        let strikes = || call.at < PERIOD * FAULTY_PERIODS && fastrand::u8(..one_in) == 0;
+        fastrand::choice(faults).filter(|_| strikes())
     });
 }
 
@@ -187,6 +216,7 @@ async fn jobs_keep_their_promises_under_random_faults(store: Store) {
         });
         join_all([(); REPLICAS].map(|()| follow_schedule(&fleet, &history, began))).await;
 
-        assert_eq!(history.borrow().succeeded.last(), Some(&(FAULTY_PERIODS + 1)));
+        let last_period = FAULTY_PERIODS + 1;
+        assert_eq!(history.borrow().succeeded.last(), Some(&last_period));
     }
 }

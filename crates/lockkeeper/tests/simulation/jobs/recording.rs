@@ -48,6 +48,7 @@ async fn a_cancelled_close_still_releases_the_other_locks(store: Store) {
     let _run = working(&running.job, secs(1));
     lost_writes.fired().await;
 
+    // The call is cancelled after 10 ms, while the job still tries to write its mark.
     tokio::time::timeout(ms(10), running.keeper.close_within(secs(2)))
         .await
         .unwrap_err();
@@ -190,6 +191,7 @@ async fn at_most_once_warns_if_it_may_have_left_a_mark_without_a_run(store: Stor
     assert_eq!(warnings.count("may count as run"), 1);
 }
 
+/// Two replicas call for the same time. One runs the work, and the other must time out instead of running it again.
 #[test(paused, model = STORES)]
 async fn at_most_once_does_not_start_again_after_a_run_that_outlasts_its_mark(store: Store) {
     let fleet = Fleet::on(store);
@@ -215,6 +217,8 @@ async fn a_late_write_does_not_lower_the_mark(store: Store) {
     let fleet = Fleet::on(store);
     let replica = fleet.replica();
     let late = replica.link.on(mark_writes()).nth(1).hold_requests();
+
+    // The first write of the mark for hour 0 is held back, and arrives only after the mark for hour 1.
     assert!(runs(&replica.job).await.unwrap());
     assert!(runs(&replica.job.clone().due(hour(1))).await.unwrap());
 

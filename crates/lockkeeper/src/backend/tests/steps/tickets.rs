@@ -28,6 +28,29 @@ const TURN_MS: u64 = 250;
 /// How long the queue outlives the last request of its head.
 const QUEUE_TTL_MS: u64 = 2_000;
 
+/// What a busy reply tells a queued caller.
+#[derive(Debug, PartialEq)]
+struct Wait {
+    signals: u64,
+    retry_after_ms: Option<u64>,
+}
+
+impl Wait {
+    fn signals(signals: u64) -> Self {
+        Self {
+            signals,
+            retry_after_ms: None,
+        }
+    }
+
+    fn retry_after(self, ms: u64) -> Self {
+        Self {
+            retry_after_ms: Some(ms),
+            ..self
+        }
+    }
+}
+
 /// A caller that remembers its ticket's number, as a dispatcher does.
 struct Caller<'a> {
     engine: &'a ClockedEngine,
@@ -49,15 +72,18 @@ impl Caller<'_> {
         }
     }
 
-    /// Expects a busy reply, and returns its signals and the time within which to ask again.
+    /// Sends an acquire, and asserts that the caller is queued.
     #[track_caller]
-    fn waits(&mut self) -> (u64, Option<u64>) {
+    fn assert_waits(&mut self) -> Wait {
         let busy = self
             .ask_as(TicketRole::Joins(self.ticket.clone()))
             .expect("a busy reply");
         let rank = busy.rank.expect("a stored ticket");
         self.ticket.number = Some(rank.number);
-        (rank.signals, busy.retry_after_ms)
+        Wait {
+            signals: rank.signals,
+            retry_after_ms: busy.retry_after_ms,
+        }
     }
 
     #[track_caller]
@@ -91,6 +117,7 @@ impl ClockedEngine {
         }
     }
 
+    /// A new caller that has acquired one permit, or the lock.
     fn holder(&self, target: &Arc<Target>) -> Caller<'_> {
         let holder = self.caller(target, 1);
         holder.assert_enters();
@@ -101,7 +128,7 @@ impl ClockedEngine {
     fn waiters<const N: usize>(&self, targets: [&Arc<Target>; N]) -> [Caller<'_>; N] {
         targets.map(|target| {
             let mut waiter = self.caller(target, 1);
-            waiter.waits();
+            waiter.assert_waits();
             self.pass(10);
             waiter
         })
@@ -122,13 +149,13 @@ fn a_free_lock_is_kept_for_the_head_against_all_but_tries(side: Side) {
     for lock in &locks() {
         let holder = engine.holder(lock);
         let [mut first, mut second, mut third] = engine.waiters([lock; 3]);
-        assert_eq!(first.waits(), (1, Some(1_000)));
-        assert_eq!(third.waits().0, 3);
+        assert_eq!(first.assert_waits(), Wait::signals(1).retry_after(1_000));
+        assert_eq!(third.assert_waits().signals, 3);
         assert_eq!(engine.inspect(lock).waiting[1].owner, second.ticket.id.as_str());
 
         // The lock is kept for the head against a caller without a ticket too. Only a try ignores the queue.
         holder.releases();
-        assert_eq!(second.waits(), (1, Some(TURN_MS + 1)));
+        assert_eq!(second.assert_waits(), Wait::signals(1).retry_after(TURN_MS + 1));
         assert_eq!(holder.ask_as(TicketRole::Respects).unwrap().rank, None);
         assert_eq!(holder.ask_as(TicketRole::Ignores), None);
         holder.releases();
@@ -153,15 +180,16 @@ fn the_queue_binds_once_its_head_has_waited_for_ten_milliseconds(side: Side) {
     let engine = ClockedEngine::on(side);
     let lock = &named(&FENCED_MUTEX);
     let mut holder = engine.holder(lock);
-    engine.caller(lock, 1).waits();
+    engine.caller(lock, 1).assert_waits();
 
+    // After 9 ms, the holder can still overtake the head.
     engine.pass(9);
     holder.releases();
     holder.assert_enters();
 
     engine.pass(1);
     holder.releases();
-    holder.waits();
+    holder.assert_waits();
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
@@ -175,16 +203,16 @@ fn all_dead_waiters_cost_one_turn_and_the_living_keep_their_order(side: Side) {
 
     // The turn of the dead head begins, and the whole queue expires with it.
     holder.releases();
-    assert_eq!(first.waits(), (2, Some(TURN_MS + 1)));
+    assert_eq!(first.assert_waits(), Wait::signals(2).retry_after(TURN_MS + 1));
     engine.pass(200);
-    assert_eq!(second.waits(), (4, Some(TURN_MS - 200 + 1)));
+    assert_eq!(second.assert_waits(), Wait::signals(4).retry_after(TURN_MS - 200 + 1));
     engine.pass(TURN_MS - 200);
 
     // The living rebuild the queue with their old numbers, so `second` gets ahead of `third` again.
     first.assert_enters();
-    assert_eq!(third.waits().0, 1);
-    assert_eq!(second.waits().0, 1);
-    assert_eq!(third.waits().0, 2);
+    assert_eq!(third.assert_waits().signals, 1);
+    assert_eq!(second.assert_waits().signals, 1);
+    assert_eq!(third.assert_waits().signals, 2);
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
@@ -193,23 +221,23 @@ fn only_the_head_reserves_all_of_its_permits(side: Side) {
     let semaphore = &named(&SEMAPHORE);
     let holders = [(); 3].map(|()| engine.holder(semaphore));
     let [mut head, mut pair, mut single] = [2, 2, 1].map(|permits| engine.caller(semaphore, permits));
-    assert_eq!(head.waits().0, 1);
-    assert_eq!(pair.waits().0, 2);
-    assert_eq!(single.waits().0, 3);
+    assert_eq!(head.assert_waits().signals, 1);
+    assert_eq!(pair.assert_waits().signals, 2);
+    assert_eq!(single.assert_waits().signals, 3);
     engine.pass(10);
 
     // One free permit is not enough for the head.
     holders[0].releases();
     assert_eq!(
-        single.waits(),
-        (2, Some(QUEUE_TTL_MS - 10 + 1)),
+        single.assert_waits(),
+        Wait::signals(2).retry_after(QUEUE_TTL_MS - 10 + 1),
         "the head's turn has not begun"
     );
 
-    // Of three, the head reserves two, and `pair` counts as one.
+    // All three permits are free. The head reserves two and `pair` only one, which leaves none for `single`.
     holders[1].releases();
     holders[2].releases();
-    assert_eq!(single.waits(), (1, Some(TURN_MS + 1)));
+    assert_eq!(single.assert_waits(), Wait::signals(1).retry_after(TURN_MS + 1));
     head.assert_enters();
 }
 
@@ -260,17 +288,19 @@ fn readers_come_after_a_writer_that_waits(side: Side) {
         .map(|waiter| waiter.writes)
         .collect();
     assert_eq!(writes, [true, false]);
+
+    // Even a try of a new reader is busy.
     assert!(engine.caller(read, 1).ask_as(TicketRole::Ignores).is_some());
 
     // The late reader awaits two releases. The writer's last request was 20 ms ago.
-    let retry_after = Some(QUEUE_TTL_MS - 20 + 1);
-    assert_eq!(late.waits(), (2, retry_after));
+    let retry_after_ms = QUEUE_TTL_MS - 20 + 1;
+    assert_eq!(late.assert_waits(), Wait::signals(2).retry_after(retry_after_ms));
 
     // A current reader's retry is still granted.
     reader.assert_enters();
     reader.releases();
 
-    assert_eq!(late.waits(), (1, retry_after));
+    assert_eq!(late.assert_waits(), Wait::signals(1).retry_after(retry_after_ms));
     writer.assert_enters();
     writer.releases();
     late.assert_enters();
@@ -286,7 +316,7 @@ fn the_ticket_of_a_dead_writer_expires(side: Side) {
 
     // The writer's last request was 20 ms ago.
     engine.pass(QUEUE_TTL_MS - 20 - 1);
-    late.waits();
+    late.assert_waits();
     engine.pass(1);
     late.assert_enters();
 }
@@ -297,16 +327,22 @@ fn each_writer_and_the_last_of_a_group_of_readers_signal_when_they_leave(side: S
     let (read, write) = &sides("a");
     let subscription = engine.listen(read.channel());
     engine.holder(read);
-    let [one, two, reader, last_reader] = engine.waiters([write, write, read, read]);
+    let [first_writer, second_writer, reader, last_reader] = engine.waiters([write, write, read, read]);
 
     // Each row has the waiter that leaves, and the total of messages afterwards. Leaving twice signals once.
-    for (waiter, messages) in [(&reader, 0), (&last_reader, 1), (&two, 2), (&two, 2), (&one, 3)] {
+    for (waiter, messages) in [
+        (&reader, 0),
+        (&last_reader, 1),
+        (&second_writer, 2),
+        (&second_writer, 2),
+        (&first_writer, 3),
+    ] {
         waiter.leaves();
         assert_eq!(subscription.channel().messages(), messages);
     }
 
     // No writer waits any more, so a new reader enters.
-    engine.holder(read);
+    engine.caller(read, 1).assert_enters();
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
@@ -314,19 +350,19 @@ fn readers_that_wait_together_enter_together_before_the_next_writer(side: Side) 
     let engine = ClockedEngine::on(side);
     let (read, write) = &sides("a");
     let writer = engine.holder(write);
-    let [one, mut next, two] = engine.waiters([read, write, read]);
+    let [first_reader, mut next_writer, second_reader] = engine.waiters([read, write, read]);
     writer.releases();
-    next.waits();
+    next_writer.assert_waits();
 
     // The group may now enter, so it takes no newcomer.
-    one.assert_enters();
-    let [mut late] = engine.waiters([read]);
-    two.assert_enters();
-    one.releases();
-    two.releases();
+    first_reader.assert_enters();
+    let [mut late_reader] = engine.waiters([read]);
+    second_reader.assert_enters();
+    first_reader.releases();
+    second_reader.releases();
 
-    late.waits();
-    next.assert_enters();
+    late_reader.assert_waits();
+    next_writer.assert_enters();
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
@@ -364,12 +400,14 @@ fn a_reader_keeps_its_turn_when_the_clock_has_stepped_back(side: Side) {
     let (read, write) = &sides("a");
     let mut writer = engine.holder(write);
     let mut reader = engine.caller(read, 1);
+
     // A ticket's number is its time of arrival, here one from when the clock was an hour ahead.
-    reader.ticket.number = Some(engine.now() + 3_600_000_000);
-    reader.waits();
+    let hour_in_micros = 3_600_000_000;
+    reader.ticket.number = Some(engine.now() + hour_in_micros);
+    reader.assert_waits();
     engine.pass(1);
 
     writer.releases();
-    writer.waits();
+    writer.assert_waits();
     reader.assert_enters();
 }

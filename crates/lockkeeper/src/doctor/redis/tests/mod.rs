@@ -107,8 +107,7 @@ async fn each_weakness_is_found() {
     ] {
         let server = RedisServer::start();
         for (name, value) in &settings {
-            let set = redis::cmd("CONFIG").arg("SET").arg(name).arg(value).to_owned();
-            let _: () = server.query(&set).await;
+            let _: () = server.query(&set(name, value)).await;
         }
 
         let report = diagnosis(&server.url()).await;
@@ -150,14 +149,17 @@ async fn open_channels_are_reported_only_with_several_users() {
             .arg(acl_rules(&rules))
             .to_owned();
         let _: () = server.query(&set).await;
-        severity(&diagnosis(&server.url()).await, "open-channels")
     };
+    let open_channels = async || severity(&diagnosis(&server.url()).await, "open-channels");
 
-    // The default user is alone at first. Then one user may use all channels, and then a user is limited to some.
-    assert_eq!(severity(&diagnosis(&server.url()).await, "open-channels"), None);
-    assert_eq!(add_user("shop", "&*").await, Some(Severity::Warning));
-    let finding = add_user("store", "resetchannels &redisson_lock__channel:{store:*").await;
-    assert_eq!(finding.is_none(), RedisFeature::ChannelRules.exists());
+    assert_eq!(open_channels().await, None, "the default user is alone");
+
+    add_user("shop", "&*").await;
+    assert_eq!(open_channels().await, Some(Severity::Warning));
+
+    // A user with limited channels ends the warning, if the server has such rules.
+    add_user("store", "resetchannels &redisson_lock__channel:{store:*").await;
+    assert_eq!(open_channels().await.is_none(), RedisFeature::ChannelRules.exists());
 }
 
 #[test(wire)]
@@ -180,20 +182,45 @@ async fn a_master_with_replicas_and_the_replica_are_reported() {
     })
     .await;
 
-    // The master, as seen by a user who may read its settings and by one who may not.
+    assert_unguarded_master_is_reported(&master, &without_settings).await;
+    assert_only_a_short_lag_limit_guards_the_master(&master).await;
+
+    // The master keeps its short lag limit. A user who may not read that limit gets a note instead of the warning.
+    let is_obeyed = RedisFeature::MinReplicasInScripts.exists();
+    let replica_url = replica.url();
+    let (of_replica, blind) = tokio::join!(diagnosis(&replica_url), diagnosis(&without_settings));
+    assert_eq!(
+        severity(&blind, "old-master-goes-on"),
+        Some(if is_obeyed { Severity::Note } else { Severity::Warning }),
+        "{blind:?}"
+    );
+
+    assert_eq!(
+        severity(&of_replica, "replica"),
+        Some(Severity::Serious),
+        "{of_replica:?}"
+    );
+    assert_eq!(of_replica.guarantee, None);
+}
+
+/// The user of the URL `without_settings` may not run `CONFIG`, and gets the main warning too.
+async fn assert_unguarded_master_is_reported(master: &RedisServer, without_settings: &str) {
     let url = master.url();
-    let (report, blind) = tokio::join!(diagnosis(&url), diagnosis(&without_settings));
+    let (report, blind) = tokio::join!(diagnosis(&url), diagnosis(without_settings));
     assert_eq!(
         severity(&blind, "old-master-goes-on"),
         Some(Severity::Warning),
         "{blind:?}"
     );
+
     assert_eq!(report.guarantee.unwrap().id, "P3");
     for id in ["unconfirmed-replicas", "old-master-goes-on"] {
         assert_eq!(severity(&report, id), Some(Severity::Warning), "{report:?}");
     }
+}
 
-    // A master with a long or disabled lag limit still grants alongside the new master.
+/// A master with a long or disabled lag limit still grants alongside the new master.
+async fn assert_only_a_short_lag_limit_guards_the_master(master: &RedisServer) {
     let _: () = master.query(&set("min-replicas-to-write", "1")).await;
     let is_obeyed = RedisFeature::MinReplicasInScripts.exists();
     for (lag, guarantee, goes_on) in [
@@ -210,17 +237,6 @@ async fn a_master_with_replicas_and_the_replica_are_reported() {
         assert_eq!(report.guarantee.unwrap().id, guarantee, "{lag}: {report:?}");
         assert_eq!(severity(&report, "old-master-goes-on"), goes_on, "{lag}");
     }
-
-    // The replica, and the master with its short lag limit as seen without its settings.
-    let url = replica.url();
-    let (report, blind) = tokio::join!(diagnosis(&url), diagnosis(&without_settings));
-    assert_eq!(
-        severity(&blind, "old-master-goes-on"),
-        Some(if is_obeyed { Severity::Note } else { Severity::Warning }),
-        "{blind:?}"
-    );
-    assert_eq!(severity(&report, "replica"), Some(Severity::Serious), "{report:?}");
-    assert_eq!(report.guarantee, None);
 }
 
 #[test(wire)]

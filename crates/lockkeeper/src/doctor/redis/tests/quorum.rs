@@ -4,14 +4,23 @@ use lockkeeper_testkit::RedisServer;
 
 use super::*;
 
-/// Returns the diagnosis of the whole, and then that of each server in order.
-async fn quorum(servers: &[&RedisServer], parameters: &str) -> Vec<Diagnosis> {
+/// The diagnoses of a quorum.
+#[derive(Debug)]
+struct Report {
+    whole: Diagnosis,
+    /// In the order of the URL.
+    nodes: Vec<Diagnosis>,
+}
+
+async fn report_on(servers: &[&RedisServer], parameters: &str) -> Report {
     let hosts: Vec<_> = servers.iter().map(|server| server.address().to_string()).collect();
-    let report = diagnoses(&format!("quorum://{}?{parameters}", hosts.join(",")))
+    let mut report = diagnoses(&format!("quorum://{}?{parameters}", hosts.join(",")))
         .await
         .unwrap();
     assert_eq!(report.len(), servers.len() + 1, "the whole, and each node");
-    report
+
+    let whole = report.remove(0);
+    Report { whole, nodes: report }
 }
 
 #[test(stores)]
@@ -25,27 +34,42 @@ async fn a_quorum_is_checked_as_a_whole_and_node_by_node() {
     let servers: Vec<_> = (0..5).map(|_| durable()).collect();
     let all: Vec<_> = servers.iter().collect();
 
-    // Five durable nodes give a stronger guarantee than three.
-    let report = quorum(&all, "durable=true").await;
-    assert_eq!(report[0].guarantee.unwrap().id, "P8");
+    assert_five_nodes_guarantee_more_than_three(&all).await;
+    assert_nodes_in_quarantine_do_not_count(&all[..3]).await;
+    assert_weak_and_dependent_nodes_are_reported(&all[..3]).await;
+    // The second and third server now replicate, so the last scene leaves them out.
+    assert_dead_nodes_are_reported(&[&servers[0], &servers[3], &servers[4]]).await;
+}
 
-    let report = quorum(&all[..3], "durable=true").await;
-    assert_eq!(report[0].guarantee.unwrap().id, "P7");
-    assert!(ids(&report[0]).is_empty(), "{report:?}");
-    for node in &report[1..] {
+async fn assert_five_nodes_guarantee_more_than_three(servers: &[&RedisServer]) {
+    let report = report_on(servers, "durable=true").await;
+    assert_eq!(report.whole.guarantee.unwrap().id, "P8");
+
+    let report = report_on(&servers[..3], "durable=true").await;
+    assert_eq!(report.whole.guarantee.unwrap().id, "P7");
+    assert!(ids(&report.whole).is_empty(), "{report:?}");
+    for node in &report.nodes {
         assert!(ids(node).iter().all(|id| UNAVOIDABLE.contains(id)), "{node:?}");
     }
+}
 
-    // The nodes have only just started, so they are still in their quarantine and do not count.
-    let report = quorum(&all[..3], "quarantine=10m").await;
-    assert_eq!(severity(&report[0], "no-quorum"), Some(Severity::Serious), "{report:?}");
+/// The nodes have only just started, so they are still in their quarantine.
+async fn assert_nodes_in_quarantine_do_not_count(servers: &[&RedisServer]) {
+    let report = report_on(servers, "quarantine=10m").await;
     assert_eq!(
-        severity(&report[1], "does-not-count"),
+        severity(&report.whole, "no-quorum"),
+        Some(Severity::Serious),
+        "{report:?}"
+    );
+    assert_eq!(
+        severity(&report.nodes[0], "does-not-count"),
         Some(Severity::Warning),
         "{report:?}"
     );
+}
 
-    // One node is not durable, and another is not independent.
+/// The first node stops syncing each write, and the second becomes a replica of the third.
+async fn assert_weak_and_dependent_nodes_are_reported(servers: &[&RedisServer]) {
     let _: () = servers[0].query(&set("appendfsync", "everysec")).await;
     let follow = redis::cmd("REPLICAOF")
         .arg("127.0.0.1")
@@ -58,39 +82,49 @@ async fn a_quorum_is_checked_as_a_whole_and_node_by_node() {
     })
     .await;
 
-    let report = quorum(&all[..3], "durable=true").await;
+    let report = report_on(servers, "durable=true").await;
     assert_eq!(
-        severity(&report[1], "not-durable"),
+        severity(&report.nodes[0], "not-durable"),
         Some(Severity::Serious),
         "{report:?}"
     );
-    assert_eq!(severity(&report[2], "replica"), Some(Severity::Serious), "{report:?}");
     assert_eq!(
-        severity(&report[3], "member-with-replicas"),
-        Some(Severity::Warning),
-        "{report:?}"
-    );
-
-    // With one node down there is none to spare. With two down there is no quorum.
-    let three = [&servers[0], &servers[3], &servers[4]];
-    servers[3].kill();
-    let report = quorum(&three, "durable=true").await;
-    assert_eq!(
-        severity(&report[0], "no-node-to-spare"),
-        Some(Severity::Warning),
+        severity(&report.nodes[1], "replica"),
+        Some(Severity::Serious),
         "{report:?}"
     );
     assert_eq!(
-        severity(&report[2], "node-unreachable"),
+        severity(&report.nodes[2], "member-with-replicas"),
         Some(Severity::Warning),
         "{report:?}"
     );
-
-    servers[4].kill();
-    let report = quorum(&three, "durable=true").await;
-    assert_eq!(severity(&report[0], "no-quorum"), Some(Severity::Serious), "{report:?}");
 }
 
+/// With one of three nodes down there is none to spare. With two down there is no quorum.
+async fn assert_dead_nodes_are_reported(servers: &[&RedisServer]) {
+    servers[1].kill();
+    let report = report_on(servers, "durable=true").await;
+    assert_eq!(
+        severity(&report.whole, "no-node-to-spare"),
+        Some(Severity::Warning),
+        "{report:?}"
+    );
+    assert_eq!(
+        severity(&report.nodes[1], "node-unreachable"),
+        Some(Severity::Warning),
+        "{report:?}"
+    );
+
+    servers[2].kill();
+    let report = report_on(servers, "durable=true").await;
+    assert_eq!(
+        severity(&report.whole, "no-quorum"),
+        Some(Severity::Serious),
+        "{report:?}"
+    );
+}
+
+/// The first diagnosis is that of the whole quorum, and those of the nodes follow.
 #[test(stores)]
 async fn a_duplicate_node_and_a_hidden_uptime_are_reported() {
     // The third node is a proxy in front of the first.

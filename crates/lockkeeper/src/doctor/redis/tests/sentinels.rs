@@ -1,6 +1,6 @@
 //! Diagnoses of a master behind sentinels.
 
-use lockkeeper_testkit::{RedisFeature, ReplicatedGroup};
+use lockkeeper_testkit::{RedisFeature, RedisServer, ReplicatedGroup};
 
 use super::{Severity, diagnosis, set, severity};
 
@@ -10,8 +10,42 @@ const MASTER_NAME: &str = "the-master";
 #[test(stores)]
 async fn the_sentinels_of_a_master_are_checked() {
     let group = ReplicatedGroup::start().await;
+
+    assert_healthy_sentinels_have_no_findings(&group).await;
+    assert_min_replicas_raise_the_guarantee(&group).await;
+    assert_all_replicas_must_confirm(&group).await;
+    assert_an_unlisted_sentinel_is_reported(&group).await;
+    if RedisFeature::SentinelUsers.exists() {
+        assert_a_restricted_login_is_not_taken_for_silence(&group).await;
+    }
+
+    group.sentinels()[2].kill();
+    assert_a_silent_sentinel_is_reported(&group).await;
+    assert_an_unreachable_quorum_is_reported(&group).await;
+}
+
+/// A URL that lists only these sentinels.
+fn url_of(sentinels: &[RedisServer]) -> String {
+    let hosts: Vec<_> = sentinels
+        .iter()
+        .map(|sentinel| sentinel.address().to_string())
+        .collect();
+    format!("redis+sentinel://{}/{MASTER_NAME}", hosts.join(","))
+}
+
+/// Older servers ignore `min-replicas-to-write` in scripts, so it does not raise their guarantee.
+fn guarantee_with_min_replicas() -> &'static str {
+    if RedisFeature::MinReplicasInScripts.exists() {
+        "P4"
+    } else {
+        "P3"
+    }
+}
+
+async fn assert_healthy_sentinels_have_no_findings(group: &ReplicatedGroup) {
     let report = diagnosis(&group.url()).await;
     assert_eq!(report.guarantee.unwrap().id, "P3", "{report:?}");
+
     let of_sentinels = [
         "too-few-sentinels",
         "sentinels-silent",
@@ -21,93 +55,100 @@ async fn the_sentinels_of_a_master_are_checked() {
     for id in of_sentinels {
         assert_eq!(severity(&report, id), None, "{report:?}");
     }
+
+    // The master has the default settings, which do cause warnings.
     assert_eq!(severity(&report, "unconfirmed-replicas"), Some(Severity::Warning));
     assert_eq!(severity(&report, "old-master-goes-on"), Some(Severity::Warning));
+}
 
-    // These settings stop a master that has lost its replicas, unless the server ignores them in scripts.
+/// These settings stop a master that has lost its replicas. They stay for the later scenes.
+async fn assert_min_replicas_raise_the_guarantee(group: &ReplicatedGroup) {
     for name in ["min-replicas-to-write", "min-replicas-max-lag"] {
         let _: () = group.nodes()[0].query(&set(name, "1")).await;
     }
-    let guarded = if RedisFeature::MinReplicasInScripts.exists() {
-        "P4"
-    } else {
-        "P3"
-    };
-    assert_eq!(diagnosis(&group.url()).await.guarantee.unwrap().id, guarded);
 
-    // The master has two replicas. All of them confirm, or some, or more than there are.
-    let with = |replicas: u32| format!("{}?replicas={replicas}", group.url());
-    let report = diagnosis(&with(2)).await;
+    let report = diagnosis(&group.url()).await;
+    assert_eq!(report.guarantee.unwrap().id, guarantee_with_min_replicas());
+}
+
+/// The master has two replicas. The URL asks for confirmation by both, by one, or by more than there are.
+async fn assert_all_replicas_must_confirm(group: &ReplicatedGroup) {
+    let confirmed_by = |replicas: u32| format!("{}?replicas={replicas}", group.url());
+
+    let report = diagnosis(&confirmed_by(2)).await;
     assert_eq!(report.guarantee.unwrap().id, "P5", "{report:?}");
     for id in ["unconfirmed-replicas", "not-all-confirm", "too-few-to-confirm"] {
         assert_eq!(severity(&report, id), None, "{report:?}");
     }
 
-    let report = diagnosis(&with(1)).await;
+    let report = diagnosis(&confirmed_by(1)).await;
     assert_eq!(
         severity(&report, "not-all-confirm"),
         Some(Severity::Warning),
         "{report:?}"
     );
-    assert_eq!(report.guarantee.unwrap().id, guarded);
+    assert_eq!(report.guarantee.unwrap().id, guarantee_with_min_replicas());
 
-    let report = diagnosis(&with(3)).await;
+    let report = diagnosis(&confirmed_by(3)).await;
     assert_eq!(
         severity(&report, "too-few-to-confirm"),
         Some(Severity::Serious),
         "{report:?}"
     );
+}
 
-    // The URL lists only two of the three sentinels.
-    let hosts: Vec<_> = group.sentinels().iter().map(|one| one.address().to_string()).collect();
-    let of = |hosts: &[String]| format!("redis+sentinel://{}/{}", hosts.join(","), MASTER_NAME);
-    let report = diagnosis(&of(&hosts[..2])).await;
+async fn assert_an_unlisted_sentinel_is_reported(group: &ReplicatedGroup) {
+    let two_of_three = &group.sentinels()[..2];
+    let report = diagnosis(&url_of(two_of_three)).await;
     assert_eq!(
         severity(&report, "sentinels-unnamed"),
         Some(Severity::Warning),
         "{report:?}"
     );
+}
 
-    // This login may only ask for the master, so the sentinel refuses the doctor's other queries.
-    if RedisFeature::SentinelUsers.exists() {
-        let user = redis::cmd("ACL")
-            .arg(&[
-                "SETUSER",
-                "app",
-                "on",
-                ">hunter2",
-                "&*",
-                "+sentinel|get-master-addr-by-name",
-            ])
-            .to_owned();
-        let _: () = group.sentinels()[2].query(&user).await;
+/// This login may only ask for the master, so the sentinel refuses the doctor's other queries.
+async fn assert_a_restricted_login_is_not_taken_for_silence(group: &ReplicatedGroup) {
+    let user = redis::cmd("ACL")
+        .arg(&[
+            "SETUSER",
+            "app",
+            "on",
+            ">hunter2",
+            "&*",
+            "+sentinel|get-master-addr-by-name",
+        ])
+        .to_owned();
+    let _: () = group.sentinels()[2].query(&user).await;
 
-        let url = format!("{}?sentinel-login=app:hunter2", of(&hosts[2..]));
-        let report = diagnosis(&url).await;
-        assert_eq!(
-            severity(&report, "sentinels-hidden"),
-            Some(Severity::Note),
-            "{report:?}"
-        );
-        assert_eq!(severity(&report, "sentinels-silent"), None, "{report:?}");
-    }
+    let url = format!("{}?sentinel-login=app:hunter2", url_of(&group.sentinels()[2..]));
+    let report = diagnosis(&url).await;
+    assert_eq!(
+        severity(&report, "sentinels-hidden"),
+        Some(Severity::Note),
+        "{report:?}"
+    );
+    assert_eq!(severity(&report, "sentinels-silent"), None, "{report:?}");
+}
 
-    // One sentinel fails.
-    group.sentinels()[2].kill();
+async fn assert_a_silent_sentinel_is_reported(group: &ReplicatedGroup) {
     let report = diagnosis(&group.url()).await;
     assert_eq!(
         severity(&report, "sentinels-silent"),
         Some(Severity::Warning),
         "{report:?}"
     );
+}
 
-    // The remaining two cannot reach a quorum of three.
+/// The two remaining sentinels cannot reach a quorum of three.
+async fn assert_an_unreachable_quorum_is_reported(group: &ReplicatedGroup) {
     let demanding = redis::cmd("SENTINEL")
         .arg(&["SET", MASTER_NAME, "quorum", "3"])
         .to_owned();
     for sentinel in &group.sentinels()[..2] {
         let _: () = sentinel.query(&demanding).await;
     }
+
     let report = diagnosis(&group.url()).await;
     assert_eq!(
         severity(&report, "sentinels-quorum"),

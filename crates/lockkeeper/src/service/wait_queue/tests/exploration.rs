@@ -194,9 +194,16 @@ impl Model {
 
         let is_running = !matches!(self.dispatcher, Task::Stopped);
         self.check(is_running || self.waiters.is_empty(), "waiters have a dispatcher");
-        let in_flight = (is_running || !self.sent.is_empty(), self.releases > 0);
-        let counted = (self.queue.state.is_attempting(), self.queue.state.is_releasing());
-        self.check(counted == in_flight, "all requests are counted");
+        let is_attempting = is_running || !self.sent.is_empty();
+        self.check(
+            self.queue.state.is_attempting() == is_attempting,
+            "all attempts are counted",
+        );
+        let is_releasing = self.releases > 0;
+        self.check(
+            self.queue.state.is_releasing() == is_releasing,
+            "all releases are counted",
+        );
     }
 
     fn arrive(&mut self, waits: bool) {

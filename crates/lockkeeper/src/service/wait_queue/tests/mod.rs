@@ -79,8 +79,8 @@ impl ClockedQueue {
         self.state.next(&self.settings, Moment::ZERO, self.now())
     }
 
-    /// Expects an attempt as the dispatcher's next step, and returns its waiter.
-    fn attempted(&mut self) -> Arc<LocalWaiter> {
+    /// Asserts that the dispatcher's next step is an attempt, and returns its waiter.
+    fn expect_attempt(&mut self) -> Arc<LocalWaiter> {
         match self.next() {
             DispatcherStep::Attempt(waiter, _) => waiter,
             other => panic!("{other:?}"),
@@ -95,6 +95,14 @@ impl ClockedQueue {
         let seen = subscription.channel().seen(Audience::All);
         self.state
             .found_busy(waiter, Busy::until(None), Some(seen), &self.settings, self.now());
+    }
+
+    /// Reports that an attempt for `waiter` has had no reply for 2 s, and advances the clock by that time.
+    fn time_out(&mut self, waiter: &Arc<LocalWaiter>) {
+        let began = self.now();
+        self.now += 2_000;
+        let failures = FailureStreak::of(no_reply(), began);
+        self.state.failed(waiter, failures, &self.settings, self.now());
     }
 
     /// Reports a grant with the one token 7.
@@ -113,6 +121,10 @@ impl ClockedQueue {
     fn is_pausing(&mut self) -> bool {
         matches!(self.next(), DispatcherStep::Pause(..))
     }
+}
+
+fn no_reply() -> StepError {
+    StepError::possible(Cause::no_reply("reply", "host", Duration::from_secs(2)))
 }
 
 fn waiting() -> Request {
@@ -141,7 +153,7 @@ fn the_first_caller_asks_and_later_ones_wait_for_the_outcome() {
 
     // A direct attempt that is no longer polled does not block the queue.
     queue.now += 60_000;
-    queue.attempted();
+    queue.expect_attempt();
 }
 
 #[test]
@@ -173,7 +185,7 @@ fn a_try_does_not_overtake_waiters() {
         &queue.settings.clone(),
         queue.now(),
     );
-    assert!(Arc::ptr_eq(&queue.attempted(), &waiter));
+    assert!(Arc::ptr_eq(&queue.expect_attempt(), &waiter));
 
     // The attempt finds the lock busy, so a try fails without a request.
     queue.find_busy(&waiter);
@@ -193,7 +205,7 @@ fn a_busy_reply_concerns_only_the_caller_who_asked() {
     assert!(matches!(queue.arrive(&waiting()), Admission::Direct(_)));
     let greedy = queue.state.enqueue_first(&waiting().with_permits(5), queue.now());
     let modest = queue.queued(&waiting());
-    assert!(Arc::ptr_eq(&queue.attempted(), &greedy));
+    assert!(Arc::ptr_eq(&queue.expect_attempt(), &greedy));
     assert!(!queue.state.commands.wake_dispatcher);
 
     // The greedy waiter leaves while its attempt is in flight.
@@ -202,7 +214,7 @@ fn a_busy_reply_concerns_only_the_caller_who_asked() {
 
     queue.find_busy(&greedy);
     assert!(
-        Arc::ptr_eq(&queue.attempted(), &modest),
+        Arc::ptr_eq(&queue.expect_attempt(), &modest),
         "no attempt for one permit was made yet"
     );
 }
@@ -213,7 +225,7 @@ fn the_last_attempt_of_one_caller_is_no_pause_for_the_next() {
     let once_more = polling(Polling::every(Duration::from_secs(30)).attempts(2));
     let first = queue.state.enqueue_first(&once_more, queue.now());
     let next = queue.queued(&waiting());
-    assert!(Arc::ptr_eq(&queue.attempted(), &first));
+    assert!(Arc::ptr_eq(&queue.expect_attempt(), &first));
 
     queue.state.begin_last_attempt(&first);
     queue.find_busy(&first);
@@ -221,7 +233,7 @@ fn the_last_attempt_of_one_caller_is_no_pause_for_the_next() {
         &queue.state.commands.fail[..],
         [(waiter, Error::AttemptsExhausted { attempts: 2, .. })] if Arc::ptr_eq(waiter, &first)
     ));
-    assert!(Arc::ptr_eq(&queue.attempted(), &next));
+    assert!(Arc::ptr_eq(&queue.expect_attempt(), &next));
 }
 
 #[test]
@@ -230,13 +242,13 @@ fn the_pause_of_a_polling_waiter_is_not_inherited() {
     let rarely = polling(Polling::every(Duration::from_secs(30)));
     let first = queue.state.enqueue_first(&rarely, queue.now());
     let next = queue.queued(&waiting());
-    assert!(Arc::ptr_eq(&queue.attempted(), &first));
+    assert!(Arc::ptr_eq(&queue.expect_attempt(), &first));
 
     queue.find_busy(&first);
     assert!(queue.is_pausing());
 
     queue.state.leave(&first);
-    assert!(Arc::ptr_eq(&queue.attempted(), &next));
+    assert!(Arc::ptr_eq(&queue.expect_attempt(), &next));
 }
 
 #[test]
@@ -244,8 +256,9 @@ fn an_equal_waiter_resumes_the_pause_of_one_that_left() {
     let mut queue = ClockedQueue::new(&MUTEX);
     let first = queue.state.enqueue_first(&waiting(), queue.now());
     queue.queued(&waiting());
-    queue.attempted();
+    queue.expect_attempt();
     queue.find_busy(&first);
+
     queue.state.leave(&first);
     assert!(queue.is_pausing(), "short waits must not make many requests");
 }
@@ -253,21 +266,14 @@ fn an_equal_waiter_resumes_the_pause_of_one_that_left() {
 #[test]
 fn an_outage_counts_from_the_arrival_of_each_waiter() {
     let mut queue = ClockedQueue::new(&MUTEX);
-    let silent = || StepError::possible(Cause::no_reply("reply", "host", Duration::from_secs(2)));
     let old = queue.state.enqueue_first(&waiting(), queue.now());
-    let fail = |queue: &mut ClockedQueue, waiter: &Arc<LocalWaiter>| {
-        let began = queue.now();
-        let settings = queue.settings.clone();
-        queue.now += 2_000;
-        let failures = FailureStreak::of(silent(), began);
-        queue.state.failed(waiter, failures, &settings, queue.now());
-    };
+    queue.time_out(&old);
+    queue.now += 7_500;
+
+    let new = queue.queued(&waiting());
+    queue.time_out(&old);
 
     // After 2 + 7.5 + 2 s, the old waiter has had no reply for more than 10 s. The new one has waited only 2 s.
-    fail(&mut queue, &old);
-    queue.now += 7_500;
-    let new = queue.queued(&waiting());
-    fail(&mut queue, &old);
     assert!(
         matches!(&queue.state.commands.fail[..], [(waiter, Error::Unreachable { .. })] if Arc::ptr_eq(waiter, &old))
     );
@@ -293,44 +299,56 @@ fn a_waiter_behind_an_unanswered_release_learns_the_name_and_the_server() {
     );
 }
 
+/// What the server does for other callers while one request times out.
+#[derive(Clone, Copy, PartialEq)]
+enum Server {
+    Silent,
+    AnswersAnother,
+}
+
 #[test]
 fn an_outage_counts_from_an_answer_to_others_in_the_middle_of_an_attempt() {
+    use Server::{AnswersAnother, Silent};
+
     let mut queue = ClockedQueue::new(&MUTEX);
     let waiter = queue.state.enqueue_first(&waiting(), queue.now());
-    let silence = StepError::possible(Cause::no_reply("reply", "host", Duration::from_secs(2)));
-    let settings = queue.settings.clone();
-    let mut answered = Moment::ZERO;
+    let mut last_answer = Moment::ZERO;
 
-    // Each request times out after 2 s. Its flag says whether the server has just answered another one. Returns whether
-    // the waiter is still there.
-    let mut outlasts = |requests: &[bool]| {
+    // Reports one failed attempt, in which each request times out after 2 s.
+    let mut fail_attempt = |queue: &mut ClockedQueue, requests: &[Server]| {
         let mut failures = None;
-        for &has_answered in requests {
+        for &server in requests {
             let sent = queue.now();
             queue.now += 2_000;
-            answered = if has_answered { queue.now() } else { answered };
-            failures = Some(
-                FailureStreak::of(silence.clone(), sent)
-                    .beside_answer(answered)
-                    .after(failures),
-            );
+            if server == AnswersAnother {
+                last_answer = queue.now();
+            }
+            let failure = FailureStreak::of(no_reply(), sent).beside_answer(last_answer);
+            failures = Some(failure.after(failures));
         }
-
-        queue.state.failed(&waiter, failures.unwrap(), &settings, queue.now());
-        queue.state.has_waiters()
+        queue
+            .state
+            .failed(&waiter, failures.unwrap(), &queue.settings, queue.now());
     };
 
-    assert!(outlasts(&[false; 3]), "6 s of silence");
-    assert!(outlasts(&[false, true, false]), "12 s, but only 2 s since the answer");
-    assert!(outlasts(&[false; 3]), "8 s since the answer");
-    assert!(!outlasts(&[false]), "10 s since the answer");
+    fail_attempt(&mut queue, &[Silent; 3]);
+    assert!(queue.state.has_waiters(), "6 s of silence");
+
+    fail_attempt(&mut queue, &[Silent, AnswersAnother, Silent]);
+    assert!(queue.state.has_waiters(), "12 s, but only 2 s since the answer");
+
+    fail_attempt(&mut queue, &[Silent; 3]);
+    assert!(queue.state.has_waiters(), "8 s since the answer");
+
+    fail_attempt(&mut queue, &[Silent]);
+    assert!(!queue.state.has_waiters(), "10 s since the answer");
 }
 
 #[test]
 fn a_guard_that_is_not_picked_up_is_taken_back() {
     let mut queue = ClockedQueue::new(&MUTEX);
     let waiter = queue.state.enqueue_first(&waiting(), queue.now());
-    queue.attempted();
+    queue.expect_attempt();
 
     let hold = queue.grant(&waiting());
     let settings = queue.settings.clone();
@@ -371,11 +389,59 @@ fn revoking_a_waiter_does_not_hide_a_release() {
     assert_eq!(queue.state.last_release, Some(super::ReleaseOutcome::Freed));
 }
 
+/// What is reported to the queue, in this order, before the dispatcher plans its next attempt.
+#[derive(Default)]
+struct Round {
+    grants: u32,
+    is_busy: bool,
+    releases: u32,
+    /// The followers that a semaphore must then plan.
+    followers: usize,
+}
+
 /// Beside the head's attempt, a semaphore makes attempts for *followers*. It expects as many grants as it has just had
 /// in a row, or as permits were just released, and one of those is for the head.
 #[test]
 fn only_a_semaphore_asks_for_as_many_waiters_as_were_just_granted_or_released() {
-    for (spec, expected) in [(&SEMAPHORE, [0, 3, 0, 2, 0, 5]), (&WRITER, [0; 6])] {
+    let rounds = [
+        Round {
+            grants: 1,
+            followers: 0,
+            ..Round::default()
+        },
+        // That makes four grants in a row.
+        Round {
+            grants: 3,
+            followers: 3,
+            ..Round::default()
+        },
+        // A busy reply ends the row.
+        Round {
+            is_busy: true,
+            followers: 0,
+            ..Round::default()
+        },
+        Round {
+            is_busy: true,
+            releases: 3,
+            followers: 2,
+            ..Round::default()
+        },
+        // Releases count only once.
+        Round {
+            followers: 0,
+            ..Round::default()
+        },
+        // Only five waiters come before the one that wants another number of permits.
+        Round {
+            grants: 9,
+            followers: 5,
+            ..Round::default()
+        },
+    ];
+    let of_semaphore = rounds.each_ref().map(|round| round.followers);
+
+    for (spec, expected) in [(&SEMAPHORE, of_semaphore), (&WRITER, [0; 6])] {
         let mut queue = ClockedQueue::new(spec);
         let head = queue.state.enqueue_first(&waiting(), queue.now());
         let mut requests = vec![waiting(); 8];
@@ -384,31 +450,17 @@ fn only_a_semaphore_asks_for_as_many_waiters_as_were_just_granted_or_released() 
             queue.queued(request);
         }
 
-        // Each round reports some grants, perhaps a busy reply, and some releases, and then plans an attempt.
         let mut found = Vec::new();
-        for (grants, is_busy, releases) in [
-            // One grant: no follower.
-            (1, false, 0),
-            // Four grants in a row: three followers.
-            (3, false, 0),
-            // A busy reply ends the row.
-            (0, true, 0),
-            // Three releases: two followers.
-            (0, true, 3),
-            // Releases count only once.
-            (0, false, 0),
-            // Nine grants, but only five followers before the waiter that wants another number of permits.
-            (9, false, 0),
-        ] {
-            for _ in 0..grants {
+        for round in &rounds {
+            for _ in 0..round.grants {
                 queue.grant(&waiting());
             }
-            if is_busy {
+            if round.is_busy {
                 queue
                     .state
                     .found_busy(&head, Busy::until(None), None, &queue.settings, queue.now());
             }
-            for _ in 0..releases {
+            for _ in 0..round.releases {
                 let freed = Some(Released::Freed { receivers: 0 });
                 queue.state.released(freed, &queue.settings, queue.now());
             }
