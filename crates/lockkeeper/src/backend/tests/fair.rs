@@ -68,10 +68,20 @@ impl FairQueue {
         self.engine.ask(StepOrigin::Caller, step, timeout).await.unwrap().reply
     }
 
-    async fn acquire(&self, caller: u64, waiting: bool) -> Acquired {
+    /// A single attempt, which does not join the queue.
+    async fn try_once(&self, caller: u64) -> Acquired {
+        let step = Acquire {
+            if_busy: IfBusy::GIVE_UP,
+            ..Acquire::new(&self.target, &owner(caller), LEASE)
+        };
+        self.perform(step).await
+    }
+
+    /// The request of a waiting caller, which joins the queue unless it gets the lock.
+    async fn acquire(&self, caller: u64) -> Acquired {
         let step = Acquire {
             if_busy: IfBusy {
-                entry: waiting.then_some(EntryRequest { grace_ms: GRACE }),
+                entry: Some(EntryRequest { grace_ms: GRACE }),
                 ..IfBusy::GIVE_UP
             },
             ..Acquire::new(&self.target, &owner(caller), LEASE)
@@ -79,7 +89,7 @@ impl FairQueue {
         self.perform(step).await
     }
 
-    /// A request of a waiting caller.
+    /// The request of a waiting caller with another grace.
     async fn poll(&self, caller: u64, grace_ms: u64) -> Acquired {
         let mut step = Acquire::new(&self.target, &owner(caller), LEASE);
         step.if_busy.entry = Some(EntryRequest { grace_ms });
@@ -88,10 +98,10 @@ impl FairQueue {
 
     /// Grants the lock to caller 1, and enqueues subscribed waiters.
     async fn held_with(&self, waiters: impl IntoIterator<Item = u64>) -> Vec<Subscription> {
-        assert!(self.is_granted(1).await);
+        self.take_lock(1).await;
         let mut subscriptions = Vec::new();
         for caller in waiters {
-            assert!(!self.is_granted(caller).await);
+            self.enqueue(caller).await;
             subscriptions.push(self.listen(caller).await);
         }
         subscriptions
@@ -110,9 +120,16 @@ impl FairQueue {
         tokio::time::sleep(Duration::from_millis(ROUNDING)).await;
     }
 
-    /// Sends the request of a waiting caller, which joins the queue unless it gets the lock.
-    async fn is_granted(&self, caller: u64) -> bool {
-        matches!(self.acquire(caller, true).await, Acquired::Granted { .. })
+    /// Acquires, and asserts that the caller gets the lock.
+    async fn take_lock(&self, caller: u64) {
+        let reply = self.acquire(caller).await;
+        assert!(matches!(reply, Acquired::Granted { .. }), "{caller}: {reply:?}");
+    }
+
+    /// Acquires, and asserts that the caller must wait. It joins the queue, or stays in it.
+    async fn enqueue(&self, caller: u64) {
+        let reply = self.acquire(caller).await;
+        assert!(matches!(reply, Acquired::Busy(_)), "{caller}: {reply:?}");
     }
 
     async fn release(&self, caller: u64) -> Released {
@@ -166,7 +183,7 @@ fn owner(caller: u64) -> Owner {
     }
 }
 
-async fn assert_heard(subscription: &Subscription, seen: u64) {
+async fn assert_woken(subscription: &Subscription, seen: u64) {
     let changed = subscription.channel().changed(seen);
     real_time::timeout(Duration::from_secs(10), changed).await.unwrap();
     assert_eq!(subscription.channel().last_message(), Some(0));
@@ -185,11 +202,11 @@ async fn the_queue_has_redissons_layout(side: Side) {
     let (engine, _server) = side.start().await;
     let queue = FairQueue::on(engine);
 
-    assert!(queue.is_granted(1).await);
+    queue.take_lock(1).await;
     queue.assert_queue(&[]).await;
 
     for caller in [2, 3, 4] {
-        match queue.acquire(caller, true).await {
+        match queue.acquire(caller).await {
             Acquired::Busy(busy) => assert!(busy.time_left_ms.unwrap().abs_diff(LEASE) <= queue.tolerance()),
             granted => panic!("{granted:?}"),
         }
@@ -198,38 +215,41 @@ async fn the_queue_has_redissons_layout(side: Side) {
         .assert_queue(&[(2, FULL_TIMEOUT), (3, FULL_TIMEOUT), (4, FULL_TIMEOUT)])
         .await;
 
-    assert!(!queue.is_granted(3).await, "a retry keeps the position");
+    // A retry keeps the position.
+    queue.enqueue(3).await;
     queue
         .assert_queue(&[(2, FULL_TIMEOUT), (3, FULL_TIMEOUT), (4, FULL_TIMEOUT)])
         .await;
 
-    assert_eq!(queue.release(3).await, Released::NotThere, "it gives up");
+    // A waiter gives up with a release.
+    assert_eq!(queue.release(3).await, Released::NotThere);
     queue.assert_queue(&[(2, FULL_TIMEOUT), (4, FULL_TIMEOUT)]).await;
 
+    // A release wakes the head, which stays queued until it acquires.
     let next = queue.listen(2).await;
     let seen = next.channel().count();
     assert_eq!(queue.release(1).await, Released::Freed { receivers: 1 });
-    assert_heard(&next, seen).await;
+    assert_woken(&next, seen).await;
     queue.assert_queue(&[(2, FULL_TIMEOUT), (4, FULL_TIMEOUT)]).await;
 
     assert!(
-        matches!(queue.acquire(5, false).await, Acquired::Busy(_)),
+        matches!(queue.try_once(5).await, Acquired::Busy(_)),
         "a single attempt does not overtake"
     );
     queue.assert_queue(&[(2, FULL_TIMEOUT), (4, FULL_TIMEOUT)]).await;
 
-    assert!(queue.is_granted(2).await);
+    queue.take_lock(2).await;
     queue.assert_queue(&[(4, FULL_TIMEOUT)]).await;
 
     let last = queue.listen(4).await;
     let seen = last.channel().count();
     assert_eq!(queue.release(2).await, Released::Freed { receivers: 1 });
-    assert_heard(&last, seen).await;
+    assert_woken(&last, seen).await;
 
     // Releasing a free lock wakes the head again, as in Redisson.
     let seen = last.channel().count();
     assert_eq!(queue.release(2).await, Released::NotThere);
-    assert_heard(&last, seen).await;
+    assert_woken(&last, seen).await;
 }
 
 /// A head that leaves while the lock is free wakes the next waiter in the same step.
@@ -237,9 +257,9 @@ async fn the_queue_has_redissons_layout(side: Side) {
 async fn a_head_that_gives_up_a_free_lock_wakes_the_next(side: Side) {
     let (engine, _server) = side.start().await;
     let queue = FairQueue::on(engine);
-    assert!(queue.is_granted(1).await);
-    assert!(!queue.is_granted(2).await);
-    assert!(!queue.is_granted(3).await);
+    queue.take_lock(1).await;
+    queue.enqueue(2).await;
+    queue.enqueue(3).await;
 
     let head = queue.listen(2).await;
     let next = queue.listen(3).await;
@@ -247,8 +267,8 @@ async fn a_head_that_gives_up_a_free_lock_wakes_the_next(side: Side) {
 
     let seen = next.channel().count();
     assert_eq!(queue.release(2).await, Released::NotThere);
-    assert_heard(&next, seen).await;
-    assert!(queue.is_granted(3).await);
+    assert_woken(&next, seen).await;
+    queue.take_lock(3).await;
     drop(head);
 }
 
@@ -257,28 +277,28 @@ async fn a_head_that_gives_up_a_free_lock_wakes_the_next(side: Side) {
 async fn a_head_that_does_not_come_is_hurried_once(side: Side) {
     let (engine, _server) = side.start().await;
     let queue = FairQueue::on(engine);
-    assert!(queue.is_granted(1).await);
-    assert!(!queue.is_granted(2).await);
+    queue.take_lock(1).await;
+    queue.enqueue(2).await;
 
     let head = queue.listen(2).await;
     assert_eq!(queue.release(1).await, Released::Freed { receivers: 1 });
     let seen = head.channel().count();
 
-    let Acquired::Busy(busy) = queue.acquire(3, true).await else {
+    let Acquired::Busy(busy) = queue.acquire(3).await else {
         panic!("it is the head's turn");
     };
     assert!(busy.time_left_ms.unwrap() <= GRACE, "{busy:?}");
-    assert_heard(&head, seen).await;
+    assert_woken(&head, seen).await;
     queue
         .assert_queue(&[(2, GRACE - POLL_INTERVAL), (3, FULL_TIMEOUT)])
         .await;
 
     // A further request does not start that time anew.
-    assert!(!queue.is_granted(3).await);
+    queue.enqueue(3).await;
     queue
         .assert_queue(&[(2, GRACE - POLL_INTERVAL), (3, FULL_TIMEOUT)])
         .await;
-    assert!(queue.is_granted(2).await);
+    queue.take_lock(2).await;
 }
 
 /// A message without a receiver goes to the next waiter.
@@ -286,14 +306,14 @@ async fn a_head_that_does_not_come_is_hurried_once(side: Side) {
 async fn a_disconnected_head_is_skipped(side: Side) {
     let (engine, _server) = side.start().await;
     let queue = FairQueue::on(engine);
-    assert!(queue.is_granted(1).await);
-    assert!(!queue.is_granted(2).await);
-    assert!(!queue.is_granted(3).await);
+    queue.take_lock(1).await;
+    queue.enqueue(2).await;
+    queue.enqueue(3).await;
 
     let next = queue.listen(3).await;
     let seen = next.channel().count();
     assert_eq!(queue.release(1).await, Released::Freed { receivers: 1 });
-    assert_heard(&next, seen).await;
+    assert_woken(&next, seen).await;
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
@@ -315,15 +335,15 @@ async fn a_release_hands_off_to_the_head_alone(side: Side) {
     assert_eq!(waiters[1].channel().messages(), 0);
 
     // If the message is lost, a request gets the same grant.
-    assert_eq!(queue.acquire(100, true).await, Acquired::granted(grant.first_token, 1));
+    assert_eq!(queue.acquire(100).await, Acquired::granted(grant.first_token, 1));
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 async fn a_disconnected_head_gets_no_handoff(side: Side) {
     let (engine, _server) = side.start().await;
     let queue = FairQueue::on(engine);
-    assert!(queue.is_granted(1).await);
-    assert!(!queue.is_granted(100).await);
+    queue.take_lock(1).await;
+    queue.enqueue(100).await;
     queue.release(1).await;
     queue.assert_queue(&[(100, FULL_TIMEOUT)]).await;
 }
@@ -349,7 +369,7 @@ async fn a_silent_process_loses_all_entries_after_one_grace(side: Side) {
     // Caller 100 gets a hand-off that it never picks up. A forced release stands in for its expiry.
     queue.release(1).await;
     assert!(queue.perform(ForceRelease(Arc::clone(&queue.target))).await);
-    assert!(queue.is_granted(200).await);
+    queue.take_lock(200).await;
 
     // The same process gets no second hand-off, although its caller 101 is now the head.
     queue.release(200).await;
@@ -361,11 +381,11 @@ async fn a_silent_process_loses_all_entries_after_one_grace(side: Side) {
     let seen = of_103.channel().count();
     queue.release(201).await;
     queue.assert_queue(&[(202, FULL_TIMEOUT)]).await;
-    assert_heard(of_103, seen).await;
+    assert_woken(of_103, seen).await;
 
     // The process resumes, and is served again.
     queue.poll(103, GRACE).await;
-    assert!(queue.is_granted(202).await);
+    queue.take_lock(202).await;
     queue.release(202).await;
     assert_eq!(queue.inspect().await.holders[0].owner, owner(103).as_str());
 }
@@ -376,10 +396,12 @@ async fn a_process_that_polls_keeps_its_other_entries(side: Side) {
     let (engine, _server) = side.start().await;
     let queue = FairQueue::on(engine);
     let _waiters = queue.held_with([2, 100, 3]).await;
+
     queue.release(1).await;
     queue.overtake_silent_head(100).await;
-    assert!(!queue.is_granted(3).await);
-    assert!(!queue.is_granted(101).await);
+
+    queue.enqueue(3).await;
+    queue.enqueue(101).await;
     queue.release(100).await;
     queue.assert_queue(&[(3, FULL_TIMEOUT), (101, FULL_TIMEOUT)]).await;
 }
@@ -414,6 +436,15 @@ impl Side {
     }
 }
 
+/// What the server has run so far.
+#[derive(Debug)]
+struct Calls {
+    /// Script calls.
+    requests: u64,
+    /// Commands of the kinds that the fair mutex's scripts use.
+    commands: u64,
+}
+
 /// The number of commands for a grant and for a poll does not grow with the queue.
 #[test(wire, paused)]
 async fn a_turn_takes_few_commands_however_many_wait() {
@@ -426,25 +457,24 @@ async fn a_turn_takes_few_commands_however_many_wait() {
 
     let scripts = calls_of(&FAIR_MUTEX).scripts();
     let in_scripts: Vec<_> = scripts.iter().flat_map(|script| script.commands()).collect();
-    // Returns how many scripts the server has run so far, and how many commands of the kinds that they use.
     let counts = async || {
         let mut stats = server.command_stats().await;
         let requests = stats["evalsha"].calls;
         stats.retain(|name, _| in_scripts.contains(name));
-        (requests, stats.values().map(|one| one.calls).sum::<u64>())
-    };
-    let assert_within = |before: (u64, u64), after: (u64, u64), requests, commands| {
-        assert_eq!(after.0 - before.0, requests);
-        assert!(after.1 - before.1 <= commands, "{before:?} {after:?}");
+        let commands = stats.values().map(|command| command.calls).sum();
+        Calls { requests, commands }
     };
 
     // A release with a hand-off, and a new waiter. Both bounds are far below one command for each of the 99 waiters.
     let before = counts().await;
     queue.release(100).await;
-    assert!(!queue.is_granted(199).await);
+    queue.enqueue(199).await;
     let between = counts().await;
-    assert_within(before, between, 2, 40);
+    assert_eq!(between.requests - before.requests, 2);
+    assert!(between.commands - before.commands <= 40, "{before:?} {between:?}");
 
     queue.poll(199, GRACE).await;
-    assert_within(between, counts().await, 1, 23);
+    let after = counts().await;
+    assert_eq!(after.requests - between.requests, 1);
+    assert!(after.commands - between.commands <= 23, "{between:?} {after:?}");
 }

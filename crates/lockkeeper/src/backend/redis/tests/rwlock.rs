@@ -111,17 +111,17 @@ async fn the_vectors_of_writing() {
     redis.assert_time_left_about("rw", 30).await;
     redis.assert_busy_for_about(&asking(&read, &b), 30).await;
 
-    // Redisson's writer reads too.
+    // As a Redisson writer may, `a` also takes a read hold. The hash now lasts 60 s, and still keeps `b` out.
     redis.ask::<bool>(&["PEXPIRE", "rw", "60000"]).await;
     redis.read_again("rw", &a, 1, 5).await;
     redis.assert_busy_for_about(&asking(&read, &b), 60).await;
 
-    // Its read unlock in between must not cut the write hold.
+    // Releasing that read hold must not shorten the write hold. Then `a` reads again, for 20 s.
     assert_eq!(redis.release(&read, &a).await, FREED);
     redis.assert_time_left_about("rw", 60).await;
     redis.read_again("rw", &a, 1, 20).await;
 
-    // Unlike Redisson, the release wakes readers and cuts the hash's TTL to the read hold's.
+    // Unlike Redisson's, the write release wakes readers and cuts the hash's TTL to the read hold's.
     let mut received = listening(&redis).await;
     assert_eq!(
         redis.release(&write, &a.writing()).await,
@@ -201,6 +201,7 @@ async fn messages_are_redissons_and_no_others() {
         redis.ask::<()>(&["FLUSHALL"]).await;
     }
 
+    // No other message was published, because this marker is the next to arrive.
     redis.ask::<u64>(&["PUBLISH", "end", "end"]).await;
     assert_eq!(next_of(&mut received).await.0, "end");
 }
@@ -241,24 +242,26 @@ async fn every_key_has_a_ttl_and_one_slot() {
             assert!(matches!(redis.acquire(&asking).await, Ok(Acquired::Busy(_))));
         }
 
-        let mut seen = BTreeSet::new();
-        // The downgrade deletes the grant record, so the keys are read before it too.
-        for is_downgraded in [false, true] {
-            if is_downgraded {
-                redis.convert(&read, &one.writing()).await.unwrap();
-            }
-            for key in redis.server.keys().await {
-                assert_ne!(redis.ask::<i64>(&["PTTL", &key]).await, -1, "{key} never expires");
-                assert_eq!(hashed_part(&key), hashed_part(name), "{key}");
-                seen.insert(key);
-            }
-        }
+        // The downgrade deletes the grant record, so the keys are checked before it too.
+        let mut seen = assert_keys_expire_and_share_slot(&redis, name).await;
+        redis.convert(&read, &one.writing()).await.unwrap();
+        seen.extend(assert_keys_expire_and_share_slot(&redis, name).await);
 
         // The lock, the grant record, the read hold, and the tickets of the writers and of the readers.
         assert_eq!(seen.len(), 5, "{seen:?}");
 
         redis.ask::<()>(&["FLUSHALL"]).await;
     }
+}
+
+/// Checks all keys on the server, and returns them.
+async fn assert_keys_expire_and_share_slot(redis: &EngineOnRedis, name: &str) -> BTreeSet<String> {
+    let keys = redis.server.keys().await;
+    for key in &keys {
+        assert_ne!(redis.ask::<i64>(&["PTTL", key]).await, -1, "{key} never expires");
+        assert_eq!(hashed_part(key), hashed_part(name), "{key}");
+    }
+    keys.into_iter().collect()
 }
 
 /// The part of a key that determines its cluster slot: the hash tag, if there is one.
@@ -322,42 +325,49 @@ async fn a_full_server_renews_and_frees() {
 async fn a_batch_renews_readers_by_their_own_keys() {
     let redis = EngineOnRedis::new().await;
 
-    // Of 40 names, the first 30 get three readers each, and the others one writer. Every seventh hold is then deleted.
-    let is_deleted = |number: usize| number % 7 == 3;
+    // Of 40 names, the first 30 get three readers each, and the others one writer. Every seventh hold is deleted.
     let mut entries = Vec::new();
-    for number in 0..3 * 40 {
-        let name = number % 40;
-        let is_first_holder = number < 40;
-        let (read, write) = sides(&format!("lock{name}"));
-        let (target, owner) = match name {
-            0..30 => (read, owner()),
-            _ if is_first_holder => (write, owner().writing()),
-            _ => continue,
-        };
-        redis.granted(&for_seconds(&target, &owner, 10)).await;
-
-        if is_deleted(number) {
-            let key = if target.spec == &READER {
-                target.hold_key(&owner)
-            } else {
-                target.name.as_str().to_owned()
+    let mut expected = Vec::new();
+    for round in 0..3 {
+        for name in 0..40 {
+            let (read, write) = sides(&format!("lock{name}"));
+            let (target, owner) = match name {
+                0..30 => (read, owner()),
+                _ if round == 0 => (write, owner().writing()),
+                _ => continue,
             };
-            redis.ask::<u64>(&["DEL", &key]).await;
+            redis.granted(&for_seconds(&target, &owner, 10)).await;
+            entries.push(renewing(&target, &owner));
+
+            if (round * 40 + name) % 7 == 3 {
+                delete_hold(&redis, &target, &owner).await;
+                expected.push(Renewed::Gone);
+            } else {
+                expected.push(Renewed::Held);
+            }
         }
-
-        entries.push((number, renewing(&target, &owner)));
     }
 
-    let asked = entries.iter().map(|(_, entry)| entry.clone()).collect();
-    let answers = redis.renew(asked).await.unwrap();
-    for ((number, entry), answer) in entries.iter().zip(answers) {
-        let wanted = if is_deleted(*number) {
-            Renewed::Gone
-        } else {
-            Renewed::Held
-        };
-        assert_eq!(answer, Ok(wanted), "{number} {}", entry.target.name);
+    let answers = redis.renew(entries.clone()).await.unwrap();
+    for ((answer, expected), entry) in answers.into_iter().zip(expected).zip(&entries) {
+        assert_eq!(
+            answer,
+            Ok(expected),
+            "{} of {}",
+            entry.owner.as_str(),
+            entry.target.name
+        );
     }
+}
+
+/// Deletes a reader's own key, or a writer's whole lock.
+async fn delete_hold(redis: &EngineOnRedis, target: &Target, owner: &Owner) {
+    let key = if target.spec == &READER {
+        target.hold_key(owner)
+    } else {
+        target.name.as_str().to_owned()
+    };
+    redis.ask::<u64>(&["DEL", &key]).await;
 }
 
 /// One script call renews up to 100 holds.

@@ -81,6 +81,19 @@ fn published(channel: &str, message: &str) -> (String, String) {
     (channel.to_owned(), message.to_owned())
 }
 
+/// An acquire on a counting semaphore.
+fn taking(target: &Arc<Target>, owner: &Owner, permits: u32) -> Acquire {
+    Acquire {
+        permits,
+        ..asking(target, owner)
+    }
+}
+
+/// The number that is stored under the target's name.
+async fn stored(redis: &EngineOnRedis, target: &Target) -> String {
+    redis.ask(&["GET", target.name.as_str()]).await
+}
+
 fn set(permits: u64) -> Action {
     Action::TrySetPermits { permits, life_ms: None }
 }
@@ -150,21 +163,15 @@ async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
     let channel = "redisson_sc:{x}";
 
     operate(&redis, &target, add(5)).await;
-    assert_eq!(redis.ask::<String>(&["GET", "x"]).await, "5");
+    assert_eq!(stored(&redis, &target).await, "5");
     assert_eq!(messages_seen.received(&redis).await, [published(channel, "5")]);
 
+    // An acquire and its retry take two permits.
     let taker = owner();
-    let two = Acquire {
-        permits: 2,
-        ..asking(&target, &taker)
-    };
+    let take_two = taking(&target, &taker, 2);
     for _ in 0..2 {
-        redis.granted(&two).await;
-        assert_eq!(
-            redis.ask::<String>(&["GET", "x"]).await,
-            "3",
-            "a repeat takes nothing more"
-        );
+        redis.granted(&take_two).await;
+        assert_eq!(stored(&redis, &target).await, "3", "a retry takes nothing more");
     }
 
     // An addition and its retry add one permit.
@@ -172,54 +179,56 @@ async fn the_counting_semaphore_is_a_number_and_publishes_each_new_value() {
     for _ in 0..2 {
         operate_as(&redis, &target, add(1), idempotency_key.clone()).await;
     }
-    assert_eq!(redis.ask::<String>(&["GET", "x"]).await, "4");
+    assert_eq!(stored(&redis, &target).await, "4");
     assert_eq!(messages_seen.received(&redis).await, [published(channel, "4")]);
 
     assert_eq!(operate(&redis, &target, Action::DrainPermits).await, Outcome::Number(4));
-    assert_eq!(redis.ask::<String>(&["GET", "x"]).await, "0");
+    assert_eq!(stored(&redis, &target).await, "0");
 
     // Values below one are not published, because Redisson's listener cannot handle them.
     operate(&redis, &target, add(-3)).await;
     operate(&redis, &target, add(2)).await;
-    assert_eq!(redis.ask::<String>(&["GET", "x"]).await, "-1");
+    assert_eq!(stored(&redis, &target).await, "-1");
     assert_eq!(messages_seen.received(&redis).await, []);
 
-    // Revoking an acquire returns its permits once, and a late request acquires nothing.
+    // A release revokes the taker's owner id and returns its two permits, only once.
     assert_ne!(redis.release(&target, &taker).await.unwrap(), Released::NotThere);
-    assert_eq!(redis.ask::<String>(&["GET", "x"]).await, "1");
+    assert_eq!(stored(&redis, &target).await, "1");
     redis.release(&target, &taker).await.unwrap();
-    assert_eq!(redis.ask::<String>(&["GET", "x"]).await, "1");
+    assert_eq!(stored(&redis, &target).await, "1");
     assert_eq!(messages_seen.received(&redis).await, [published(channel, "1")]);
-    let one = Acquire { permits: 1, ..two };
-    assert_eq!(redis.acquire(&one).await, Ok(Acquired::Busy(Busy::until(None))));
 
-    // The same if the release comes before the request that it undoes.
-    let early = owner();
-    assert_eq!(redis.release(&target, &early).await, Ok(Released::NotThere));
-    let late = Acquire {
-        permits: 1,
-        ..asking(&target, &early)
-    };
+    assert_revoked_owner_misses_the_free_permit(&redis, take_two).await;
+    assert_early_release_revokes_its_owner(&redis, &target).await;
+    assert_adding_keeps_the_ttl(&redis).await;
+}
+
+/// Sends the acquire of a revoked owner id again, now for the one permit that is free.
+async fn assert_revoked_owner_misses_the_free_permit(redis: &EngineOnRedis, mut revoked: Acquire) {
+    revoked.permits = 1;
+    assert_eq!(redis.acquire(&revoked).await, Ok(Acquired::Busy(Busy::until(None))));
+}
+
+/// A release overtakes the acquire that it undoes. That acquire must leave the one free permit alone.
+async fn assert_early_release_revokes_its_owner(redis: &EngineOnRedis, target: &Arc<Target>) {
+    let revoked = owner();
+    assert_eq!(redis.release(target, &revoked).await, Ok(Released::NotThere));
+
+    let late = taking(target, &revoked, 1);
     assert_eq!(redis.acquire(&late).await, Ok(Acquired::Busy(Busy::until(None))));
-    assert_eq!(redis.ask::<String>(&["GET", "x"]).await, "1");
+    assert_eq!(stored(redis, target).await, "1");
+}
 
-    // A semaphore with a TTL of 60 s.
-    let life_ms = Some(60_000);
-    assert_eq!(
-        operate(
-            &redis,
-            &of(&COUNTING_SEMAPHORE, "y"),
-            Action::TrySetPermits { permits: 1, life_ms }
-        )
-        .await,
-        Outcome::Number(1)
-    );
+async fn assert_adding_keeps_the_ttl(redis: &EngineOnRedis) {
+    let target = of(&COUNTING_SEMAPHORE, "y");
+    let set_for_a_minute = Action::TrySetPermits {
+        permits: 1,
+        life_ms: Some(60_000),
+    };
+    assert_eq!(operate(redis, &target, set_for_a_minute).await, Outcome::Number(1));
 
-    operate(&redis, &of(&COUNTING_SEMAPHORE, "y"), add(1)).await;
-    assert!(
-        redis.ask::<i64>(&["PTTL", "y"]).await > 50_000,
-        "adding leaves the TTL alone"
-    );
+    operate(redis, &target, add(1)).await;
+    assert!(redis.ask::<i64>(&["PTTL", "y"]).await > 50_000);
 }
 
 /// The test vector for Redisson's expirable semaphore. Redisson publishes the number of released permits, and we
@@ -230,7 +239,6 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
     let mut messages_seen = Subscriber::new(&redis).await;
     let target = of(&SEMAPHORE, "s");
     let channel = "redisson_sc:{s}";
-    let value = async || redis.ask::<String>(&["GET", "s"]).await;
 
     assert_eq!(operate(&redis, &target, set(3)).await, Outcome::Number(1));
     assert_eq!(operate(&redis, &target, set(9)).await, Outcome::Number(0));
@@ -238,16 +246,10 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
 
     let short = ids(1);
     redis.granted(&leased(&target, &short, 1_000)).await;
-    assert_eq!(value().await, "2");
+    assert_eq!(stored(&redis, &target).await, "2");
 
-    // Two Redisson permits without an expiry.
-    let java = ids(2);
-    for id in bytes(&java) {
-        let mut command = redis::cmd("ZADD");
-        command.arg("{s}:timeout").arg(NEVER).arg(id);
-        let _: u64 = redis.server.query(&command).await;
-    }
-    let _: i64 = redis.ask(&["DECRBY", "s", "2"]).await;
+    // Redisson takes the other two permits, without an expiry. A further caller must wait for the short one.
+    let java = take_two_as_redisson(&redis).await;
     let left = redis.busy_as(&target, &ids(1)).await;
     assert!(left.is_some_and(|left| (1..=1_000).contains(&left)), "{left:?}");
 
@@ -260,25 +262,14 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
         )
     });
     granted.await;
-    assert_eq!(value().await, "0");
+    assert_eq!(stored(&redis, &target).await, "0");
     assert_eq!(
         messages_seen.received(&redis).await,
         [published(channel, "1")],
         "expired permits are reported"
     );
 
-    let mut members: Vec<Vec<u8>> = {
-        let mut command = redis::cmd("ZRANGE");
-        redis.server.query(command.arg("{s}:timeout").arg(0).arg(-1)).await
-    };
-    members.sort();
-    let expected: Vec<_> = bytes(&java).union(&bytes(&next)).cloned().collect();
-    assert_eq!(members, expected, "ids are raw bytes");
-    assert_eq!(
-        redis.ask::<i64>(&["PTTL", "{s}:timeout"]).await,
-        -1,
-        "as long as the number"
-    );
+    assert_set_of_held_permits(&redis, &bytes(&java) | &bytes(&next)).await;
 
     // Only one of the remaining permits expires, in 30 seconds.
     let left = redis.busy_as(&target, &ids(1)).await;
@@ -291,31 +282,60 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
         Ok(Released::Freed { .. })
     ));
     assert_eq!(redis.release(&target, &next).await, Ok(Released::NotThere));
-    assert_eq!(value().await, "1".to_owned());
-    assert_eq!(messages_seen.received(&redis).await, vec![published(channel, "1")]);
+    assert_eq!(stored(&redis, &target).await, "1");
+    assert_eq!(messages_seen.received(&redis).await, [published(channel, "1")]);
 
-    // Take the free permit, and delete it from the set. Only Redisson's two have a higher score, `NEVER`.
-    redis.granted(&leased(&target, &ids(1), 30_000)).await;
-    let _: i64 = redis
-        .ask(&["ZREMRANGEBYSCORE", "{s}:timeout", "0", "900000000000000"])
-        .await;
-    assert_eq!(
-        redis.busy_as(&target, &ids(1)).await,
-        None,
-        "only what never ends is left"
-    );
+    acquire_and_delete_a_permit(&redis, &target).await;
+    assert_two_permits_are_held_without_expiry(&redis, &target).await;
 
-    let inspection = redis.inspect(&target).await;
-    assert_eq!(inspection.kind, Some(ObjectKind::Semaphore));
-    assert_eq!(inspection.holders.len(), 2);
-    assert!(inspection.holders.iter().all(|holder| holder.time_left.is_none()));
-
+    // Releasing those two publishes the available count, which lacks the deleted permit.
     assert!(matches!(
         redis.release(&target, &java).await,
         Ok(Released::Freed { .. })
     ));
-    assert_eq!(value().await, "2".to_owned());
-    assert_eq!(messages_seen.received(&redis).await, vec![published(channel, "2")]);
+    assert_eq!(stored(&redis, &target).await, "2");
+    assert_eq!(messages_seen.received(&redis).await, [published(channel, "2")]);
+}
+
+/// Takes two permits of "s" that never expire, with Redisson's commands. Returns their ids.
+async fn take_two_as_redisson(redis: &EngineOnRedis) -> Owner {
+    let java = ids(2);
+    for id in bytes(&java) {
+        let mut command = redis::cmd("ZADD");
+        command.arg("{s}:timeout").arg(NEVER).arg(id);
+        let _: u64 = redis.server.query(&command).await;
+    }
+    let _: i64 = redis.ask(&["DECRBY", "s", "2"]).await;
+    java
+}
+
+/// Asserts that the sorted set of "s" has exactly these ids, and no TTL.
+async fn assert_set_of_held_permits(redis: &EngineOnRedis, expected: BTreeSet<Vec<u8>>) {
+    let mut command = redis::cmd("ZRANGE");
+    let mut members: Vec<Vec<u8>> = redis.server.query(command.arg("{s}:timeout").arg(0).arg(-1)).await;
+    members.sort();
+    assert_eq!(members, expected.into_iter().collect::<Vec<_>>(), "ids are raw bytes");
+
+    let ttl: i64 = redis.ask(&["PTTL", "{s}:timeout"]).await;
+    assert_eq!(ttl, -1, "the set has no TTL, because the number has none");
+}
+
+/// Leaves one permit fewer available, without a holder that could expire.
+async fn acquire_and_delete_a_permit(redis: &EngineOnRedis, target: &Arc<Target>) {
+    redis.granted(&leased(target, &ids(1), 30_000)).await;
+
+    // This score is above every real expiry, and below `NEVER`.
+    let below_never = "900000000000000";
+    let _: i64 = redis.ask(&["ZREMRANGEBYSCORE", "{s}:timeout", "0", below_never]).await;
+}
+
+async fn assert_two_permits_are_held_without_expiry(redis: &EngineOnRedis, target: &Arc<Target>) {
+    assert_eq!(redis.busy_as(target, &ids(1)).await, None, "no permit will expire");
+
+    let inspection = redis.inspect(target).await;
+    assert_eq!(inspection.kind, Some(ObjectKind::Semaphore));
+    assert_eq!(inspection.holders.len(), 2);
+    assert!(inspection.holders.iter().all(|holder| holder.time_left.is_none()));
 }
 
 #[test(wire)]
@@ -337,7 +357,7 @@ async fn any_next_step_reclaims_expired_permits() {
             }
     })
     .await;
-    assert_eq!(redis.ask::<String>(&["GET", "s"]).await, "4", "a read changes nothing");
+    assert_eq!(stored(&redis, &target).await, "4", "a read changes nothing");
 
     // A release returns its own three permits, and the three expired ones.
     let mut messages_seen = Subscriber::new(&redis).await;
@@ -345,14 +365,14 @@ async fn any_next_step_reclaims_expired_permits() {
         redis.release(&target, &kept).await,
         Ok(Released::Freed { receivers: 1 })
     );
-    assert_eq!(redis.ask::<String>(&["GET", "s"]).await, "10");
+    assert_eq!(stored(&redis, &target).await, "10");
     assert_eq!(
         messages_seen.received(&redis).await,
         [published("redisson_sc:{s}", "10")]
     );
 
     assert_eq!(redis.release(&target, &ended).await, Ok(Released::NotThere));
-    assert_eq!(redis.ask::<String>(&["GET", "s"]).await, "10", "never twice");
+    assert_eq!(stored(&redis, &target).await, "10", "never twice");
 }
 
 #[test(wire)]
@@ -366,11 +386,7 @@ async fn without_memory_nothing_new_is_taken_and_holders_continue() {
     let held = ids(2);
     let taker = owner();
     redis.granted(&leased(&target, &held, 20_000)).await;
-    let taking = Acquire {
-        permits: 2,
-        ..asking(&counter, &taker)
-    };
-    redis.granted(&taking).await;
+    redis.granted(&taking(&counter, &taker, 2)).await;
 
     let _: () = redis.ask(&["CONFIG", "SET", "maxmemory", "1"]).await;
     for refused in [

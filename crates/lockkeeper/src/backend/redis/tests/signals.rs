@@ -89,22 +89,23 @@ async fn a_lock_that_is_freed_wakes_its_waiters() {
     }
 }
 
+/// The connection is probed with `PING` only while it has a subscription.
 #[test(timed)]
 async fn probes_are_sent_only_while_a_caller_waits() {
     let redis = EngineOnRedis::on(RedisServer::start(), |config| config).await;
     let subscription = subscribed(&redis, "a").await;
-    wait_until("two probes", LONG_TIMEOUT, async || {
+    wait_until("two pings", LONG_TIMEOUT, async || {
         redis.server.calls("ping").await >= 2
     })
     .await;
 
-    // A probe that takes longer than a heartbeat replaces the connection.
+    // On a slow machine, a late reply to a ping may have replaced the connection meanwhile.
     wait_until_live(subscription.channel()).await;
     drop(subscription);
     wait_for_channels(&redis, &[]).await;
 
     let before = redis.server.calls("ping").await;
-    // An absence cannot be awaited, so sleep for more than two heartbeats.
+    // An absence cannot be awaited, so sleep for more than two ping intervals.
     tokio::time::sleep(PING_INTERVAL * 5 / 2).await;
     assert_eq!(redis.server.calls("ping").await, before);
 
@@ -228,6 +229,7 @@ async fn channels_that_come_and_go_quickly_end_as_wanted() {
         if round % 5 == 0 {
             tokio::task::yield_now().await;
         }
+        drop(subscription);
     }
 
     let last = subscribed(&redis, "a").await;
@@ -256,6 +258,9 @@ async fn batches_that_subscribe_and_unsubscribe_keep_the_connection() {
         for subscription in &subscriptions {
             wait_until_live(subscription.channel()).await;
         }
+
+        // These unsubscribes share a batch with the subscribes of the next round.
+        drop(subscriptions);
     }
 
     // Each of the 3 * 1,000 channels is subscribed once. A reconnect would subscribe some again.
@@ -273,6 +278,8 @@ async fn an_engine_that_is_gone_leaves_no_connection() {
     redis.granted(&asking(&target(Layout::Redisson, "a"), &owner())).await;
 
     let EngineOnRedis { engine, keeper, server } = redis;
+
+    // The subscription still works without the engine. The connections close once it is dropped too.
     drop(engine);
     assert_delivered_on(&server, subscription.channel()).await;
 

@@ -6,6 +6,7 @@
 
 use lockkeeper_testkit::wait_until;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
@@ -66,7 +67,7 @@ async fn a_pair_takes_two_requests_and_few_commands() {
     let _stopped = stop_timers();
     let redis = warm_engine().await;
 
-    // Each script counts as a command, as do those that it runs. Its header gives their number.
+    // The total counts each script call, and each command that a script runs. A script's header gives that number.
     for (layout, scripts, commands) in [
         // A script with 7 commands, and the 3 of the native release.
         (Layout::Redisson, 1, 1 + 7 + 3),
@@ -298,46 +299,52 @@ async fn a_native_release_needs_only_hdel(forbidden: &str) {
         .await;
 
     let released = unlock(&redis, &step).await;
-    assert_eq!(redis.ask::<i64>(&["PTTL", "a"]).await > 0, forbidden == "hdel");
-    match released {
-        Err(error) => assert!(
-            forbidden == "hdel" && format!("{error:?}").contains("'hdel'"),
-            "{error:?}"
-        ),
-        released => assert_eq!(released, FREED),
+    let is_held = redis.ask::<i64>(&["PTTL", "a"]).await > 0;
+
+    if forbidden == "hdel" {
+        assert!(is_held);
+        let error = released.unwrap_err();
+        assert!(format!("{error:?}").contains("'hdel'"), "{error:?}");
+    } else {
+        assert!(!is_held);
+        assert_eq!(released, FREED);
     }
 }
 
-#[test(wire)]
-async fn an_unknown_error_for_hdel_is_not_taken_for_a_lost_hold() {
-    let server = RedisServer::start();
-
-    // A proxy that loses the reply to a successful `HDEL`, and says so in its own words.
+/// Starts a proxy that replaces the reply to a successful `HDEL` with an error of its own. Returns its URL.
+async fn start_proxy_that_garbles_hdel(server: &RedisServer) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let upstream = server.address();
     let url = format!("redis://{}", listener.local_addr().unwrap());
 
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
-            let (mut from_client, mut to_client) = client.into_split();
+            let (mut from_client, to_client) = client.into_split();
             let (from_server, mut to_server) = TcpStream::connect(upstream).await.unwrap().into_split();
             tokio::spawn(async move { tokio::io::copy(&mut from_client, &mut to_server).await });
-
-            tokio::spawn(async move {
-                let mut lines = BufReader::new(from_server).lines();
-                while let Ok(Some(line)) = lines.next_line().await {
-                    // `HDEL` replies 2, for the owner's field and the grant record.
-                    let line = if line == ":2" {
-                        "-ERR the backend is gone"
-                    } else {
-                        &line
-                    };
-                    drop(to_client.write_all(format!("{line}\r\n").as_bytes()).await);
-                }
-            });
+            tokio::spawn(forward_replies_except_hdel(from_server, to_client));
         }
     });
+    url
+}
 
+async fn forward_replies_except_hdel(from_server: OwnedReadHalf, mut to_client: OwnedWriteHalf) {
+    let mut lines = BufReader::new(from_server).lines();
+    while let Ok(Some(line)) = lines.next_line().await {
+        // `HDEL` replies 2, for the owner's field and the grant record.
+        let line = if line == ":2" {
+            "-ERR the backend is gone"
+        } else {
+            &line
+        };
+        drop(to_client.write_all(format!("{line}\r\n").as_bytes()).await);
+    }
+}
+
+#[test(wire)]
+async fn an_unknown_error_for_hdel_is_not_taken_for_a_lost_hold() {
+    let server = RedisServer::start();
+    let url = start_proxy_that_garbles_hdel(&server).await;
     let redis = EngineOnRedis::through(server, &url, |config| config).await;
     let hold = asking(&target(Layout::Redisson, "a"), &owner());
     redis.granted(&hold).await;

@@ -32,37 +32,9 @@ impl Tally {
         *self.replies.entry(what).or_default() += 1;
     }
 
+    /// Counts a reply by its type. That of a read-write lock also counts as its own case.
     pub(super) fn count(&mut self, step: &Step, outcome: &Result<Reply, StepError>) {
-        let rwlock = match (step, outcome) {
-            (Step::Acquire(acquire), Ok(Reply::Acquired(acquired))) if acquire.from.is_some() => {
-                match (acquire.target.spec, acquired) {
-                    (_, Acquired::InSession { .. }) => unreachable!("neither engine has sessions"),
-                    (spec, Acquired::Granted { .. }) if spec == &READER => Some("downgraded"),
-                    (_, Acquired::Granted { .. }) => Some("upgraded"),
-                    (_, Acquired::Busy(_)) => Some("not upgraded"),
-                }
-            }
-            (Step::Acquire(step), Ok(Reply::Acquired(acquired))) => match (step.target.spec, acquired) {
-                (spec, Acquired::Granted { .. }) if spec == &READER => Some("reading"),
-                (spec, Acquired::Busy(_)) if spec == &READER => Some("not reading"),
-                (spec, Acquired::Granted { .. }) if spec == &WRITER => Some("writing"),
-                (spec, Acquired::Busy(_)) if spec == &WRITER => Some("not writing"),
-                _ => None,
-            },
-            (
-                Step::Release(Release { target, .. }),
-                Ok(Reply::Released(ReleaseReply {
-                    outcome: Released::Freed { .. },
-                    ..
-                })),
-            ) => match target.spec {
-                spec if spec == &READER => Some("read"),
-                spec if spec == &WRITER => Some("written"),
-                _ => None,
-            },
-            _ => None,
-        };
-        if let Some(what) = rwlock {
+        if let Some(what) = rwlock_case(step, outcome) {
             *self.replies.entry(what).or_default() += 1;
         }
 
@@ -150,16 +122,16 @@ impl Tally {
         }
 
         for reply in [
-            "reading",
-            "not reading",
-            "writing",
-            "not writing",
+            "reader granted",
+            "reader busy",
+            "writer granted",
+            "writer busy",
             "upgraded",
             "not upgraded",
             "downgraded",
             "not held",
-            "read",
-            "written",
+            "reader released",
+            "writer released",
         ] {
             expect(reply, 10_000);
         }
@@ -191,5 +163,38 @@ impl Tally {
 
     fn seen(&self, reply: &str) -> u64 {
         self.replies.get(reply).copied().unwrap_or(0)
+    }
+}
+
+/// The case of a read-write lock that this reply covers, if any.
+fn rwlock_case(step: &Step, outcome: &Result<Reply, StepError>) -> Option<&'static str> {
+    match (step, outcome) {
+        (Step::Acquire(acquire), Ok(Reply::Acquired(acquired))) if acquire.from.is_some() => {
+            match (acquire.target.spec, acquired) {
+                (_, Acquired::InSession { .. }) => unreachable!("neither engine has sessions"),
+                (spec, Acquired::Granted { .. }) if spec == &READER => Some("downgraded"),
+                (_, Acquired::Granted { .. }) => Some("upgraded"),
+                (_, Acquired::Busy(_)) => Some("not upgraded"),
+            }
+        }
+        (Step::Acquire(step), Ok(Reply::Acquired(acquired))) => match (step.target.spec, acquired) {
+            (spec, Acquired::Granted { .. }) if spec == &READER => Some("reader granted"),
+            (spec, Acquired::Busy(_)) if spec == &READER => Some("reader busy"),
+            (spec, Acquired::Granted { .. }) if spec == &WRITER => Some("writer granted"),
+            (spec, Acquired::Busy(_)) if spec == &WRITER => Some("writer busy"),
+            _ => None,
+        },
+        (
+            Step::Release(Release { target, .. }),
+            Ok(Reply::Released(ReleaseReply {
+                outcome: Released::Freed { .. },
+                ..
+            })),
+        ) => match target.spec {
+            spec if spec == &READER => Some("reader released"),
+            spec if spec == &WRITER => Some("writer released"),
+            _ => None,
+        },
+        _ => None,
     }
 }

@@ -58,31 +58,7 @@ impl<'a> Walk<'a> {
         let sides = Sides::begin(server, now).await;
         let mut subscriptions = Vec::new();
 
-        // Some channels have a listener and some have none.
-        let (fair, targets) = targets.split_last().expect("the last target is for fair waiters");
-        let waiters = fair_waiters().map(|waiter| fair.waiter_channel(waiter.as_str()));
-        let channels: BTreeSet<_> = targets.iter().map(|target| target.channel().to_owned()).collect();
-        let queued = || targets.iter().filter(|target| target.hands_off_remotely());
-        let process_channels: BTreeSet<_> = queued().map(|target| target.process_channel(PROCESS)).collect();
-
-        // Every second lock channel, the process channels of all `QUEUE_NAMES` ("line") and of every second other name,
-        // and the channels of all fair waiters but two.
-        let of_queue_name = |channel: &&String| channel.contains("line");
-        let subscribed: Vec<_> = channels
-            .into_iter()
-            .step_by(2)
-            .chain(process_channels.iter().filter(of_queue_name).cloned())
-            .chain(
-                process_channels
-                    .iter()
-                    .filter(|channel| !of_queue_name(channel))
-                    .step_by(2)
-                    .cloned(),
-            )
-            .chain(waiters.into_iter().skip(2))
-            .collect();
-
-        for channel in &subscribed {
+        for channel in &channels_to_subscribe(targets) {
             let pair = [sides.redis.listen(channel), sides.embedded.listen(channel)];
             for subscription in &pair {
                 subscription.channel().becomes_live().await;
@@ -178,8 +154,12 @@ impl<'a> Walk<'a> {
     async fn compare_all(&mut self, moves: &mut Moves) -> Result<(), Disagreement> {
         let mut reported = self.sides.on_redis.ttls().await;
         let mut expected = self.sides.embedded.ttls();
-        // Remove the TTLs that are equal from both maps.
-        reported.retain(|key, ttl| expected.get(key) != Some(ttl) || expected.remove(key).is_none());
+        for (key, ttl) in reported.clone() {
+            if expected.get(&key) == Some(&ttl) {
+                reported.remove(&key);
+                expected.remove(&key);
+            }
+        }
         self.compare("the TTLs that differ", &reported, &expected)?;
 
         let reported = self.sides.on_redis.scores(CLOCK_KEY).await;
@@ -219,6 +199,28 @@ impl<'a> Walk<'a> {
 
         Ok(self.tally)
     }
+}
+
+/// Leaves some channels out, so that steps meet both channels with a subscriber and channels without one.
+fn channels_to_subscribe(targets: &[Arc<Target>]) -> Vec<String> {
+    let (fair, targets) = targets.split_last().expect("the last target is for fair waiters");
+
+    let lock_channels: BTreeSet<_> = targets.iter().map(|target| target.channel().to_owned()).collect();
+    let mut chosen: Vec<_> = lock_channels.into_iter().step_by(2).collect();
+
+    // The process channels of all `QUEUE_NAMES`, which contain "line", and of every second other name.
+    let queued = targets.iter().filter(|target| target.hands_off_remotely());
+    let process_channels: BTreeSet<_> = queued.map(|target| target.process_channel(PROCESS)).collect();
+    let (of_queue_names, of_other_names): (Vec<_>, Vec<_>) = process_channels
+        .into_iter()
+        .partition(|channel| channel.contains("line"));
+    chosen.extend(of_queue_names);
+    chosen.extend(of_other_names.into_iter().step_by(2));
+
+    for waiter in fair_waiters().iter().skip(2) {
+        chosen.push(fair.waiter_channel(waiter.as_str()));
+    }
+    chosen
 }
 
 /// Removes what the engines need not agree on: the order of holders, and the message of an error.

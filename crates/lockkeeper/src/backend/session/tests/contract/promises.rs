@@ -114,22 +114,11 @@ async fn a_later_entry_is_not_taken_for_an_earlier_one(subject: &Subject, one: &
         let new = add(&**one, &name, "a", role).await;
         assert!(new.position > old.position, "a later entry took an earlier position");
 
-        // Changes that name the old entry: its removal and, if the store can move entries between sessions, its move.
-        let mut late = vec![NameChange {
-            remove: vec![old.clone()],
-            ..NameChange::of(&name)
-        }];
-        if subject.driver().max_waiting_timeout().is_some() {
-            late.push(NameChange::moving(&name, &old.owner, from_ref(&old), None));
-        }
-        for change in late {
-            let is_applied = other.commit(from_ref(&change)).await.unwrap().is_applied;
-            assert!(!is_applied, "a late change hit a later entry: {change:?}");
-        }
+        assert_late_changes_miss(subject, other, &name, &old).await;
         assert_eq!(remove(&**one, &old).await, 0, "a late removal hit a later entry");
 
         if role == Role::Permit {
-            // A group of callers may remove an entry that is gone, and add the next one, in one transaction.
+            // A transaction that removes a permit that is gone must not add the next one either.
             remove(&**one, &new).await;
             let both = NameChange {
                 remove: vec![new],
@@ -139,9 +128,25 @@ async fn a_later_entry_is_not_taken_for_an_earlier_one(subject: &Subject, one: &
             continue;
         }
 
-        // The watch ends, because its entry is gone.
+        // A watch on the old entry ends at once, although the new one exists.
         Arc::clone(one).watch(&seen, vec![old]).await.unwrap();
         assert_eq!(remove(&**one, &new).await, 1);
+    }
+}
+
+/// Commits the removal of an entry that is gone and, if the store can move entries, its move. Neither may apply.
+async fn assert_late_changes_miss(subject: &Subject, session: &dyn Session, name: &Name, old: &Entry) {
+    let mut late = vec![NameChange {
+        remove: vec![old.clone()],
+        ..NameChange::of(name)
+    }];
+    if subject.driver().max_waiting_timeout().is_some() {
+        late.push(NameChange::moving(name, &old.owner, from_ref(old), None));
+    }
+
+    for change in late {
+        let is_applied = session.commit(from_ref(&change)).await.unwrap().is_applied;
+        assert!(!is_applied, "a late change hit a later entry: {change:?}");
     }
 }
 
@@ -187,7 +192,7 @@ async fn tokens_rise(sessions: [&dyn Session; 2]) {
         let fixed = snapshot.entries[0].token.filter(|_| role != Role::Writer);
         let TokenBlock { first, size } = fixed.unwrap_or_else(|| session.tokens_at(snapshot.revision));
         assert!(first > last, "a token fell from {last} to {first}");
-        assert!(size > 0, "a token fell from {last} to {first}");
+        assert!(size > 0, "the block at {first} has no token");
         last = first + u64::from(size) - 1;
         remove(session, &snapshot.entries[0]).await;
     }
@@ -256,55 +261,83 @@ async fn a_listing_has_every_name(session: &dyn Session) {
     assert!(!names.contains(&"list:0".to_owned()));
 }
 
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Removal {
+    BeforeTheWatch,
+    DuringTheWatch,
+}
+
 /// Each watch must end, whether the change comes before it or while it runs.
 async fn a_watch_reports_only_what_happened(one: &Arc<dyn Session>, other: &dyn Session) {
-    for is_running in [false, true] {
-        let name = name(&format!("watch-{is_running}"));
-        let mut queue = Vec::new();
-        for owner in ["a", "b", "c"] {
-            queue.push(add(other, &name, owner, Role::Mutex).await);
-        }
+    for removal in [Removal::BeforeTheWatch, Removal::DuringTheWatch] {
+        let name = name(&format!("watch-{removal:?}"));
+        let a = add(other, &name, "a", Role::Mutex).await;
+        let b = add(other, &name, "b", Role::Mutex).await;
+        let c = add(other, &name, "c", Role::Mutex).await;
         let own = add(&**one, &name, "own", Role::Mutex).await;
-
-        // Watches `entries`, lets the other session remove one entry, and returns the snapshot and the watch's event.
-        let watch = async |entries: &[&Entry], removed: &Entry| {
-            let seen = one.read(&name).await.unwrap();
-            let mut watch = Arc::clone(one).watch(&seen, entries.iter().copied().cloned().collect());
-
-            // Each read gives the watch a round trip in which to start. It may end early, but only with `Changed`.
-            let polls = if is_running { 3 } else { 0 };
-            let mut early = None;
-            for _ in 0..polls {
-                early = early.or(poll_immediate(&mut watch).await);
-                if early.is_some() {
-                    break;
-                }
-                one.read(&name).await.unwrap();
-            }
-            assert!(matches!(early, None | Some(Ok(WatchEvent::Changed))), "{early:?}");
-
-            remove(other, removed).await;
-            match early {
-                Some(event) => (seen, event.unwrap()),
-                None => (seen, watch.await.unwrap()),
-            }
+        let queue = WatchedQueue {
+            name: &name,
+            watcher: one,
+            remover: other,
+            removal,
         };
 
-        // The queue is a, b, c, own. A watch without entries ends at any change, here the removal of b.
-        watch(&[], &queue[1]).await;
+        // A watch without entries ends at any change.
+        queue.watch_and_remove(&[], &b).await;
 
         // When c leaves, a is still ahead.
-        let (_, event) = watch(&[&queue[2], &own], &queue[2]).await;
+        let (_, event) = queue.watch_and_remove(&[&c, &own], &c).await;
         assert!(!matches!(event, WatchEvent::FirstRemoved { none_ahead: true, .. }));
 
         // If the store reports that a has left, the waiter needs a token: from a later revision, or in its entry.
-        if let (seen, WatchEvent::FirstRemoved { revision, .. }) = watch(&[&queue[0], &own], &queue[0]).await {
-            assert!(revision.map_or(own.token.is_some(), |revision| revision > seen.revision));
+        let (seen, event) = queue.watch_and_remove(&[&a, &own], &a).await;
+        if let WatchEvent::FirstRemoved { revision, .. } = event {
+            match revision {
+                Some(revision) => assert!(revision > seen.revision),
+                None => assert!(own.token.is_some()),
+            }
         }
 
         // The removal of the waiter's own entry is never reported as that of the entry ahead.
         let last = add(&**one, &name, "last", Role::Mutex).await;
-        assert!(matches!(watch(&[&own, &last], &last).await.1, WatchEvent::Changed));
+        let (_, event) = queue.watch_and_remove(&[&own, &last], &last).await;
+        assert!(matches!(event, WatchEvent::Changed));
+    }
+}
+
+/// A queue that one session watches while another removes entries.
+struct WatchedQueue<'a> {
+    name: &'a Name,
+    watcher: &'a Arc<dyn Session>,
+    remover: &'a dyn Session,
+    removal: Removal,
+}
+
+impl WatchedQueue<'_> {
+    /// Returns the snapshot from before the removal, and the event that ends the watch.
+    async fn watch_and_remove(&self, watched: &[&Entry], removed: &Entry) -> (Snapshot, WatchEvent) {
+        let seen = self.watcher.read(self.name).await.unwrap();
+        let mut watch = Arc::clone(self.watcher).watch(&seen, watched.iter().copied().cloned().collect());
+
+        // Each read gives the watch a round trip in which to start. It may end early, but only with `Changed`.
+        let mut early = None;
+        if self.removal == Removal::DuringTheWatch {
+            for _ in 0..3 {
+                early = poll_immediate(&mut watch).await;
+                if early.is_some() {
+                    break;
+                }
+                self.watcher.read(self.name).await.unwrap();
+            }
+        }
+        assert!(matches!(early, None | Some(Ok(WatchEvent::Changed))), "{early:?}");
+
+        remove(self.remover, removed).await;
+        let event = match early {
+            Some(event) => event,
+            None => watch.await,
+        };
+        (seen, event.unwrap())
     }
 }
 

@@ -1,4 +1,6 @@
 //! Random calls from two sessions. Each reply is written down without the parts that differ by chance, such as keys.
+//!
+//! The caller compares these lines between a store and its model. An `index` always selects one of `NAMES`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -46,6 +48,55 @@ struct SeenName {
     gone: Option<Entry>,
     /// The versions that the record has had, in order.
     versions: Vec<u64>,
+}
+
+impl SeenName {
+    /// Asserts that the snapshot is sorted and not older than the latest one, and makes it the latest.
+    fn check_and_record(&mut self, snapshot: &Snapshot) {
+        assert!(
+            snapshot.entries.is_sorted_by_key(|entry| entry.position),
+            "{snapshot:?}"
+        );
+
+        let mut entries = snapshot.entries.clone();
+        entries.sort_by_cached_key(|entry| (entry.owner.as_str().to_owned(), entry.role.word()));
+        let keys = |entries: &[Entry]| BTreeSet::from_iter(entries.iter().map(|entry| entry.key.clone()));
+        let old_keys = keys(&self.entries);
+        let new_keys = keys(&entries);
+
+        // The revision never falls, and rises if the entries have changed. An empty name is exempt:
+        // ZooKeeper reports 0 for a name whose parent is gone, from which no grant takes a token.
+        if let Some(last) = self.latest.as_ref().filter(|_| !entries.is_empty()) {
+            let least = last.revision + u64::from(old_keys != new_keys);
+            assert!(snapshot.revision >= least, "{snapshot:?} after {last:?}");
+        }
+
+        if let Some(gone) = self.entries.iter().find(|old| !new_keys.contains(&old.key)) {
+            self.gone = Some(gone.clone());
+        }
+
+        if let Some(record) = &snapshot.record
+            && self.versions.last() != Some(&record.version)
+        {
+            assert!(self.versions.last() < Some(&record.version), "{snapshot:?}");
+            self.versions.push(record.version);
+        }
+
+        self.entries = entries;
+        self.latest = Some(snapshot.clone());
+    }
+
+    /// The labels of the entries, grouped by position. The session's own entries are marked.
+    fn describe_queue(&self, session: &dyn Session) -> Vec<Vec<String>> {
+        let mut queue = BTreeMap::<_, Vec<_>>::new();
+        for entry in &self.entries {
+            // ZooKeeper numbers the permits and the applicants apart.
+            let group = (entry.role == Role::Permit, entry.position);
+            let own = if session.has_added(entry) { " (own)" } else { "" };
+            queue.entry(group).or_default().push(label(entry) + own);
+        }
+        queue.into_values().collect()
+    }
 }
 
 /// Returns one line for each step.
@@ -157,6 +208,8 @@ impl Walk<'_> {
         let are_met = changes.iter().zip(&indices).all(is_met);
 
         let committed = self.session().commit(&changes).await.unwrap();
+
+        // It may still be refused if a change requires an empty name, which the walk does not predict.
         let may_refuse = changes.iter().any(|change| change.if_empty);
         assert!(
             committed.is_applied == are_met || (are_met && may_refuse),
@@ -179,69 +232,28 @@ impl Walk<'_> {
             } else {
                 snapshot
             };
-            line += &self.observe(index, whole);
+            line += &self.observe(index, &whole);
         }
         line
     }
 
     /// Checks a snapshot against the last one of its name, and describes it.
-    fn observe(&mut self, index: usize, snapshot: Snapshot) -> String {
+    fn observe(&mut self, index: usize, snapshot: &Snapshot) -> String {
         let session = self.session();
         let seen = &mut self.names[index];
-        assert!(
-            snapshot.entries.is_sorted_by_key(|entry| entry.position),
-            "{snapshot:?}"
-        );
+        seen.check_and_record(&snapshot);
 
-        let mut entries = snapshot.entries.clone();
-        entries.sort_by_cached_key(|entry| (entry.owner.as_str().to_owned(), entry.role.word()));
-        let keys = |entries: &[Entry]| BTreeSet::from_iter(entries.iter().map(|entry| entry.key.clone()));
-        let old_keys = keys(&seen.entries);
-        let new_keys = keys(&entries);
-
-        // ZooKeeper reports 0 for a name whose parent is gone, from which no grant takes a token.
-        if let Some(last) = seen.latest.as_ref().filter(|_| !entries.is_empty()) {
-            let least = last.revision + u64::from(old_keys != new_keys);
-            assert!(snapshot.revision >= least, "{snapshot:?} after {last:?}");
-        }
-
-        if let Some(gone) = seen.entries.iter().find(|old| !new_keys.contains(&old.key)) {
-            seen.gone = Some(gone.clone());
-        }
-        if let Some(record) = snapshot
-            .record
-            .as_ref()
-            .filter(|it| seen.versions.last() != Some(&it.version))
-        {
-            assert!(seen.versions.last() < Some(&record.version), "{snapshot:?}");
-            seen.versions.push(record.version);
-        }
-
-        // ZooKeeper numbers the permits and the applicants apart.
-        let group = |entry: &Entry| (entry.role == Role::Permit, entry.position);
-        let mut queue = BTreeMap::<_, Vec<_>>::new();
-        for entry in &entries {
-            let own = if session.has_added(entry) { " (own)" } else { "" };
-            queue.entry(group(entry)).or_default().push(label(entry) + own);
-        }
+        let queue = seen.describe_queue(&*session);
         let record = snapshot
             .record
             .as_ref()
             .map(|record| (&record.text, seen.versions.len()));
-        let line = format!(
-            "; {}: {:?} {record:?}",
-            NAMES[index].0,
-            queue.values().collect::<Vec<_>>()
-        );
-
-        seen.entries = entries;
-        seen.latest = Some(snapshot);
-        line
+        format!("; {}: {queue:?} {record:?}", NAMES[index].0)
     }
 
     async fn read(&mut self, index: usize) -> String {
         let snapshot = self.session().read(&name(NAMES[index].0)).await.unwrap();
-        self.observe(index, snapshot)
+        self.observe(index, &snapshot)
     }
 
     async fn remove(&mut self, index: usize) -> String {
@@ -252,22 +264,29 @@ impl Walk<'_> {
 
     async fn inspect(&mut self, index: usize) -> String {
         let snapshot = self.session().inspect(&name(NAMES[index].0)).await.unwrap();
-        let is_foreign = |entry: &&Entry| !self.session().has_added(entry);
+        let is_of_other_session = |entry: &&Entry| !self.session().has_added(entry);
 
-        // Where the timed entries end, the keys decide between the entries of one position.
+        // Only the first `MAX_TIMED_ENTRIES` report their time left. If entries at that border share a position, their
+        // keys decide which of them do, so their times are left out.
         let border = snapshot.entries.get(MAX_TIMED_ENTRIES).map(|entry| entry.position);
         let describe = |entry: &Entry| {
             let text = entry.text.as_ref().filter(|_| entry.role == Role::Candidate);
-            let known = [
-                entry.token.is_some(),
-                entry.session.is_some(),
-                entry.time_left.is_some() && Some(entry.position) != border,
-            ];
-            format!("{} {text:?} {known:?}", label(entry))
+            let has_token = entry.token.is_some();
+            let has_session = entry.session.is_some();
+            let is_timed = entry.time_left.is_some() && Some(entry.position) != border;
+            format!(
+                "{} {text:?} token: {has_token}, session: {has_session}, timed: {is_timed}",
+                label(entry)
+            )
         };
 
-        let fields: BTreeSet<_> = snapshot.entries.iter().filter(is_foreign).map(describe).collect();
-        format!("inspected {fields:?}{}", self.observe(index, snapshot))
+        let fields: BTreeSet<_> = snapshot
+            .entries
+            .iter()
+            .filter(is_of_other_session)
+            .map(describe)
+            .collect();
+        format!("inspected {fields:?}{}", self.observe(index, &snapshot))
     }
 
     /// Watches an own entry and the one ahead of it, after the removal of one of them.
@@ -290,7 +309,7 @@ impl Walk<'_> {
 
         let watched = vec![ahead.clone(), own.clone()];
         // The other session removes the entry ahead, or one time in three the own entry.
-        let removed = &[&watched[..1], &watched[..1], &watched[1..]][self.random.usize(..3)];
+        let removed = std::slice::from_ref([ahead, ahead, own][self.random.usize(..3)]);
         self.sessions[1 - self.caller].remove(removed).await.unwrap();
         let labels: Vec<_> = removed.iter().map(label).collect();
 

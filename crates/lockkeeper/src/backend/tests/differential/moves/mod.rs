@@ -110,7 +110,7 @@ impl Moves {
         let rwlocks = RWLOCK_NAMES
             .iter()
             .flat_map(|name| RWLOCK_KINDS.map(|kind| target(name, kind)));
-        let lines = QUEUE_NAMES.map(|(name, kind)| target(name, kind));
+        let queues = QUEUE_NAMES.map(|(name, kind)| target(name, kind));
         let numbers = NUMBER_NAMES
             .iter()
             .flat_map(|name| NUMBERS.map(|kind| target(name, kind)));
@@ -119,7 +119,7 @@ impl Moves {
             random: Rng::with_seed(seed),
             targets: targets
                 .chain(rwlocks)
-                .chain(lines)
+                .chain(queues)
                 .chain(numbers)
                 .chain([target("fair", &FAIR_MUTEX)])
                 .collect(),
@@ -252,7 +252,7 @@ impl Moves {
         let likely = self.granted.get(&index).filter(|_| self.random.u32(0..3) > 0).cloned();
         let owner = likely.unwrap_or_else(|| match target.spec {
             // Two kinds of holders must not share an owner id in one hash.
-            spec if spec.kind == ObjectKind::Mutex && self.is_rwlock(index) => {
+            spec if spec.kind == ObjectKind::Mutex && self.follows_common_names(index) => {
                 Owner::from_text(&format!("{}0", self.owner().as_str()))
             }
             kind => self.owner_for(kind),
@@ -260,8 +260,8 @@ impl Moves {
         (target, owner)
     }
 
-    /// Whether this target comes after those of `NAMES`, as those with the name of a read-write lock do.
-    fn is_rwlock(&self, index: usize) -> bool {
+    /// Whether this target comes after those of `NAMES`. That includes each mutex on the name of a read-write lock.
+    fn follows_common_names(&self, index: usize) -> bool {
         index >= NAMES.len() * KINDS.len()
     }
 

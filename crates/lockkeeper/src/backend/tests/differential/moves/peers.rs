@@ -13,6 +13,7 @@ impl Moves {
             .permits()
             .map(str::to_owned)
             .collect();
+        // The id of one further permit, in hex.
         ids.push("6a".repeat(16));
 
         let (key, value) = match self.random.u32(0..8) {
@@ -25,19 +26,11 @@ impl Moves {
                 target.kind_record_key(),
                 Foreign::Text(["permits", "semaphore", "latch", "neither"][self.random.usize(0..4)].to_owned()),
             ),
-            _ => (
-                target.permits_key(),
-                Foreign::Permits(
-                    ids.into_iter()
-                        .map(|id| {
-                            (
-                                id,
-                                [now_ms - 5_000, now_ms + 5_000, now_ms + 90_000, NEVER, -1][self.random.usize(0..5)],
-                            )
-                        })
-                        .collect(),
-                ),
-            ),
+            _ => {
+                let expiries = [now_ms - 5_000, now_ms + 5_000, now_ms + 90_000, NEVER, -1];
+                let permits = ids.into_iter().map(|id| (id, expiries[self.random.usize(0..5)]));
+                (target.permits_key(), Foreign::Permits(permits.collect()))
+            }
         };
 
         Move::Write {
@@ -60,17 +53,28 @@ impl Moves {
         };
 
         let value = match self.random.u32(0..15) {
-            9 => election("17 1 17"),
-            10 => election("no number"),
+            // Locks in the plain layout, in Redisson's, and a read lock.
             0 | 1 => Foreign::Text("a peer".to_owned()),
             2 => Foreign::Text(self.owner().as_str().to_owned()),
             3 => Foreign::Hash(vec![pair("a-java-service:17", "2")]),
             4 => Foreign::Hash(vec![pair(self.owner().as_str(), "1")]),
             5 => Foreign::Hash(vec![pair("mode", "read"), pair("a-java-service:17", "1")]),
+
+            // A hash that may look like a barrier, a number, and a list.
             6 => Foreign::Hash(vec![pair(["colour", "mode"][self.random.usize(0..2)], "barrier")]),
+            7 => Foreign::Text(self.random.i64(-3..3).to_string()),
+            8 => Foreign::List,
+
+            // Elections with a valid and an invalid grant record.
+            9 => election("17 1 17"),
+            10 => election("no number"),
+
+            // Application data, some of which resembles a count of holds.
             11 => Foreign::Hash(vec![pair("colour", ["red", "0", "07"][self.random.usize(0..3)])]),
             12 => Foreign::Hash(vec![pair("a-java-service:17", "2"), pair("stock", "5")]),
-            13 | 14 => {
+
+            // One of our locks, with any grant record.
+            _ => {
                 let owner = self.owner();
                 let record = self.grant_record();
                 Foreign::Hash(vec![
@@ -78,8 +82,6 @@ impl Moves {
                     pair(&grant_field(owner.as_str()), record),
                 ])
             }
-            7 => Foreign::Text(self.random.i64(-3..3).to_string()),
-            _ => Foreign::List,
         };
 
         Move::Write {
@@ -89,8 +91,9 @@ impl Moves {
         }
     }
 
-    /// Writes a yield record whose yield is long over, is in progress, or lies in the future. A walk earns few
-    /// by itself.
+    /// Writes a yield record whose yield has ended, is in progress, or lies in the future.
+    ///
+    /// Random steps alone seldom lead to a yield.
     pub(super) fn write_yield(&mut self, now: i64) -> Move {
         let ends = now + [-5_000_000, -100_000, 90_000, 3_600_000_000][self.random.usize(0..4)];
         let polled = [0, now + 30_000_000][self.random.usize(0..2)];
@@ -140,11 +143,6 @@ impl Moves {
         let hold = |number: u32| format!("{}{java}:rwlock_timeout:{number}", target.hold_key_prefix());
 
         let (key, value) = match self.random.u32(0..14) {
-            10.. => {
-                let crashed = (0..self.random.u32(6..12)).map(|number| pair(&format!("crashed:{number}"), "1"));
-                let fields = crashed.chain([pair("mode", "read")]).collect();
-                (target.name.as_str().to_owned(), Foreign::Hash(fields))
-            }
             0 => (
                 target.name.as_str().to_owned(),
                 Foreign::Hash(vec![pair("mode", "read"), pair(java, holds), pair(ours.as_str(), "1")]),
@@ -160,12 +158,23 @@ impl Moves {
                 target.name.as_str().to_owned(),
                 Foreign::Hash(vec![pair("mode", "sleep")]),
             ),
+
+            // The keys of single read holds.
             3 => (hold(1), Foreign::Text("1".to_owned())),
             4 | 5 => (hold(self.random.u32(1..=3)), Foreign::Text("1".to_owned())),
             6 => (target.hold_key(&ours), Foreign::Text("1".to_owned())),
+
+            // Values of a wrong type in place of tickets.
             7 => (target.readers_key(), Foreign::Text("1".to_owned())),
             8 => (target.tickets_key().to_owned(), Foreign::Text("no tickets".to_owned())),
-            _ => (target.tickets_key().to_owned(), Foreign::List),
+            9 => (target.tickets_key().to_owned(), Foreign::List),
+
+            // Crashed readers: their fields remain, but they have no keys.
+            _ => {
+                let crashed = (0..self.random.u32(6..12)).map(|number| pair(&format!("crashed:{number}"), "1"));
+                let fields = crashed.chain([pair("mode", "read")]).collect();
+                (target.name.as_str().to_owned(), Foreign::Hash(fields))
+            }
         };
 
         Move::Write {
@@ -222,8 +231,8 @@ impl Moves {
             };
         }
 
-        let before_the_end = [3, 2 * u64::from(LARGEST_BLOCK)][self.random.usize(0..2)];
-        let near_the_end = (1_u64 << 53) - self.random.u64(0..before_the_end);
+        let max_distance = [3, 2 * u64::from(LARGEST_BLOCK)][self.random.usize(0..2)];
+        let near_the_limit = (1_u64 << 53) - self.random.u64(0..max_distance);
         let value = match self.random.u32(0..8) {
             0 | 1 => Foreign::Text(self.random.u64(0..1_000).to_string()),
             2 | 3 => Foreign::Text(
@@ -231,7 +240,7 @@ impl Moves {
                     .u64(4_000_000_000_000_000..5_000_000_000_000_000)
                     .to_string(),
             ),
-            4 | 5 => Foreign::Text(near_the_end.to_string()),
+            4 | 5 => Foreign::Text(near_the_limit.to_string()),
             6 => Foreign::Text(["", "+5", "-5", "1e3", "18446744073709551616"][self.random.usize(0..5)].to_owned()),
             _ => Foreign::List,
         };

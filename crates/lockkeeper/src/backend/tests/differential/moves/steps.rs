@@ -20,17 +20,13 @@ impl Moves {
         // In `targets`, a lock's writer follows its reader.
         let other = if target.spec == &READER { index + 1 } else { index - 1 };
         let likely = self.granted.get(&other).filter(|_| self.random.u32(0..4) > 0).cloned();
-        let (from, owner) = match (likely, target.spec) {
-            (Some(from), spec) if spec == &READER => (from, self.owner()),
-            (Some(from), _) => (from, self.owner().writing()),
-            (None, spec) if spec == &READER => {
-                let owner = self.owner();
-                (owner.writing(), owner)
-            }
-            (None, _) => {
-                let owner = self.owner();
-                (owner.clone(), owner.writing())
-            }
+
+        // `from` has the old hold, and `owner` asks for the new one.
+        let caller = self.owner();
+        let (from, owner) = if target.spec == &READER {
+            (likely.unwrap_or_else(|| caller.writing()), caller)
+        } else {
+            (likely.unwrap_or_else(|| caller.clone()), caller.writing())
         };
 
         let conversion = Step::Acquire(Acquire {
@@ -41,7 +37,7 @@ impl Moves {
             return conversion;
         }
 
-        // By chance alone, an upgrade would seldom meet a second reader.
+        // By chance alone, an upgrade would seldom meet a second reader. So one acquires first.
         self.planned.push(Move::Step(conversion));
         let readers = Arc::clone(&self.targets[other]);
         let reader = self.owner();
@@ -75,7 +71,7 @@ impl Moves {
                 .then(|| format!("node {}", self.random.u32(0..3)).into()),
             ..Acquire::new(&target, &owner, self.lease())
         };
-        self.waits(acquire)
+        self.finish_acquire(acquire)
     }
 
     /// The contended mutex on which the next steps work.
@@ -123,11 +119,11 @@ impl Moves {
             block: self.random.u32(1..3),
             ..Acquire::new(&target, &owner, 30_000)
         };
-        self.waits(acquire)
+        self.finish_acquire(acquire)
     }
 
     /// Gives the step a role in the ticket queue, or records the queue entry that it may create.
-    fn waits(&mut self, mut acquire: Acquire) -> Step {
+    fn finish_acquire(&mut self, mut acquire: Acquire) -> Step {
         if acquire.queue_entry().is_none() && acquire.target.spec != &FAIR_MUTEX {
             acquire.ticket_role = self.ticket_role(&acquire.target);
         }
@@ -157,7 +153,7 @@ impl Moves {
         }
     }
 
-    /// A step on the mark of a job, or other data in its place.
+    /// A step on a job's mark, the latest scheduled time whose run has succeeded. Or other data in its place.
     pub(super) fn mark(&mut self) -> Move {
         // One of the first two `NAMES`.
         let name = self.targets[self.random.usize(0..2) * KINDS.len()].name.clone();
@@ -252,9 +248,25 @@ impl Moves {
             _ => {}
         }
 
+        let action = self.barrier_action(number);
+        let is_arrival_or_reset = matches!(action, BarrierAction::Arrive { .. } | BarrierAction::Reset { .. });
+        if !is_arrival_or_reset && self.random.u32(0..10) == 0 {
+            target = Arc::new(Target::new(&BARRIER, self.target().1.name.clone()));
+        }
+
+        let idempotency_key = self.barrier_caller(action);
+        Move::Step(Step::Operate(Operation::new(
+            &target,
+            Action::Barrier(action),
+            &idempotency_key,
+        )))
+    }
+
+    /// An action for the barrier at this index of `barriers`.
+    fn barrier_action(&mut self, index: usize) -> BarrierAction {
         // The barrier at index 0 has one participant, and so on. One step in twenty states a wrong number.
         let extra = u64::from(self.random.u32(0..20) == 0);
-        let parties = number as u64 + 1 + extra;
+        let parties = index as u64 + 1 + extra;
 
         // Most leases are long. An expired one breaks the barrier, which then never fills.
         let lease_ms = if self.random.u32(0..10) == 0 {
@@ -263,7 +275,7 @@ impl Moves {
             [30_000, 45_000, 60_000][self.random.usize(0..3)]
         };
 
-        let action = match self.random.u32(0..40) {
+        match self.random.u32(0..40) {
             0..22 => BarrierAction::Arrive {
                 parties,
                 lease_ms,
@@ -274,15 +286,13 @@ impl Moves {
             32..34 => BarrierAction::Leave { lease_ms },
             34..38 => BarrierAction::Reset { parties },
             _ => BarrierAction::Query,
-        };
-
-        if !matches!(action, BarrierAction::Arrive { .. } | BarrierAction::Reset { .. }) && self.random.u32(0..10) == 0
-        {
-            target = Arc::new(Target::new(&BARRIER, self.target().1.name.clone()));
         }
+    }
 
+    /// The idempotency key for an action: that of a reset, or the id of a new or a recent participant.
+    fn barrier_caller(&mut self, action: BarrierAction) -> Owner {
         let is_newcomer = matches!(action, BarrierAction::Arrive { .. }) && self.random.u32(0..4) > 0;
-        let idempotency_key = if matches!(action, BarrierAction::Reset { .. }) {
+        if matches!(action, BarrierAction::Reset { .. }) {
             // Not a participant's id. Some resets are retries.
             Owner::from_text(&format!("reset:{}", self.random.u64(0..1_000)))
         } else if is_newcomer || self.parties.is_empty() {
@@ -294,13 +304,7 @@ impl Moves {
             idempotency_key
         } else {
             self.parties[self.random.usize(0..self.parties.len())].clone()
-        };
-
-        Move::Step(Step::Operate(Operation::new(
-            &target,
-            Action::Barrier(action),
-            &idempotency_key,
-        )))
+        }
     }
 
     /// An operation on a semaphore.
