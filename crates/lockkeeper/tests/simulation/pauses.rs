@@ -10,12 +10,16 @@ use lockkeeper::simulation::{Matcher, Network, seed};
 use lockkeeper::{CountingSemaphore, Effect, Keeper, Layout};
 use tokio::time::{advance, sleep, timeout};
 
-use crate::fixture::{Client, SimulatedRedis, SteeredClock, acquires, ms, secs, soon};
+use crate::fixture::{Client, RESPONSE_TIMEOUT, SimulatedRedis, SteeredClock, acquires, ms, secs, soon};
 use crate::slow::{SlowStore, keepers, models};
 
 /// Longer than the minute for which the server remembers the result of a request.
 const PAUSE: Duration = secs(70);
 
+/// How long one attempt retries its request before it fails: the default of `unreachable_after`.
+const ATTEMPT_TIMEOUT: Duration = secs(10);
+
+/// The server has counted down, but its reply is lost. After the pause, a retry would count down a second time.
 #[test(paused)]
 async fn a_paused_caller_does_not_retry_a_change_that_the_server_has_forgotten() {
     let _seeded = seed(1);
@@ -28,7 +32,7 @@ async fn a_paused_caller_does_not_retry_a_change_that_the_server_has_forgotten()
     let _lost = link.on(Matcher::requests().named("a")).nth(1).lose_replies();
     let mut counting = pin!(latch.count_down());
     // The request has just timed out, and its retry is due.
-    timeout(ms(2_001), &mut counting).await.unwrap_err();
+    timeout(RESPONSE_TIMEOUT + ms(1), &mut counting).await.unwrap_err();
     sleep(PAUSE).await;
 
     let result = counting.await;
@@ -36,13 +40,15 @@ async fn a_paused_caller_does_not_retry_a_change_that_the_server_has_forgotten()
     assert_eq!(result.unwrap_err().effect(), Effect::Possible);
 }
 
+/// The process pauses while it waits for a reply. The call must retry afterwards, and not report the time of the pause
+/// as an outage.
 #[test(paused, model = models())]
 async fn the_pause_of_a_caller_is_no_silence_of_the_server(store: SlowStore) {
     let _seeded = seed(1);
     let network = Network::new();
     let [(keeper, link), _] = keepers(&network, store);
 
-    // After a real pause, the timer can fire before the reply is read.
+    // After a real pause, the request's timer can fire before its reply is read. A lost reply has the same effect.
     let lost = link.on(Matcher::requests().named("a")).lose_replies();
     let mutex = keeper.mutex("a");
     let mut locking = pin!(mutex.lock());
@@ -66,6 +72,7 @@ async fn a_request_that_a_pause_has_made_late_is_no_outage() {
     drop(soon("the lock", locking).await.unwrap());
 }
 
+/// The counting semaphore "a", set to this many permits.
 async fn counter(client: &Client, permits: u32) -> CountingSemaphore {
     let semaphore = client.counting_semaphore("a");
     assert!(semaphore.try_set_permits(permits).await.unwrap());
@@ -100,6 +107,8 @@ async fn permits_are_taken_back_from_a_waiter_only_while_the_server_can_undo_the
     advance(pause).await;
     sleep(secs(1)).await;
 
+    // After the short pause, the keeper gives the unused permit back. After the long one, the server has forgotten the
+    // grant and cannot undo it, so the keeper keeps the permit for its caller.
     let was_taken_back = pause < PAUSE;
     let expected = if was_taken_back { 3 } else { 2 };
     assert_eq!(semaphore.available_permits().await.unwrap(), expected);
@@ -108,6 +117,7 @@ async fn permits_are_taken_back_from_a_waiter_only_while_the_server_can_undo_the
     assert_eq!(semaphore.available_permits().await.unwrap(), 2);
 }
 
+/// The server grants a permit, but the reply is lost. The retry is then delayed, by an outage or by the caller's pause.
 #[test(paused, model = [true, false])]
 async fn an_unanswered_request_for_permits_is_undone_or_reported(is_outage: bool) {
     for length in [secs(20), PAUSE] {
@@ -125,7 +135,8 @@ async fn an_unanswered_request_for_permits_is_undone_or_reported(is_outage: bool
             sleep(length).await;
         }
 
-        // One permit is taken in the end. After the long pause, the caller only learns that it may have been.
+        // Exactly one permit is taken in the end. After the short delay, the call succeeds. After the long one, it
+        // fails, and reports that it may have taken a permit.
         let result = acquiring.await.map_err(|error| error.effect());
         sleep(PAUSE).await;
         assert_eq!(semaphore.available_permits().await.unwrap(), 2, "{length:?}");
@@ -139,14 +150,18 @@ async fn a_pause_between_two_attempts_does_not_take_permits_twice() {
     let client = redis.client();
     let semaphore = counter(&client, 3).await.max_wait(secs(600));
 
+    // The server grants a permit, but the reply is lost.
     let _lost = client.link.on(acquires("a")).nth(1).lose_replies();
     let mut acquiring = pin!(semaphore.acquire());
     timeout(secs(1), &mut acquiring).await.unwrap_err();
 
+    // Its retries are lost too. A second has already passed, so this runs the call until its first attempt has failed.
     let _silent = client.link.on(Matcher::any()).black_hole();
-    // The first attempt gives up after ten seconds in all, so it has just failed.
-    timeout(ms(9_001), &mut acquiring).await.unwrap_err();
+    timeout(ATTEMPT_TIMEOUT - secs(1) + ms(1), &mut acquiring)
+        .await
+        .unwrap_err();
 
+    // The server forgets the grant before the second attempt, which would therefore take another permit.
     redis.network.clear();
     advance(PAUSE).await;
 
@@ -162,7 +177,9 @@ async fn the_unanswered_request_of_one_waiter_does_not_fail_the_next() {
     let short_wait = long_wait.clone().max_wait(secs(15));
     let _lost = client.link.on(acquires("a")).nth(1).lose_replies();
 
-    // The first waiter fails during the outage. The second joins before that, and waits until the outage has ended.
+    // At 0 s, the first waiter sends the request whose reply is lost. An outage begins at 1 s.
+    // At 12 s, the second waiter queues behind it. The first gives up at 15 s.
+    // At 82 s, the outage ends. The server has forgotten the first waiter's request, but the second must still succeed.
     let second = async {
         sleep(secs(1)).await;
         let refusing = client.link.on(Matcher::any()).refuse_connections();
@@ -177,7 +194,8 @@ async fn the_unanswered_request_of_one_waiter_does_not_fail_the_next() {
     assert!(matches!(results, (Err(_), Ok(()))), "{results:?}");
 }
 
-/// The timers of tokio stand still while the machine sleeps.
+/// The replies to a caller are lost, and then the machine is suspended until the server has forgotten its request.
+/// Another caller's grant says nothing about that request, so the first must still report a possible effect.
 #[test(paused)]
 async fn the_grant_of_another_caller_after_a_suspend_ends_no_doubt() {
     let redis = SimulatedRedis::new(Layout::Redisson);
@@ -188,9 +206,10 @@ async fn the_grant_of_another_caller_after_a_suspend_ends_no_doubt() {
 
     let lost = client.link.on(acquires("a")).lose_replies();
     let mut acquiring = pin!(semaphore.acquire());
-    // The first attempt gives up after ten seconds, so it has just failed.
-    timeout(ms(10_001), &mut acquiring).await.unwrap_err();
+    // This runs the call until its first attempt has just failed.
+    timeout(ATTEMPT_TIMEOUT + ms(1), &mut acquiring).await.unwrap_err();
 
+    // A suspend moves the keeper's clock, while the timers of tokio stand still.
     lost.remove();
     clock.put_forward(PAUSE);
 

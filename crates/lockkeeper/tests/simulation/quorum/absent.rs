@@ -28,10 +28,12 @@ async fn a_request_still_unsent_at_the_decision_is_never_sent(nodes: Nodes) {
     let second = connecting(&redis);
     let guard = first.mutex("a").lease(LONG).lock().await.unwrap();
 
+    // The second keeper cannot connect to node 0, so its acquire for that node is unsent when the others reply busy.
     let away = second.link.on(on(0..1, Matcher::any())).hold_requests();
     let busy = second.mutex("a").lease(LONG).try_lock().await;
     assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
 
+    // The connection succeeds only when the lock is free. A late acquire would now be granted.
     guard.unlock().await.unwrap();
     away.fired().await;
     away.release();
@@ -93,14 +95,18 @@ async fn a_release_that_depends_on_a_dead_node_holds_up_nobody(nodes: Nodes) {
 /// From leandromoreira/redlock-rb#108.
 #[test(paused, model = QUORUMS)]
 async fn a_short_wait_on_slow_nodes_is_no_outage(nodes: Nodes) {
+    const WAIT: Duration = ms(10);
+    const SILENCE_OF_AN_OUTAGE: Duration = ms(250);
+
     let redis = nodes.redis();
-    let mutex = redis.client().mutex("a").max_wait(ms(10));
+    let mutex = redis.client().mutex("a").max_wait(WAIT);
     redis.network.on(Matcher::any()).delay_replies(ms(100));
 
     let (ended, took) = timed(mutex.lock()).await;
     assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");
-    assert_eq!(took, ms(10));
+    assert_eq!(took, WAIT);
 
+    // All nodes fall silent. The caller repeats its short wait until the error is no longer a timeout.
     for node in nodes.all() {
         redis.network.freeze(node);
     }
@@ -113,9 +119,10 @@ async fn a_short_wait_on_slow_nodes_is_no_outage(nodes: Nodes) {
     };
 
     assert_outage(&outage);
-    // A silence of 250 ms is an outage. The release after the first wait has been silent that long when the last wait
-    // ends.
-    assert_eq!(ms(10) * (timeouts + 2), ms(250));
+
+    // No reply has arrived during the first wait, the waits that timed out in the loop, and the one that failed.
+    let waits = 1 + timeouts + 1;
+    assert_eq!(WAIT * waits, SILENCE_OF_AN_OUTAGE);
 }
 
 /// A node that never received a request needs no clean-up, so `close` does not wait for it.

@@ -21,6 +21,9 @@ const CLOCK_KEY: &str = "lockkeeper_clock:{aaaa}:";
 /// The last token but one.
 const NEARLY_LAST: u64 = (1 << 53) - 2;
 
+/// A token that is decades ahead of every node's clock.
+const FAR_AHEAD: u64 = 1 << 52;
+
 /// The token that the last node's clock will reach after `lead`.
 fn token_in(redis: &SimulatedRedis, lead: Duration) -> u64 {
     let time = redis.model.servers().last().unwrap().time() + lead;
@@ -36,6 +39,11 @@ async fn lock_once(client: &Client, name: &str) -> u64 {
     token
 }
 
+/// Asserts that the tokens of "b" still follow the clock, so a high token of "a" has not spread to other names.
+async fn assert_other_name_follows_the_clock(redis: &SimulatedRedis, client: &Client) {
+    assert!(lock_once(client, "b").await < token_in(redis, ms(1)));
+}
+
 #[test(paused, model = QUORUMS)]
 async fn the_next_majority_knows_the_token_of_a_node_that_was_ahead(nodes: Nodes) {
     for ahead in nodes.majority() {
@@ -43,6 +51,7 @@ async fn the_next_majority_knows_the_token_of_a_node_that_was_ahead(nodes: Nodes
         let high = token_in(&redis, secs(3_000));
         redis.node(ahead).reserve_tokens("a", high);
 
+        // The first client reaches only a bare majority, which includes the node that is ahead.
         let first = redis.client();
         for node in nodes.majority().end..nodes.count() {
             first.link.partition_from(node);
@@ -57,7 +66,7 @@ async fn the_next_majority_knows_the_token_of_a_node_that_was_ahead(nodes: Nodes
         }
         let next = redis.client().mutex("a").lock().await.unwrap();
         assert_eq!(next.token().get(), high + 2);
-        assert!(lock_once(&redis.client(), "b").await < token_in(&redis, ms(1)));
+        assert_other_name_follows_the_clock(&redis, &redis.client()).await;
     }
 }
 
@@ -132,11 +141,12 @@ async fn tokens_rise_while_nodes_move_ahead_in_steps(nodes: Nodes) {
     }
 }
 
-/// The other node may be the only one that knows the last token, so neither token can be used.
+/// Only nodes 0 and 1 are up. Node 0's token is rejected as too far ahead. Node 1's lower token cannot be used either,
+/// because node 0 may be the only one that knows the last token.
 #[test(paused)]
 async fn a_node_that_is_far_ahead_does_not_complete_a_majority() {
     let redis = THREE.redis();
-    redis.node(0).reserve_tokens("a", 1 << 52);
+    redis.node(0).reserve_tokens("a", FAR_AHEAD);
     redis.network.stop(2);
     let client = redis.client();
 
@@ -147,14 +157,16 @@ async fn a_node_that_is_far_ahead_does_not_complete_a_majority() {
         "{error:?}"
     );
 
-    assert!(lock_once(&client, "b").await < token_in(&redis, ms(1)));
+    assert_other_name_follows_the_clock(&redis, &client).await;
     redis.assert_nothing_left().await;
 }
 
+/// Node 0 is far ahead, and another owner has node 2 for a second. A try reports busy rather than an outage, and a
+/// waiter then gets an ordinary token from nodes 1 and 2.
 #[test(paused)]
 async fn a_node_that_is_far_ahead_leaves_a_split_vote_busy() {
     let redis = THREE.redis();
-    redis.node(0).reserve_tokens("a", 1 << 52);
+    redis.node(0).reserve_tokens("a", FAR_AHEAD);
     redis.node(2).occupy("a", redis.layout, Some(secs(1)));
     let mutex = redis.client().mutex("a");
 
@@ -164,20 +176,19 @@ async fn a_node_that_is_far_ahead_leaves_a_split_vote_busy() {
 
 #[test(paused, model = QUORUMS)]
 async fn a_name_that_is_far_ahead_on_a_majority_stays_ahead_alone(nodes: Nodes) {
-    const HIGH: u64 = 1 << 52;
     let redis = nodes.redis();
     for node in nodes.majority() {
-        redis.node(node).reserve_tokens("a", HIGH);
+        redis.node(node).reserve_tokens("a", FAR_AHEAD);
     }
 
     let client = redis.client();
-    assert_eq!(lock_once(&client, "a").await, HIGH + 1);
+    assert_eq!(lock_once(&client, "a").await, FAR_AHEAD + 1);
 
     for node in nodes.minority() {
         redis.network.stop(node);
     }
-    assert_eq!(lock_once(&client, "a").await, HIGH + 2);
-    assert!(lock_once(&client, "b").await < token_in(&redis, ms(1)));
+    assert_eq!(lock_once(&client, "a").await, FAR_AHEAD + 2);
+    assert_other_name_follows_the_clock(&redis, &client).await;
 }
 
 #[test(paused)]
@@ -194,7 +205,7 @@ async fn a_node_whose_clock_is_far_behind_keeps_nothing_for_each_name() {
     assert_eq!(redis.node(0).members(CLOCK_KEY), [""], "only the high-water mark");
 }
 
-/// The node has restarted since the others' clocks were ahead.
+/// The high-water marks of nodes 1 and 2 are a day ahead. Node 0 lacks that mark, as it would after a restart.
 #[test(paused)]
 async fn a_node_whose_high_water_mark_is_far_behind_keeps_entries_for_few_names() {
     let redis = THREE.redis();
@@ -230,7 +241,9 @@ async fn tokens_that_cannot_be_written_back_are_not_given_out(nodes: Nodes) {
     assert_eq!(mutex.try_lock().await.unwrap().unlock().await.unwrap(), Unlocked::Freed);
 }
 
-/// Node 0 has granted a low token to another caller, which can still win a majority with node 2.
+/// Nodes 1 and 2 grant the lock, but the write-back of node 1's high token to node 2 is lost.
+///
+/// Node 0 must not count instead. Its owner may have a lower token from it, and could still win a majority with node 2.
 #[test(paused)]
 async fn a_write_back_does_not_count_on_a_node_that_another_owner_holds() {
     let redis = THREE.redis();

@@ -53,8 +53,8 @@ enum Sending {
     Extend,
 }
 
-/// Drops each call while the network holds its first request or the reply.
-async fn drop_while_held(layout: Layout, held: Held) {
+/// Drops each call while the network holds its first request or the reply. Asserts that the lock is then free.
+async fn assert_dropped_calls_leave_nothing(layout: Layout, held: Held) {
     use Sending::{Extend, Lock, Run, TryLock, Unlock};
     let redis = SimulatedRedis::new(layout);
     let other = redis.client().mutex(NAME);
@@ -103,12 +103,12 @@ async fn drop_while_held(layout: Layout, held: Held) {
 
 #[test(paused, model = LAYOUTS)]
 async fn a_call_dropped_before_its_held_reply_leaves_nothing(layout: Layout) {
-    drop_while_held(layout, Held::Reply).await;
+    assert_dropped_calls_leave_nothing(layout, Held::Reply).await;
 }
 
 #[test(paused, model = LAYOUTS)]
 async fn a_call_dropped_before_its_held_request_leaves_nothing(layout: Layout) {
-    drop_while_held(layout, Held::Request).await;
+    assert_dropped_calls_leave_nothing(layout, Held::Request).await;
 }
 
 /// The waiter is dropped while the network holds its acquire request or the reply.

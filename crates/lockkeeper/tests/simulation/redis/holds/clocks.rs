@@ -40,8 +40,13 @@ async fn a_machine_that_slept_has_lost_its_holds(layout: Layout) {
     for lost in lost {
         assert_eq!(within_an_hour(lost).await.unwrap(), LossReason::DeadlinePassed);
     }
-    assert_eq!(woken.elapsed(), Duration::ZERO, "the look at a guard reports its loss");
+    assert_eq!(
+        woken.elapsed(),
+        Duration::ZERO,
+        "reading a guard's state reports its loss at once"
+    );
 
+    // Nothing reads the state of the running work's hold. Its loss is found by the keeper's next clock check.
     assert_lost!(within_an_hour(work).await.unwrap(), LossReason::DeadlinePassed);
     assert_eq!(woken.elapsed(), ms(900) - ROUND_TRIP, "the clock is read once a second");
 

@@ -78,7 +78,10 @@ async fn far_processes_are_all_served(place: Place) {
     assert!(took < secs(15), "{took:?}");
 }
 
-/// The older waiter is so far away that each of its turns passes unused. The fenced mutex has no other cause of delay.
+/// The older waiter is so far away that each of its turns passes unused.
+///
+/// The test uses a fenced mutex. An ordinary one is also left free now and then for clients outside its queue, which
+/// would add to the delay.
 #[test(paused)]
 async fn a_process_that_misses_its_turns_delays_each_hold_by_one_turn() {
     let redis = SimulatedRedis::new(Layout::Redisson);
@@ -141,6 +144,8 @@ async fn processes_that_are_each_near_another_node_are_served() {
     assert!(took < secs(15), "{took:?}");
 }
 
+/// Two waiters crash and leave their tickets. The next call waits for one turn, and later calls do not wait.
+///
 /// The fenced mutex is never left free for clients outside its queue, so only turns delay its callers.
 #[test(paused)]
 async fn dead_waiters_cost_one_turn_together() {
@@ -173,6 +178,7 @@ async fn dead_waiters_cost_one_turn_together() {
     assert!(!redis.server().exists(TICKETS));
 }
 
+/// A candidate with a ticket would have to poll for the whole term. So it takes none until it has seen a release.
 #[test(paused)]
 async fn waiting_for_one_long_term_writes_nothing() {
     let redis = SimulatedRedis::new(Layout::Redisson);
@@ -187,6 +193,8 @@ async fn waiting_for_one_long_term_writes_nothing() {
     }
 }
 
+/// Three readers overlap, so the lock is never free by chance. The writer gets it only if they stay out until its
+/// request arrives, although its round trip is longer than a turn.
 #[test(paused)]
 async fn readers_wait_longer_than_a_turn_for_a_distant_writer() {
     let redis = SimulatedRedis::new(Layout::Redisson);

@@ -16,7 +16,7 @@ const LEASE: Duration = ms(400);
 const FREEZE: Duration = ms(500);
 
 /// The number of owner ids in the client's acquires. After a late grant, it starts again with a new one.
-fn owners_asking(client: &Client) -> usize {
+fn owner_ids_used(client: &Client) -> usize {
     let calls = client.link.calls(&acquires("late"));
     let owners: BTreeSet<_> = calls.iter().flat_map(|call| &call.owners).collect();
     owners.len()
@@ -34,6 +34,8 @@ fn assert_has_whole_lease(redis: &SimulatedRedis, guard: &MutexGuard) {
     assert_eq!(redis.server().holder("late").as_deref(), Some(guard.owner()));
 }
 
+/// The first acquire gets no reply in time for its lease. The client starts again with a new owner id, still during the
+/// freeze. After the thaw, the caller gets the grant for that second id, with what is left of its lease.
 #[test(paused, model = LAYOUTS)]
 async fn a_grant_after_its_own_lease_is_not_given_out(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
@@ -43,7 +45,7 @@ async fn a_grant_after_its_own_lease_is_not_given_out(layout: Layout) {
     let guard = client.mutex("late").lease(Lease::fixed(LEASE)).lock().await.unwrap();
     assert_eq!(guard.state(), HoldState::Held);
     assert!(guard.remaining() > LEASE / 4, "{:?}", guard.remaining());
-    assert_eq!(owners_asking(&client), 2, "under a new owner id");
+    assert_eq!(owner_ids_used(&client), 2, "under a new owner id");
 
     // The lease counts from the first request under the second owner id, which waited for the thaw.
     let own = client.link.calls(&acquires("late").containing(guard.owner()));
@@ -72,7 +74,7 @@ async fn a_late_grant_to_a_waiter_is_not_given_out(layout: Layout) {
     let (next, _) = waiting.await.unwrap().unwrap();
     assert_ne!(next.owner(), granted_to);
     assert_has_whole_lease(&redis, &next);
-    assert_eq!(owners_asking(&client), 2);
+    assert_eq!(owner_ids_used(&client), 2);
 
     drop(next);
     redis.assert_nothing_left().await;
@@ -91,7 +93,7 @@ async fn a_grant_that_is_read_after_its_lease_is_not_given_out(layout: Layout) {
     sleep(FREEZE).await;
 
     assert_has_whole_lease(&redis, &locking.await.unwrap());
-    assert_eq!(owners_asking(&client), 2);
+    assert_eq!(owner_ids_used(&client), 2);
     redis.assert_nothing_left().await;
 }
 
@@ -106,7 +108,7 @@ async fn a_try_never_gets_a_late_grant(layout: Layout) {
 }
 
 #[test(paused, model = LAYOUTS)]
-async fn a_wait_that_ends_meanwhile_ends_typed(layout: Layout) {
+async fn a_wait_that_ends_during_a_freeze_reports_the_outage_and_leaves_nothing(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
     let client = redis.client();
     let mutex = client.mutex("late").lease(Lease::fixed(LEASE)).max_wait(ms(300));

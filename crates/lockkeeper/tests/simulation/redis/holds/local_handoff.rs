@@ -137,12 +137,12 @@ async fn the_budget_ends_by_count(layout: Layout) {
     assert_eq!(
         fixture.keeper.round_trips() - before,
         4,
-        "a release and an acquire for each run"
+        "a release and an acquire between each two runs"
     );
 }
 
 #[test(paused, model = LAYOUTS)]
-async fn a_block_of_tokens_stays_within_the_floor(layout: Layout) {
+async fn the_budget_sizes_the_block_of_tokens_and_later_grants_are_above_it(layout: Layout) {
     // A block has one token for each microsecond of the budget's time, which is 1.5 ms by default.
     // It has no more than the budget's count, and at least one.
     let budgets = [
@@ -298,12 +298,30 @@ async fn a_doubtful_hold_is_not_handed_off(layout: Layout) {
     assert_ne!(second.owner(), owner);
 }
 
+/// Twelve tasks of one process keep handing the lock to each other. Another process locks it eight times meanwhile, and
+/// must get it each time that their hand-off budget ends.
 #[test(paused, model = LAYOUTS)]
 async fn another_process_gets_in_under_a_hot_queue(layout: Layout) {
     const HOLD: Duration = ms(1);
 
-    // The budget ends by its time, or by its count. `run` is how long one series of hand-offs then lasts.
-    for (time, count, run) in [(ms(20), 1_000_000, ms(20)), (secs(10), 200, HOLD * 200)] {
+    struct Case {
+        time: Duration,
+        count: u32,
+        /// How long one series of hand-offs lasts with this budget.
+        run: Duration,
+    }
+    let ends_by_time = Case {
+        time: ms(20),
+        count: 1_000_000,
+        run: ms(20),
+    };
+    let ends_by_count = Case {
+        time: secs(10),
+        count: 200,
+        run: HOLD * 200,
+    };
+
+    for Case { time, count, run } in [ends_by_time, ends_by_count] {
         let redis = SimulatedRedis::new(layout);
         let hot = redis.client_from(Keeper::builder().handoff_budget(time, count));
         let hot = hot.mutex("hot");
@@ -311,7 +329,7 @@ async fn another_process_gets_in_under_a_hot_queue(layout: Layout) {
         let is_over = Cell::new(false);
         let handoffs = Cell::new(0);
 
-        let hot_task = async |_| {
+        let keep_locking = async |_| {
             while !is_over.get() {
                 let guard = hot.lock().await.unwrap();
                 sleep(HOLD).await;
@@ -321,7 +339,7 @@ async fn another_process_gets_in_under_a_hot_queue(layout: Layout) {
             }
         };
 
-        let visits = async {
+        let other_process = async {
             let mut waits = Vec::new();
             for _ in 0..8 {
                 sleep(ms(10)).await;
@@ -333,7 +351,7 @@ async fn another_process_gets_in_under_a_hot_queue(layout: Layout) {
             waits
         };
 
-        let (_, waits) = tokio::join!(biased; join_all((0..12).map(hot_task)), visits);
+        let (_, waits) = tokio::join!(biased; join_all((0..12).map(keep_locking)), other_process);
 
         assert!(handoffs.get() > 50, "the queue was not hot: {handoffs:?}");
         // The other process waits for one run of hand-offs at most, and then for a release and an acquire.

@@ -1,7 +1,7 @@
 //! Tests remote hand-off, in which a release grants the mutex to the first queued waiter and sends it a message.
 //!
-//! The lock is then *reserved* for that waiter with a short lease, until its first renewal. In some tests the message
-//! is lost or late, or has no receiver.
+//! The lock is then *reserved* for that waiter with a short *provisional lease*, until its first renewal. In some tests
+//! the message is lost or late, or has no receiver.
 
 use std::time::Duration;
 
@@ -86,8 +86,13 @@ async fn a_release_is_the_only_script_of_a_turn() {
 /// A hand-off grants a short lease at first. The first renewal extends it to the full lease.
 #[test(paused)]
 async fn a_handed_off_lock_is_soon_held_for_its_whole_lease() {
-    // A fixed lease is never renewed, so it must be complete from the start.
-    for (lease, whole_after) in [(Lease::renewed(secs(30)), ms(22)), (Lease::fixed(secs(20)), ms(0))] {
+    // The first renewal is sent 20 ms after the hand-off. A fixed lease is never renewed, so it must be complete from
+    // the start.
+    let first_renewal = ms(20) + ROUND_TRIP;
+    for (lease, whole_after) in [
+        (Lease::renewed(secs(30)), first_renewal),
+        (Lease::fixed(secs(20)), ms(0)),
+    ] {
         let (redis, guard) = redis_with_held_lock().await;
         let waiter = enqueue(&redis, &redis.client().mutex(NAME).lease(lease)).await;
 
@@ -192,7 +197,8 @@ async fn a_frozen_waiter_with_a_long_lease_costs_at_most_the_default_lease(lease
     assert!(took <= secs(30) + ms(5), "{took:?}");
 }
 
-/// The provisional lease is too short for the pauses that the caller wants to survive.
+/// The provisional lease has an upper limit, so it would not survive the pauses for which a caller chose a long lease.
+/// The waiter therefore spends one more round trip to get its whole lease.
 #[test(paused)]
 async fn a_long_lease_is_confirmed_before_its_guard_is_returned() {
     let (redis, guard) = redis_with_held_lock().await;
@@ -323,8 +329,12 @@ async fn a_stale_handoff_message_is_ignored() {
     guard.unlock().await.unwrap();
 }
 
-/// The waiter gets a busy reply, and then the message of a hand-off that had expired before that reply. By the server's
-/// clock, which has stepped back, the reply seems to be the older one.
+/// The waiter must not believe an old hand-off message because of the server's timestamps.
+///
+/// 1. The lock is handed off to the waiter. The message is held back, and the reservation expires.
+/// 2. Another client acquires the lock, and the server's clock steps back.
+/// 3. The waiter's poll gets a busy reply, whose timestamp is now older than that of the hand-off.
+/// 4. The message arrives.
 #[test(paused)]
 async fn an_expired_handoff_is_ignored_although_the_clock_has_stepped_back() {
     let (redis, guard) = redis_with_held_lock().await;
@@ -356,15 +366,17 @@ async fn a_late_request_leaves_no_entry_in_the_queue() {
     let (redis, guard) = redis_with_held_lock().await;
     let client = redis.client();
 
-    // The request that makes the entry loses its connection, and stays in the network.
+    // The second acquire would make the queue entry. It loses its connection, and stays in the network.
     let slow = client.link.on(acquires(NAME)).nth(2).hold_requests();
     client.link.on(acquires(NAME)).nth(2).cut_after_request();
     let waiter = locking(&client.mutex(NAME));
     slow.fired().await;
 
+    // The waiter gets the lock without that request, and releases it.
     let (guard, _) = hand_off(guard, waiter).await;
     guard.unlock().await.unwrap();
 
+    // The lock is busy when the old request arrives, so that makes an entry. The keeper's next release removes it.
     let guard = redis.client().mutex(NAME).lock().await.unwrap();
     slow.release();
     sleep(ROUND_TRIP).await;

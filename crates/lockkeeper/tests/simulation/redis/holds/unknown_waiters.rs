@@ -55,11 +55,50 @@ async fn a_holder_that_locks_again_at_once_starves_nobody(waiter: Waiter) {
     drop(waiter.of(&client).max_wait(HOLD * holds).lock().await.unwrap());
 }
 
-/// Such a release has two requests: the first ends the hold, and the second serves the waiters. Each is lost in turn,
-/// before or after it has run.
+/// A request of a release that the network loses.
+#[derive(Debug)]
+struct Loss {
+    /// The number of the request, counted from 1.
+    request: u64,
+    /// Whether the server runs the request, so that only the reply is lost.
+    has_run: bool,
+}
+
+impl Loss {
+    const ALL: [Self; 4] = [
+        Self {
+            request: 1,
+            has_run: false,
+        },
+        Self {
+            request: 1,
+            has_run: true,
+        },
+        Self {
+            request: 2,
+            has_run: false,
+        },
+        Self {
+            request: 2,
+            has_run: true,
+        },
+    ];
+
+    /// The release is retried after each loss. The retry reports `Freed` only if it still finds the hold.
+    fn expected_result(&self) -> Unlocked {
+        if self.request == 1 && !self.has_run {
+            Unlocked::Freed
+        } else {
+            Unlocked::Ended
+        }
+    }
+}
+
+/// A release with plain commands that finds waiters has two requests: the first ends the hold, and the second serves
+/// the waiters. Each is lost in turn, before or after it has run.
 #[test(paused, model = WAITERS)]
 async fn no_lost_request_or_reply_keeps_the_lock_from_a_waiter(waiter: Waiter) {
-    for (request, has_run) in [(1, false), (1, true), (2, false), (2, true)] {
+    for loss in Loss::ALL {
         let redis = SimulatedRedis::new(Layout::Redisson);
         let holder = redis.client();
         let client = redis.client();
@@ -68,24 +107,21 @@ async fn no_lost_request_or_reply_keeps_the_lock_from_a_waiter(waiter: Waiter) {
         let waiting = locking(&waiter.of(&client));
         sleep(ms(200)).await;
 
-        let rule = holder.link.on(releases(NAME)).nth(request);
-        let lost = if has_run {
+        let rule = holder.link.on(releases(NAME)).nth(loss.request);
+        let lost = if loss.has_run {
             rule.lose_replies()
         } else {
             rule.black_hole()
         };
 
         let began = Instant::now();
-        let case = format!("request {request}, has run: {has_run}");
-        let is_unknown = has_run || request == 2;
-        let expected = if is_unknown { Unlocked::Ended } else { Unlocked::Freed };
-        assert_eq!(guard.unlock().await.unwrap(), expected, "{case}");
-        assert_eq!(lost.times_fired(), 1, "{case}");
+        assert_eq!(guard.unlock().await.unwrap(), loss.expected_result(), "{loss:?}");
+        assert_eq!(lost.times_fired(), 1, "{loss:?}");
 
         let (next, at) = soon("the lock", waiting).await.unwrap().unwrap();
-        assert!(next.token() > token, "{case}");
+        assert!(next.token() > token, "{loss:?}");
         // The response timeout, and the longest pause of a poller.
-        assert!(at - began < secs(3), "{case}: {:?}", at - began);
+        assert!(at - began < secs(3), "{loss:?}: {:?}", at - began);
         next.unlock().await.unwrap();
     }
 }
