@@ -28,6 +28,7 @@ pub(crate) fn models() -> impl Iterator<Item = SlowStore> {
         .chain(Flavour::ALL.map(SlowStore::Session))
 }
 
+/// Two processes on a new model of `store`, each with the link on which its faults are set.
 pub(crate) fn keepers(network: &Network, store: SlowStore) -> [(Keeper, Link); 2] {
     let links = [network.link(), network.link()];
     let model = match store {
@@ -159,8 +160,10 @@ async fn beside_quick_calls<T>(keeper: &Keeper, call: impl Future<Output = T>) -
 
 #[test(paused, model = [SlowStore::Redis, SlowStore::Session(Flavour::Postgres)])]
 async fn a_read_that_always_takes_longer_than_its_timeout_ends(store: SlowStore) {
-    // A session has its own timeout, which the quick calls keep short.
-    for (delay, succeeds) in [(secs(4), matches!(store, SlowStore::Redis)), (secs(300), false)] {
+    // On Redis, the timeouts of the retries grow beyond four seconds. On a store with sessions, the quick calls keep
+    // them short. A delay of 300 seconds is too long for both, and the call must then fail instead of hanging.
+    let bears_four_seconds = matches!(store, SlowStore::Redis);
+    for (delay, succeeds) in [(secs(4), bears_four_seconds), (secs(300), false)] {
         let _seeded = seed(1);
         let network = Network::new();
         let [(keeper, link), _] = keepers(&network, store);
@@ -210,24 +213,31 @@ async fn a_long_outage_does_not_count_one_arrival_in_two_rounds(store: SlowStore
         let _seeded = seed(1);
         let network = Network::new();
         let [(cut_off, link), (other, _)] = keepers(&network, store);
-        let [once, twice] = [&cut_off, &other].map(|keeper| keeper.barrier("a", 2).max_wait(secs(600)));
+        let [arrives_once, arrives_twice] = [&cut_off, &other].map(|keeper| keeper.barrier("a", 2).max_wait(secs(600)));
 
         let _lost = link.on(Matcher::requests().named("a")).nth(1).lose_replies();
         let cutting = async {
             sleep(secs(1)).await;
             link.partition_for(outage);
         };
-        let rounds = async { [twice.wait().await, twice.wait().await] };
-        let (rounds, own, ()) = tokio::join!(rounds, once.wait(), cutting);
+        let two_rounds = async { [arrives_twice.wait().await, arrives_twice.wait().await] };
+        let ([first_round, second_round], cut_off_round, ()) = tokio::join!(two_rounds, arrives_once.wait(), cutting);
 
-        assert!(rounds[1].is_err(), "{outage:?}: {rounds:?}");
-        match own {
-            Ok(own) => assert_eq!(own.round, rounds[0].as_ref().unwrap().round),
-            Err(error) => assert!(outage > secs(20) && error.effect() == Effect::Possible, "{error:?}"),
+        // The other participant is alone in the second round, so that round must not open.
+        assert!(second_round.is_err(), "{outage:?}: {first_round:?}, {second_round:?}");
+
+        // The participant that was cut off passes the first round. Only after a long outage may its outcome be unknown.
+        match cut_off_round {
+            Ok(passed) => assert_eq!(passed.round, first_round.unwrap().round),
+            Err(error) => {
+                assert!(outage > secs(20), "{error:?}");
+                assert_eq!(error.effect(), Effect::Possible, "{error:?}");
+            }
         }
     }
 }
 
+/// Connections are refused for 300 seconds. The caller allows 600, by its `max_wait` or else by `unreachable_after`.
 #[test(paused, model = [true, false])]
 async fn an_arrival_that_cannot_have_run_is_retried_for_as_long_as_the_caller_allows(has_timeout: bool) {
     let _seeded = seed(1);
@@ -336,7 +346,8 @@ async fn an_error_gives_the_whole_silence_of_the_server(store: SlowStore) {
     }
 }
 
-/// New callers keep the keeper's queue for the name alive, which remembers the outage.
+/// Callers keep arriving during an outage of 20 seconds and after it, so the keeper's wait queue for the name lives on,
+/// and remembers the outage. That must not fail every later caller, although a round trip then takes 800 ms.
 #[test(paused, model = models())]
 async fn a_server_that_is_slow_after_a_long_outage_serves_a_steady_stream_of_callers(store: SlowStore) {
     let _seeded = seed(1);

@@ -38,21 +38,26 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(flavour: Flavour) 
         ("permit", permit.view()),
     ] {
         assert!(operator.force_unlock(name).await.unwrap(), "{name}");
+
         // The event arrives with the operator's reply. If it does not name the removed entry, the holder needs two
         // reads: an ordinary one, and a durable one that confirms it.
-        let is_named = flavour != Postgres && name != "permit";
-        let reads = if is_named { Duration::ZERO } else { ROUND_TRIP * 2 };
+        let event_names_entry = flavour != Postgres && name != "permit";
+        let reads = if event_names_entry {
+            Duration::ZERO
+        } else {
+            ROUND_TRIP * 2
+        };
         let (reason, took) = timed(hold.lost()).await;
         assert_eq!(reason, LossReason::GoneOnServer, "{name}");
         assert_eq!(took, reads, "{name}");
     }
 
-    // The other members stay held until the work has stopped.
+    // The multi lock has lost "m2", but keeps "m1" until its guard is unlocked.
     assert!(operator.mutex("m1").try_lock().await.unwrap_err().is_busy());
-    assert_eq!(multi.unlock().await.ok(), None);
+    assert!(multi.unlock().await.is_err());
     assert_eq!(duration_of(operator.mutex("m1").lock()).await, ROUND_TRIP);
 
-    // The holder's own keeper removes the entry, so no watch is left to report that.
+    // The remaining hold is untouched. If its own keeper unlocks it by force, it learns that at once, without a watch.
     assert_eq!(spared.state(), HoldState::Held);
     assert!(keeper.force_unlock_holder("spared", spared.owner()).await.unwrap());
     assert_lost_after(spared.lost(), Duration::ZERO, LossReason::GoneOnServer).await;
@@ -94,18 +99,28 @@ async fn a_forced_unlock_needs_the_right_name(flavour: Flavour) {
     assert_eq!(guard.state(), HoldState::Held);
 }
 
+/// Asserts the entries that the next test never releases: the mark of the job, and the holder and the waiter of "kept".
+#[track_caller]
+fn assert_live_entries_remain(store: &SimulatedSessionStore) {
+    assert_eq!(store.roles("job:lockkeeper_mark").len(), 1);
+    assert_eq!(store.roles("kept").len(), 2);
+}
+
+/// A restore brings back entries that their keeper has released since the backup. The keeper must remove only those.
 #[test(paused, model = Flavour::ALL)]
 async fn a_restored_backup_revives_no_released_entry(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
     let keeper = store.process().await;
     let opened = Instant::now();
 
+    // These stay in use. The waiter uses another kind of mutex, so it waits in the store and not in the process.
     let semaphore = keeper.semaphore("permits").permits(3);
-    // The waiter uses another kind of mutex, so it waits in the store and not in the process.
     let kept = keeper.fair_mutex("kept").lock().await.unwrap();
     let kept_permit = semaphore.acquire().await.unwrap();
     let waiter = store.enqueue(&keeper, "kept").await;
     assert!(runs(&hourly(&keeper, "job")).await.unwrap());
+
+    // These are released between the backup and the restore.
     let mutex = keeper.mutex("mutex").lock().await.unwrap();
     let writer = keeper.rwlock("writer").write().await.unwrap();
     let permits = semaphore.acquire_many(2).await.unwrap();
@@ -116,15 +131,19 @@ async fn a_restored_backup_revives_no_released_entry(flavour: Flavour) {
     permits.unlock().await.unwrap();
     store.model.restore(backup);
 
-    // The keeper checks its entries in each third of its session timeout, so after ten seconds.
-    let entries = || ["mutex", "writer", "permits", "job:lockkeeper_mark", "kept"].map(|name| store.roles(name).len());
+    // The keeper checks its entries after each third of its session timeout of 30 seconds.
+    let first_check = opened + secs(10);
+    sleep_until(first_check - ROUND_TRIP).await;
+    assert_eq!(store.roles("mutex").len(), 1);
+    assert_eq!(store.roles("writer").len(), 1);
+    assert_eq!(store.roles("permits").len(), 3);
+    assert_live_entries_remain(&store);
 
-    // The check removes the released mutex, writer and two permits. The third permit, the mark, and the holder and
-    // the waiter of "kept" stay.
-    sleep_until(opened + secs(10) - ROUND_TRIP).await;
-    assert_eq!(entries(), [1, 1, 3, 1, 2]);
     sleep(ROUND_TRIP * 3).await;
-    assert_eq!(entries(), [0, 0, 1, 1, 2]);
+    assert_eq!(store.roles("mutex").len(), 0);
+    assert_eq!(store.roles("writer").len(), 0);
+    assert_eq!(store.roles("permits").len(), 1);
+    assert_live_entries_remain(&store);
 
     assert_eq!(semaphore.available_permits().await.unwrap(), 2);
     kept_permit.unlock().await.unwrap();
@@ -145,7 +164,7 @@ async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(flavour: Flavour)
     assert!(runs(&hourly(&earlier, "recent")).await.unwrap());
     assert!(runs(&earlier.job("old").once_per(secs(1)).due(hour(0))).await.unwrap());
 
-    // This lets the mark of the short period expire, and no sweep has found that yet.
+    // The mark of the job "old" expires after these ten minutes.
     sleep(secs(600)).await;
     for (semaphore, length) in [("lasting", LONG), ("expired", secs(2))] {
         let semaphore = earlier.semaphore(semaphore);

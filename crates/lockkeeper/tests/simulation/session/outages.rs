@@ -126,8 +126,8 @@ async fn an_unanswered_request_does_not_shorten_a_later_grant(flavour: Flavour) 
 #[test(paused, model = Flavour::ALL)]
 async fn a_broken_watch_is_an_outage_and_no_busy_lock(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
-    // No heartbeat falls into the wait.
     let holder = store.process().await;
+    // With this long session, no heartbeat falls into the wait.
     let other = store.process_for(secs(300)).await;
     let _held = holder.mutex("a").lock().await.unwrap();
 

@@ -48,12 +48,15 @@ impl Stored {
 /// Enqueues callers in order.
 async fn enqueue(semaphore: &Semaphore, count: usize) -> Vec<Acquiring<'_>> {
     let mut queue: Vec<_> = (0..count).map(|_| semaphore.acquire().boxed()).collect();
-    // The first caller is in the wait queue once it has been polled after its busy reply. Until then others are not.
+
+    // The first caller joins the wait queue only after its busy reply, so it is polled for a while. The others then
+    // join behind it at their first poll.
     tokio::select! {
         biased;
         result = &mut queue[0] => panic!("{result:?}"),
         () = sleep(FEW_REQUESTS) => {}
     }
+
     assert!(queue.iter_mut().all(|acquiring| acquiring.now_or_never().is_none()));
     queue
 }
@@ -141,23 +144,27 @@ async fn permits_go_to_processes_in_arrival_order(flavour: Flavour) {
     }
 
     // The second waiter gets both permits, and after it the third gets one. The first keeps waiting.
+    let third = waits.pop().unwrap();
+    let second = waits.pop().unwrap();
     drop(held);
-    for (wait, expected) in waits
-        .drain(1..)
-        .zip([permits(2).and_applicants(2), permits(1).and_applicants(1)])
-    {
-        sleep(FEW_REQUESTS).await;
-        assert_eq!(stored(&store), expected);
-        drop(wait.now_or_never().unwrap().unwrap().unwrap());
-    }
+
+    sleep(FEW_REQUESTS).await;
+    assert_eq!(stored(&store), permits(2).and_applicants(2));
+    drop(second.now_or_never().unwrap().unwrap().unwrap());
+
+    sleep(FEW_REQUESTS).await;
+    assert_eq!(stored(&store), permits(1).and_applicants(1));
+    drop(third.now_or_never().unwrap().unwrap().unwrap());
 
     waits[0].abort();
     sleep(FEW_REQUESTS).await;
     assert_eq!(stored(&store), permits(0));
 }
 
+/// One process holds all 20 permits. Another waits for all of them, and then 20 more callers of the first wait for one
+/// each. Those must not get the permits that their own process releases.
 #[test(paused, model = Flavour::ALL)]
-async fn followers_leave_permits_to_an_earlier_waiter(flavour: Flavour) {
+async fn local_waiters_leave_permits_to_an_earlier_process(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
     let keeper = store.process().await;
     let other = store.process().await;
@@ -195,6 +202,7 @@ async fn a_shared_request_whose_reply_is_lost_leaks_no_permit(flavour: Flavour) 
     let semaphore = keeper.semaphore(NAME);
     semaphore.set_permits(30).await.unwrap();
 
+    // Thirty callers share one transaction. It runs, but its reply is lost.
     keeper.link.on(commits(NAME)).nth(1).lose_replies();
     let mut callers: Vec<_> = (0..30).map(|_| semaphore.acquire().boxed()).collect();
     tokio::select! {
@@ -204,7 +212,7 @@ async fn a_shared_request_whose_reply_is_lost_leaks_no_permit(flavour: Flavour) 
     }
 
     // The first half of the callers cancel, and the others retry.
-    callers.drain(..15);
+    drop(callers.drain(..15));
     let granted = soon("the retries", join_all(callers)).await;
     sleep(FEW_REQUESTS).await;
     assert_eq!(stored(&store), permits(15));
@@ -222,6 +230,7 @@ async fn a_cancelled_acquire_whose_reply_is_lost_leaves_no_permit(flavour: Flavo
     let other = store.process().await;
     let semaphore = keeper.semaphore(NAME).permits(3);
 
+    // The server stores two permits, but the reply is lost. The end of `select!` cancels the call.
     keeper.link.on(commits(NAME)).nth(1).lose_replies();
     tokio::select! {
         biased;
@@ -231,7 +240,8 @@ async fn a_cancelled_acquire_whose_reply_is_lost_leaves_no_permit(flavour: Flavo
 
     let (all, took) = timed(other.semaphore(NAME).acquire_many(3)).await;
     assert_eq!(all.unwrap().num_permits(), 3);
-    // The keeper reads, waits out the response timeout, settles, reads and removes. The waiter reads and adds.
+    // The first process reads, waits out the response timeout, settles its transaction, reads, and removes the permits.
+    // The other then reads, and adds its own.
     assert_eq!(FEW_REQUESTS + took, RESPONSE_TIMEOUT + ROUND_TRIP * 6);
 }
 

@@ -41,6 +41,8 @@ async fn an_outcome_that_no_retry_can_learn_is_reported_at_once(flavour: Flavour
     assert!(took < PARTITION + RECOVERY, "{took:?}");
 }
 
+/// One participant waits. The arrival of a second is lost with its session, so that one reports a broken barrier. The
+/// first must then get the same error, instead of waiting on.
 #[test(paused, model = Flavour::ALL)]
 async fn a_participant_that_is_told_of_a_break_has_broken_its_round(flavour: Flavour) {
     for parties in [2, 3] {
@@ -65,7 +67,9 @@ async fn an_arrival_is_retried_if_its_lost_write_only_created_the_barrier(flavou
     assert!(barrier.wait().await.unwrap().is_leader());
 }
 
-/// A barrier without participants ends with the session of its last user, and here the doubtful round with it.
+/// The first participant loses its arrival and its session. The barrier's record ends with that session, because no
+/// other process uses it. The participant reports a broken barrier, so another one must find it broken too, whether it
+/// arrives before or after the end of the partition.
 #[test(paused, model = Flavour::ALL)]
 async fn a_first_participant_that_is_told_of_a_break_has_broken_the_barrier(flavour: Flavour) {
     for other_is_later_by in [Duration::ZERO, RECOVERY * 2] {
@@ -89,7 +93,9 @@ async fn a_first_participant_that_is_told_of_a_break_has_broken_the_barrier(flav
     }
 }
 
-/// The record does not say who opened a round, so the last participant cannot claim its seat.
+/// The last participant opens a round, but loses its session before it learns that. The record does not say who opened
+/// the round, so it reports a broken barrier and breaks the next round. If its call was cancelled, the next round
+/// is left alone.
 #[test(paused, model = Flavour::ALL)]
 async fn a_participant_that_misses_the_opening_breaks_the_next_round_unless_it_has_left(flavour: Flavour) {
     for has_left in [false, true] {
@@ -99,6 +105,7 @@ async fn a_participant_that_misses_the_opening_breaks_the_next_round_unless_it_h
         let early = early.barrier("start", 2);
         let barrier = last.barrier("start", 2);
 
+        // The early participant passes the first round, and then waits in the next one for a while.
         let early = spawn(async move {
             early.wait().await.unwrap();
             timeout(PARTITION + RECOVERY, early.wait()).await
@@ -114,7 +121,8 @@ async fn a_participant_that_misses_the_opening_breaks_the_next_round_unless_it_h
 
         if has_left {
             waiting.abort();
-            assert!(early.await.unwrap().is_err(), "the next round has ended");
+            let next_round = early.await.unwrap();
+            assert!(next_round.is_err(), "the early participant should still be waiting");
         } else {
             let last = waiting.await.unwrap();
             let early = early.await.unwrap();
@@ -174,7 +182,9 @@ async fn the_entry_of_a_waiter_is_removed_again_after_a_restore(flavour: Flavour
 
     store.model.restore(backup);
     assert_eq!(store.roles("gate"), ["participant"]);
-    // The record that the entry keeps must not in turn keep the entry.
+
+    // The restored entry keeps the opened latch's record from being deleted. Both must still go away, even after the
+    // process has read that record again.
     assert_eq!(latch.count().await.unwrap(), 0);
     sleep(SESSION_TIMEOUT * 2).await;
     assert!(store.roles("gate").is_empty());

@@ -38,6 +38,15 @@ struct Gathering {
     is_over: SetOnce<()>,
 }
 
+/// How one call of a participant has ended.
+enum Attendance {
+    /// The participant knows that its round has opened or is broken.
+    SawEnd,
+    /// The participant gave up, or a fault hid the result.
+    DroppedOut,
+}
+
+/// Plays rounds until the simulation needs no more, and checks each of them.
 pub(crate) async fn play(world: &Rc<World>) -> Result<(), Finding> {
     let parties = fastrand::u32(2..=4);
     let mut name = world.first_name();
@@ -79,6 +88,7 @@ pub(crate) async fn play(world: &Rc<World>) -> Result<(), Finding> {
 }
 
 impl Gathering {
+    /// Plays one party of the round. After each drop-out, the loop goes on as the substitute.
     async fn take_part(self: Rc<Self>) {
         sleep(self.world.short_pause()).await;
         let mut gives_up_after = (fastrand::u8(..12) == 0).then(|| ms(fastrand::u64(..20)));
@@ -91,8 +101,8 @@ impl Gathering {
             };
 
             match outcome {
-                Ok(true) => return,
-                Ok(false) => self.drop_out(),
+                Ok(Attendance::SawEnd) => return,
+                Ok(Attendance::DroppedOut) => self.drop_out(),
                 Err(finding) => return self.world.report(finding),
             }
         }
@@ -109,14 +119,17 @@ impl Gathering {
         }
     }
 
-    /// Returns whether the participant has learnt the end of its round.
-    async fn arrive(&self, gives_up_after: Option<Duration>) -> Result<bool, Finding> {
+    /// Waits at the barrier once, in a random process.
+    async fn arrive(&self, gives_up_after: Option<Duration>) -> Result<Attendance, Finding> {
         self.arrivals.set(self.arrivals.get() + 1);
-        let is_cancelled = fastrand::bool();
+
+        // A participant gives up either by cancelling its call, or by its `max_wait`.
+        let cancels = fastrand::bool();
+        let cancel_after = gives_up_after.filter(|_| cancels);
+        let max_wait = gives_up_after.filter(|_| !cancels);
 
         let call = self.world.call("waiting", async |keeper| {
             let mut barrier = keeper.barrier(&self.name, self.parties).lease(Lease::renewed(LEASE));
-            let max_wait = gives_up_after.filter(|_| !is_cancelled);
             let called = self.world.now();
             if let Some(wait_timeout) = max_wait {
                 barrier = barrier.max_wait(wait_timeout);
@@ -133,6 +146,7 @@ impl Gathering {
                 barrier.wait().await
             };
 
+            // `World::call` demands a fault for each error. The errors that need none pass through it inside `Ok`.
             let is_leaving_late = max_wait.is_some_and(|wait| self.world.now() >= called + wait + TIME_TO_LEAVE);
             match result {
                 Err(Error::BarrierBroken { .. } | Error::TimedOut { .. }) => Ok(result),
@@ -141,23 +155,33 @@ impl Gathering {
             }
         });
 
-        let result = match gives_up_after.filter(|_| is_cancelled) {
+        // This is `None` if the call was cancelled, or if a fault has left its outcome unknown.
+        let result = match cancel_after {
             Some(after) => timeout(after, call).await.unwrap_or(Ok(None))?,
             None => call.await?,
         };
 
         match result {
-            Some(Ok(round)) => self.pass(round).map(|()| true),
+            Some(Ok(round)) => {
+                self.pass(round)?;
+                Ok(Attendance::SawEnd)
+            }
             Some(Err(Error::BarrierBroken { .. })) => {
                 self.is_broken.set(true);
-                // A participant also gets this error if the result of its round is lost.
+
+                // After a fault, this error may only mean that the result of the round was lost.
                 let barrier = self.world.observer.barrier(&self.name, self.parties);
-                Ok(self.world.is_calm_since(self.began) || matches!(barrier.is_broken().await, Ok(true)))
+                if self.world.is_calm_since(self.began) || matches!(barrier.is_broken().await, Ok(true)) {
+                    Ok(Attendance::SawEnd)
+                } else {
+                    Ok(Attendance::DroppedOut)
+                }
             }
-            _ => Ok(false),
+            _ => Ok(Attendance::DroppedOut),
         }
     }
 
+    /// Records that a participant has passed, and checks that the round did not open too early.
     fn pass(&self, round: BarrierRound) -> Result<(), Finding> {
         self.world.count_hold();
 
@@ -175,7 +199,7 @@ impl Gathering {
         Ok(())
     }
 
-    /// Checks that no two participants had one seat. Returns the number of the latest round.
+    /// Checks that no two participants had one *seat*, an index in a round. Returns the number of the latest round.
     fn check_seats(&self, last_round: Option<u64>) -> Result<Option<u64>, Finding> {
         let mut seats: Vec<_> = self
             .passed

@@ -16,7 +16,7 @@ use crate::fixture::{
     Client, ROUND_TRIP, SimulatedRedis, acquires, locking, ms, releases, secs, soon, spawn, timed, wait_until,
 };
 
-/// The shortest grace period allowed.
+/// The grace period of these tests' clients, which is the shortest allowed.
 const GRACE: Duration = secs(2);
 
 /// The longest time between two polls: a second, its jitter, and the request.
@@ -85,14 +85,14 @@ async fn start_turns(mutex: &Mutex, count: usize) -> Vec<JoinHandle<Result<Unloc
     callers
 }
 
-/// Asserts that `count` dead waiters cost one grace period each. That includes up to a second until a poll finds the
-/// lock free, so the wait can be a second shorter.
+/// Asserts that `count` dead waiters cost at most about one grace period each.
+///
+/// A waiter behind the dead one finds the lock free only when it polls, once a second. The server deducts that second
+/// from the grace period, whether the poll came at once or late.
 fn assert_graces(took: Duration, count: u32) {
-    let least = GRACE - secs(1);
-    assert!(
-        (least * count..=(least + POLL + ROUND_TRIP * 2) * count).contains(&took),
-        "{took:?}"
-    );
+    let shortest = GRACE - secs(1);
+    let longest = shortest + POLL + ROUND_TRIP * 2;
+    assert!((shortest * count..=longest * count).contains(&took), "{took:?}");
 }
 
 /// Returns how long it takes until all callers have had their turn.
@@ -287,7 +287,8 @@ async fn every_waiter_reports_an_error_that_the_polling_one_gets() {
     assert!(took <= POLL + ROUND_TRIP, "{took:?}");
 }
 
-/// A new Redisson waiter sleeps until the last waiter's timeout, or without a timer if that has passed.
+/// A new Redisson waiter sleeps until the last queue entry expires, or without a timer if that time has passed. So each
+/// poll must extend the last entry, even if that is another waiter's.
 #[test(paused)]
 async fn polls_keep_the_last_timeout_in_the_future() {
     let redis = new_redis();
@@ -302,7 +303,8 @@ async fn polls_keep_the_last_timeout_in_the_future() {
     }
 }
 
-/// Redisson waits for the whole timeout of a dead head, even if the lock is released early.
+/// A dead entry becomes the head of the queue when a caller with a lease of an hour gets the lock. It must not get that
+/// hour, because a Redisson waiter would wait for all of it, even if the lock is released early.
 #[test(paused)]
 async fn a_long_lease_does_not_extend_a_dead_waiter() {
     let redis = new_redis();
@@ -313,6 +315,8 @@ async fn a_long_lease_does_not_extend_a_dead_waiter() {
 
     guard.unlock().await.unwrap();
     let _next = soon("the next turn", next).await.unwrap().unwrap();
-    // Another caller's step gives a waiter of Lockkeeper a grace of five seconds, and not the hour of its own lease.
-    assert_eq!(time_left(&redis, DEAD), secs(5) - ROUND_TRIP / 2);
+
+    // A caller does not know another waiter's grace period, so the server uses a fixed one for that.
+    let fixed_grace = secs(5);
+    assert_eq!(time_left(&redis, DEAD), fixed_grace - ROUND_TRIP / 2);
 }

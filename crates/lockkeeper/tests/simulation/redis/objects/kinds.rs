@@ -162,33 +162,78 @@ async fn a_foreign_poller_gets_its_turn_and_may_release_in_silence() {
     }
 }
 
+/// Tasks that keep holding the lock on the embedded engine.
+#[derive(Clone, Copy, Debug)]
+struct EmbeddedCrowd {
+    processes: usize,
+    tasks_per_process: usize,
+    polls: bool,
+}
+
+impl EmbeddedCrowd {
+    const ALL: [Self; 5] = [
+        Self::waiting(1, 1),
+        Self::waiting(1, 3),
+        Self::polling(1, 3),
+        Self::waiting(4, 1),
+        Self::polling(4, 2),
+    ];
+
+    const fn waiting(processes: usize, tasks_per_process: usize) -> Self {
+        Self {
+            processes,
+            tasks_per_process,
+            polls: false,
+        }
+    }
+
+    const fn polling(processes: usize, tasks_per_process: usize) -> Self {
+        Self {
+            processes,
+            tasks_per_process,
+            polls: true,
+        }
+    }
+
+    /// The tasks run until the set is dropped.
+    fn start(self, keeper: &Keeper, layout: Layout, hold: Duration) -> JoinSet<()> {
+        let mut tasks = JoinSet::new();
+        for _ in 0..self.processes {
+            let peer = keeper.embedded_peer().unwrap();
+            let mutex = if self.polls {
+                peer.spin_mutex(NAME)
+            } else {
+                peer.mutex(NAME)
+            };
+            for mutex in vec![mutex.layout(layout); self.tasks_per_process] {
+                tasks.spawn(hold_again_and_again(mutex, hold));
+            }
+        }
+        tasks
+    }
+}
+
+async fn assert_poller_gets_three_turns(crowd: EmbeddedCrowd, layout: Layout, hold: Duration) {
+    let keeper = Keeper::embedded();
+    let _tasks = crowd.start(&keeper, layout, hold);
+    let poller = keeper.spin_mutex(NAME).layout(layout);
+
+    // A generous bound: it only has to show that the poller does not starve.
+    let not_starved = secs(40) + hold * 200;
+    for _ in 0..3 {
+        sleep(hold * 2).await;
+        let turn = poller.clone().max_wait(not_starved).lock().await;
+        assert!(turn.is_ok(), "{layout:?} {crowd:?} {hold:?}: {turn:?}");
+    }
+}
+
 /// On the embedded engine no time passes between a release and the next acquire, so only a yield lets a poller in.
 #[test(paused)]
 async fn pollers_get_their_turns_however_long_the_holds_are() {
-    // Processes, their tasks, and whether those poll too.
-    let crowds = [(1, 1, false), (1, 3, false), (1, 3, true), (4, 1, false), (4, 2, true)];
     for layout in LAYOUTS {
-        for (processes, tasks, polls) in crowds {
+        for crowd in EmbeddedCrowd::ALL {
             for hold in [3, 70, 2_000].map(ms) {
-                let keeper = Keeper::embedded();
-                let mut crowd = JoinSet::new();
-                for peer in (0..processes).map(|_| keeper.embedded_peer().unwrap()) {
-                    let mutex = if polls { peer.spin_mutex(NAME) } else { peer.mutex(NAME) };
-                    for mutex in vec![mutex.layout(layout); tasks] {
-                        crowd.spawn(hold_again_and_again(mutex, hold));
-                    }
-                }
-
-                let spinning = keeper.spin_mutex(NAME).layout(layout);
-                for _ in 0..3 {
-                    sleep(hold * 2).await;
-                    // A generous bound: it only has to show that the poller does not starve.
-                    let turn = spinning.clone().max_wait(secs(40) + hold * 200).lock().await;
-                    assert!(
-                        turn.is_ok(),
-                        "{layout:?} {processes} {tasks} {polls} {hold:?}: {turn:?}"
-                    );
-                }
+                assert_poller_gets_three_turns(crowd, layout, hold).await;
             }
         }
     }

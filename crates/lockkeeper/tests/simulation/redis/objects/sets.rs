@@ -82,11 +82,14 @@ async fn a_frozen_server_hides_no_loss_of_another_member_from_carry() {
     frozen.assert_nothing_left().await;
 }
 
+/// The set gets "a" at once, but the grant of "slow" arrives only after the lease of "a" has expired. A call that may
+/// not wait then reports the loss. One that may wait acquires "a" again.
 #[test(paused, model = [Duration::ZERO, LONG_WAIT])]
 async fn a_member_that_expires_before_the_last_grant_is_never_returned(wait: Duration) {
     let near = new_redis();
     let far = new_redis();
-    let short = near.client().mutex("a").lease(Lease::fixed(ms(700)));
+    let lease = ms(700);
+    let short = near.client().mutex("a").lease(Lease::fixed(lease));
     let both = MultiLock::new()
         .mutex(short)
         .mutex(far.client().mutex("slow"))
@@ -97,7 +100,7 @@ async fn a_member_that_expires_before_the_last_grant_is_never_returned(wait: Dur
     let call = spawn(async move { locking.lock().await.map(|guard| guard.state()) });
 
     held_back.fired().await;
-    sleep(ms(700)).await;
+    sleep(lease).await;
     held_back.release();
 
     let result = soon("the call", call).await.unwrap();
@@ -124,7 +127,11 @@ async fn a_slow_server_spends_nothing_of_the_fixed_lease_on_another(wait: Durati
     assert_eq!(soon("both", both.lock()).await.unwrap().remaining(), whole);
 }
 
-/// The far member needs a refresh after each of its round trips, and the near one's `max_hold` is shorter than that.
+/// A member needs a refresh after a tenth of its lease or `max_hold`. A round trip to the far server takes 300 ms:
+///
+/// 1. The set acquires both members. By then the far "a" needs a refresh, so the set refreshes both.
+/// 2. That takes another 300 ms, during which the near "b" reaches its `max_hold` of 200 ms.
+/// 3. A try fails here. A waiting call acquires "b" again, and skips the next refresh, which would lose "b" once more.
 #[test(paused)]
 async fn a_member_that_expires_during_a_refresh_fails_a_try_and_is_otherwise_acquired_last() {
     let servers = [new_redis(), new_redis()];
@@ -138,18 +145,22 @@ async fn a_member_that_expires_during_a_refresh_fails_a_try_and_is_otherwise_acq
     let tried = soon("the try", both.try_lock()).await;
     assert_lost!(tried, LossReason::MaxHoldReached);
 
+    // "b" was acquired last, so it has nearly all of its `max_hold` left.
     let guard = soon("both", both.lock()).await.unwrap();
     assert!(guard.remaining() >= ms(180), "{:?}", guard.remaining());
 }
 
-/// A single mutex would be granted too, with what is left of its lease.
+/// A round trip takes 300 ms, so a `max_hold` of 500 ms outlasts the acquire, but not a refresh after it. The set must
+/// still be granted, as a single mutex would be.
 #[test(paused, model = [1_usize, 2])]
 async fn a_lease_that_outlasts_only_one_round_trip_is_granted(count: usize) {
     let redis = new_redis();
     let client = redis.client();
     client.link.set_latency(ms(150));
-    let set = client.multi_lock(&["a", "b"][..count]).max_hold(ms(500));
-    assert_eq!(set.max_wait(secs(10)).lock().await.unwrap().state(), HoldState::Held);
+
+    let names = &["a", "b"][..count];
+    let set = client.multi_lock(names).max_hold(ms(500)).max_wait(secs(10));
+    assert_eq!(set.lock().await.unwrap().state(), HoldState::Held);
 }
 
 #[test(paused)]
@@ -157,17 +168,21 @@ async fn a_member_that_is_lost_during_the_wait_for_another_is_acquired_again() {
     let redis = new_redis();
     let client = redis.client();
     let other = redis.client();
-    let both = client.multi_lock(["a", "b"]).lease(Lease::renewed(ms(90)));
+    let lease = ms(90);
+    let both = client.multi_lock(["a", "b"]).lease(Lease::renewed(lease));
     let held = other.mutex("b").lock().await.unwrap();
 
+    // The set keeps "a" and waits for "b". Then "a" vanishes from the server, and another process takes it.
     let waiting = spawn(async move { both.lock().await });
     wait_until("the first member", || redis.server().exists("a")).await;
     redis.server().remove("a");
     let thief = other.mutex("a").lock().await.unwrap();
 
-    // The first renewal finds the loss, before the set's hold time ends.
-    sleep(ms(36)).await;
+    // The first renewal of "a" finds the loss, before the set's hold time of at least 50 ms ends.
+    let first_renewal = lease / 3;
+    sleep(first_renewal + ROUND_TRIP * 3).await;
 
+    // The set gets "b", but must not return without "a". It releases "b" again, and waits for "a".
     held.unlock().await.unwrap();
     sleep(secs(1)).await;
     assert!(!waiting.is_finished(), "two holders");
@@ -279,8 +294,9 @@ async fn a_wait_for_any_name_reports_a_frozen_server_and_outlasts_it() {
     assert_eq!(redis.server().channels(), [""; 0]);
 }
 
-/// A waiter subscribes to the name's channel and to its process's channel for hand-offs, and needs both to join the
-/// queue. Here a wait for any name has subscribed to the first already, so it is confirmed before the second.
+/// A waiter joins the queue only once it has subscribed to the name's channel and to its process's hand-off channel.
+/// Here an `any_mutex` of the same process already has the name's channel. So the waiter retries before the hand-off
+/// channel is confirmed, and can join only with a later attempt.
 #[test(paused)]
 async fn a_waiter_beside_a_waiting_set_joins_the_queue() {
     let redis = new_redis();
@@ -292,7 +308,7 @@ async fn a_waiter_beside_a_waiting_set_joins_the_queue() {
 
     let _single = locking(&client.mutex("a"));
     let joined = wait_until("the waiter", || redis.server().inspect("a").waiting.len() == 1);
-    // It asks again after a second and its jitter, and not only at the next re-check.
+    // That attempt comes after a second and its jitter, and not only at the next re-check.
     let took = duration_of(joined).await;
     assert!(took <= ms(1_100) + ROUND_TRIP * 4, "{took:?}");
 }
@@ -308,6 +324,7 @@ async fn a_busy_member_does_not_hide_an_unreachable_one(wait: Duration) {
     assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
 }
 
+/// The wait ends at 100 ms. "a" has been reported as busy by then, and the reply for "b" is still on its way.
 #[test(paused)]
 async fn a_wait_that_ends_during_the_first_attempts_has_timed_out() {
     let busy = new_redis();
@@ -322,6 +339,8 @@ async fn a_wait_that_ends_during_the_first_attempts_has_timed_out() {
     );
 }
 
+/// The first request for "b" is never sent, so it has no effect. Its retry is sent, but its round trip takes 200 ms.
+/// The wait ends at 150 ms, so the caller cannot know whether the retry was granted.
 #[test(paused)]
 async fn a_wait_that_ends_during_a_retry_may_have_had_an_effect() {
     let near = new_redis();

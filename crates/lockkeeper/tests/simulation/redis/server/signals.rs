@@ -105,15 +105,17 @@ async fn a_waiter_does_not_wait_for_the_channel_of_hand_offs() {
 
     assert_eq!(held_back.times_fired(), 1);
     assert_eq!(waiter.traffic("a").acquires, 2);
-    assert_eq!(time_to_wake(guard, waiting).await, ROUND_TRIP * 2);
+    assert_eq!(time_to_wake(guard, waiting).await, WAKE_UP);
 
-    // In a second wait, the channel for hand-offs is confirmed late.
+    // In a second wait, the channel for hand-offs is confirmed late. The waiter joins the queue with its next retry.
     sleep(secs(1)).await;
     let guard = holder.mutex("a").lock().await.unwrap();
     let waiting = locking(&waiter.mutex("a"));
     redis.wait_for_subscriber("a").await;
+
     held_back.release();
     assert_eq!(redis.server().inspect("a").waiting.len(), 0);
+
     // Without both channels, the waiter retries after a second and up to 10% of jitter.
     sleep(ms(1_100)).await;
     assert_eq!(redis.server().inspect("a").waiting.len(), 1);
@@ -143,7 +145,8 @@ async fn a_wait_that_times_out_leaves_the_other_subscriptions(layout: Layout) {
     assert_eq!(redis.server().channels(), [""; 0]);
 }
 
-/// No stale signal wakes a later waiter. From ionelmc/python-redis-lock#14.
+/// A waiter times out, and its process later waits for the same name again. No stale signal of the first wait may cause
+/// an extra attempt in the second. From ionelmc/python-redis-lock#14.
 #[test(paused, model = LAYOUTS)]
 async fn a_waiter_that_gave_up_leaves_nothing(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
@@ -160,13 +163,15 @@ async fn a_waiter_that_gave_up_leaves_nothing(layout: Layout) {
     guard.unlock().await.unwrap();
     redis.assert_nothing_left().await;
 
-    // This record remembers the earlier waiter. With it, the next release would leave the lock free for a moment.
+    // `assert_nothing_left` ignores the yield record, which may still remember the first waiter. With that record, the
+    // next release would leave the lock free for a moment, and the wake-up below would take longer.
     redis.server().remove("lockkeeper_yield:{stale}");
+
     let guard = holder.mutex("stale").lock().await.unwrap();
     redis.network.clear_log();
 
     let waiting = locking(&mutex);
-    // In the plain layout, a waiter also polls after 50 to 100 ms.
+    // The waiter sends nothing more while the lock is held. In the plain layout it polls, but not in the first 50 ms.
     let quiet = if layout == Layout::Plain { ms(50) } else { secs(3) };
     sleep(quiet).await;
     assert_eq!(
@@ -231,17 +236,24 @@ async fn a_release_while_the_subscription_is_broken_is_found(layout: Layout) {
     let waiting = locking(&waiter.mutex("cut"));
     redis.wait_for_subscriber("cut").await;
 
-    // The new subscriptions take 20 ms, and the release comes in the middle of that time.
-    waiter.link.on(subscriptions()).times(2).delay_requests(ms(20));
+    // The waiter has at most two channels: that of the name, and that for hand-offs. Subscribing again to each is slow.
+    let resubscribing = ms(20);
+    waiter.link.on(subscriptions()).times(2).delay_requests(resubscribing);
     redis.server().drop_subscribers();
-    sleep(ms(10)).await;
-    assert_eq!(time_to_wake(guard, waiting).await, ms(10) + ROUND_TRIP * 2);
+
+    // The release comes halfway through. The waiter needs the other half, the confirmation, and one attempt.
+    sleep(resubscribing / 2).await;
+    assert_eq!(time_to_wake(guard, waiting).await, resubscribing / 2 + ROUND_TRIP * 2);
     redis.assert_nothing_left().await;
 }
 
-/// Subscriptions that are cut all the time cost speed at most.
+/// Eight tasks in two processes take turns, while the server keeps cutting all subscriptions. They must finish in time.
 #[test(paused, model = LAYOUTS)]
 async fn subscribers_killed_again_and_again_lose_no_wake_up(layout: Layout) {
+    const KILL_INTERVAL: Duration = ms(17);
+    // The 120 holds take 600 ms in all. A waiter that missed its signal would sleep for seconds.
+    const TIME_ALLOWED: Duration = ms(1_700);
+
     let redis = SimulatedRedis::new(layout);
     let clients = [(); 2].map(|()| redis.client());
 
@@ -254,10 +266,9 @@ async fn subscribers_killed_again_and_again_lose_no_wake_up(layout: Layout) {
     }));
 
     let mut killed = 0;
-    let killing = async {
-        // A waiter that missed its signal would sleep for seconds.
-        for _ in 0..100 {
-            sleep(ms(17)).await;
+    let killing_until_time_is_up = async {
+        for _ in 0..TIME_ALLOWED.as_millis() / KILL_INTERVAL.as_millis() {
+            sleep(KILL_INTERVAL).await;
             killed += redis.server().channels().len();
             redis.server().drop_subscribers();
         }
@@ -266,7 +277,7 @@ async fn subscribers_killed_again_and_again_lose_no_wake_up(layout: Layout) {
     tokio::select! {
         biased;
         _ = work => {}
-        () = killing => panic!("a wake-up was lost"),
+        () = killing_until_time_is_up => panic!("a wake-up was lost"),
     }
 
     assert!(killed > 30, "too few subscriptions were cut: {killed}");
