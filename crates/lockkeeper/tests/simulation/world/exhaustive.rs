@@ -95,7 +95,8 @@ fn clock_step(call: usize) -> Mishap {
     Mishap::ClockBack(CLOCK_STEPS[call % CLOCK_STEPS.len()])
 }
 
-/// Runs the plans for the number of calls that the scenario makes without a fault.
+/// Runs the scenario without a fault to count its calls, and then under the `plans` for that count.
+/// Asserts that no run has a violation.
 fn assert_survives_all<P: Iterator<Item = Plan>>(extent: Extent, scenario: &Scenario, plans: impl FnOnce(usize) -> P) {
     let seed = lockkeeper_testkit::first_seed();
     let calls = survive(seed, || scenario.clone()).calls;
@@ -163,7 +164,8 @@ fn a_long_hold_survives_a_partition_after_a_slow_reply(store: Store) {
 
 #[test(model = [Store::Redis, Store::Quorum])]
 fn a_long_hold_survives_a_suspend_before_each_reply(store: Store) {
-    // One ends before the deadline, and one between that deadline and the one which the reply would confirm.
+    // One suspend ends before the hold's deadline. The other ends after it, but before the deadline that the reply
+    // to a renewal would set.
     let plans = |call| [LEASE / 3, LEASE * 3 / 4].map(|length| Plan::at([(call, Mishap::Suspend(length))]));
     let extent = if is_thorough() { Extent::Whole } else { Extent::Sample };
     assert_survives_all(extent, &long_hold(store), |calls| (0..calls).flat_map(plans));

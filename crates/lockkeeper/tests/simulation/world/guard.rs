@@ -13,6 +13,9 @@ use super::turn::{Turn, Wait};
 /// The names in use. An object with one name has the first.
 pub(crate) const NAMES: [&str; 3] = ["a", "b", "c"];
 
+/// The token of a hold that has none. The checker ignores it.
+const NO_TOKEN: u64 = 0;
+
 #[derive(Debug)]
 pub(crate) enum Guard {
     Mutex(MutexGuard),
@@ -178,13 +181,13 @@ impl Guard {
         match self {
             Self::Mutex(guard) => vec![held(guard.name(), Share::Exclusive, guard.token().get())],
             Self::Write(guard) => vec![held(guard.name(), Share::Exclusive, guard.token().get())],
-            Self::Read(guard) => vec![held(guard.name(), Share::Read, 0)],
-            Self::Permits(guard) => vec![held(guard.name(), Share::Permits(guard.num_permits()), 0)],
-            Self::Counted(_, permits) => vec![held(NAMES[0], Share::Permits(*permits), 0)],
+            Self::Read(guard) => vec![held(guard.name(), Share::Read, NO_TOKEN)],
+            Self::Permits(guard) => vec![held(guard.name(), Share::Permits(guard.num_permits()), NO_TOKEN)],
+            Self::Counted(_, permits) => vec![held(NAMES[0], Share::Permits(*permits), NO_TOKEN)],
             Self::Set(guard, shares) => {
                 let members = guard.tokens().zip(shares);
                 members
-                    .map(|((name, token), share)| held(name, *share, token.map_or(0, lockkeeper::Token::get)))
+                    .map(|((name, token), share)| held(name, *share, token.map_or(NO_TOKEN, lockkeeper::Token::get)))
                     .collect()
             }
         }

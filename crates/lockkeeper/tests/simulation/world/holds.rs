@@ -20,6 +20,21 @@ use super::turn::{End, Turn, Wait};
 /// The least number of turns of a caller without a script.
 const MIN_TURNS: usize = 4;
 
+/// A hold of this length is long enough to delay the other callers, and to lose a fixed lease.
+const LONG_WORK: Duration = LEASE.checked_div(3).unwrap();
+
+/// For each caller, when its latest served turn began. Without a script, the run ends once all began after the faults.
+///
+/// A turn is served if it has waited without a timeout and got a grant, and completes at least [`MIN_TURNS`].
+type LastServed = Rc<RefCell<Vec<Option<Duration>>>>;
+
+#[derive(Clone, Copy)]
+enum TurnOutcome {
+    Granted,
+    /// The object was busy, the wait timed out or was cancelled, or a fault has failed the call.
+    NotGranted,
+}
+
 /// Runs all callers to their end.
 pub(crate) async fn play(world: &Rc<World>) -> Result<(), Finding> {
     let scenario = &world.scenario;
@@ -32,19 +47,16 @@ pub(crate) async fn play(world: &Rc<World>) -> Result<(), Finding> {
     Ok(())
 }
 
-/// `served` has for each caller the start of its latest turn with a grant, once it has had enough turns.
-async fn take_turns(world: Rc<World>, caller: usize, served: Rc<RefCell<Vec<Option<Duration>>>>) {
-    // The callers are dealt to the clients in turn, so `caller / clients` is the caller's number within its client.
+/// Runs one caller until it has no further turn, or finds a violation.
+async fn take_turns(world: Rc<World>, caller: usize, served: LastServed) {
     let clients = world.scenario.clients;
+    let client_number = caller % clients;
+    let number_in_client = caller / clients;
+
     for number in 0.. {
         let turn = match world.scenario.script {
-            Some(script) => script(caller % clients, caller / clients, number),
-            None if number < MIN_TURNS || world.is_stormy() => Some(Turn::random()),
-            // A caller that has been served goes on contending, so that it could starve the others.
-            None => {
-                let is_done = |began: &Option<Duration>| began.is_some_and(|began| world.is_after_all_faults(began));
-                (!served.borrow().iter().all(is_done)).then(Turn::slow)
-            }
+            Some(script) => script(client_number, number_in_client, number),
+            None => random_turn(&world, number, &served),
         };
         let Some(turn) = turn else { return };
 
@@ -52,22 +64,35 @@ async fn take_turns(world: Rc<World>, caller: usize, served: Rc<RefCell<Vec<Opti
             sleep(turn.pause).await;
         }
 
-        let client = world.client(caller % clients);
+        let client = world.client(client_number);
         let began = world.now();
         match client.until_crash(take_turn(&world, &client, &turn)).await {
-            Some(Ok(true)) if number + 1 >= MIN_TURNS && turn.wait.is_unbounded() => {
-                served.borrow_mut()[caller] = Some(began);
+            Some(Ok(TurnOutcome::Granted)) => {
+                if number + 1 >= MIN_TURNS && turn.wait.is_unbounded() {
+                    served.borrow_mut()[caller] = Some(began);
+                }
             }
-            Some(Ok(true)) => {}
-            // A failed attempt may take no time.
-            Some(Ok(false)) | None => sleep(ms(1)).await,
+            // A failed attempt or a crash may take no time. Without a pause, this loop would stop the virtual clock.
+            Some(Ok(TurnOutcome::NotGranted)) | None => sleep(ms(1)).await,
             Some(Err(finding)) => return world.report(finding),
         }
     }
 }
 
-/// Returns whether the caller got the object.
-async fn take_turn(world: &World, client: &Client, turn: &Turn) -> Result<bool, Finding> {
+/// The next turn of a caller without a script. Returns `None` once all callers have been served after the last fault.
+fn random_turn(world: &World, number: usize, served: &LastServed) -> Option<Turn> {
+    if number < MIN_TURNS || world.is_stormy() {
+        return Some(Turn::random());
+    }
+
+    // A caller that has been served goes on contending, so that it could starve the others.
+    let is_done = |began: &Option<Duration>| began.is_some_and(|began| world.is_after_all_faults(began));
+    let are_all_done = served.borrow().iter().all(is_done);
+    (!are_all_done).then(Turn::slow)
+}
+
+/// Acquires, works and releases. An error that neither the turn nor a fault explains is a finding.
+async fn take_turn(world: &World, client: &Client, turn: &Turn) -> Result<TurnOutcome, Finding> {
     let called = world.now();
     world.note(client, format_args!("begins {turn:?}"));
 
@@ -75,16 +100,19 @@ async fn take_turn(world: &World, client: &Client, turn: &Turn) -> Result<bool, 
     let guard = match acquiring.await? {
         Some(Ok(guard)) => guard,
         Some(Err(error)) if turn.wait.is_unbounded() => return Err((Violation::FailedWithoutFault, error.to_string())),
-        Some(Err(error)) if error.is_unreachable() && world.scenario.is_distant() => return Ok(false),
-        Some(Err(error)) if !error.is_busy() && !matches!(error, Error::TimedOut { .. }) => {
-            return world.explain(called, &error).map(|()| false);
+        Some(Err(error)) if error.is_unreachable() && world.scenario.is_distant() => {
+            return Ok(TurnOutcome::NotGranted);
         }
-        _ => return Ok(false),
+        Some(Err(error)) if !error.is_busy() && !matches!(error, Error::TimedOut { .. }) => {
+            return world.explain(called, &error).map(|()| TurnOutcome::NotGranted);
+        }
+        _ => return Ok(TurnOutcome::NotGranted),
     };
 
     world.count_hold();
+
     // A fixed lease ends by itself, and a stalled caller may get a guard at the end of its lease.
-    let may_lose = (!turn.lease.is_renewed() && turn.work >= LEASE / 3) || matches!(turn.wait, Wait::Stalled(_));
+    let may_lose = (!turn.lease.is_renewed() && turn.work >= LONG_WORK) || matches!(turn.wait, Wait::Stalled(_));
     let judge = |result: Result<(), Error>| match result {
         Err(error) if !(may_lose && error.is_lost()) => world.explain(called, &error),
         _ => Ok(()),
@@ -92,7 +120,8 @@ async fn take_turn(world: &World, client: &Client, turn: &Turn) -> Result<bool, 
 
     work(world, client, &guard, turn, judge).await?;
     let releasing = end_turn(world, client, guard, turn.end, judge);
-    world.within_bound(client, "releasing", releasing).await?.map(|()| true)
+    world.within_bound(client, "releasing", releasing).await??;
+    Ok(TurnOutcome::Granted)
 }
 
 /// Gives up a guard in the way that its turn has chosen. `judge` decides whether an error is a violation.
@@ -153,7 +182,7 @@ async fn acquire(world: &World, client: &Client, turn: &Turn) -> Option<Result<G
     Some(call.await)
 }
 
-/// Relies on a guard for the work of a turn.
+/// Registers the hold with the checker, and keeps it for the work of a turn. A loss meanwhile goes to `judge`.
 async fn work(
     world: &World,
     client: &Client,
@@ -166,7 +195,7 @@ async fn work(
     world.note(client, format_args!("holds {names:?}"));
     let reliance = world.checker.granted(&client.link, names, view.clone())?;
 
-    if turn.work >= LEASE / 3 {
+    if turn.work >= LONG_WORK {
         world.delays_others(turn.work);
     }
 

@@ -64,10 +64,14 @@ async fn play_round(world: &Rc<World>, name: &str, count: u32) -> Result<bool, F
         })
     };
 
-    join_all((0..count + fastrand::u32(1..=4)).map(start)).await;
+    // The first `count` tasks count down once each, and the others wait.
+    let waiters = fastrand::u32(1..=4);
+    join_all((0..count + waiters).map(start)).await;
 
     let mut counts_left = round.counts_left.take();
     counts_left.sort_unstable();
+
+    // A task calls again only after an unknown outcome. Without that, each count below `count` is returned once.
     let is_certain = round.begun.get() == count;
     if is_certain && !counts_left.iter().copied().eq(0..count.into()) {
         return Err((

@@ -23,6 +23,7 @@ const TICKET_KEYS: [(&str, Duration); 2] = [
     ("lockkeeper_readers:", Duration::from_secs(60)),
 ];
 
+/// Lets the clean-up finish, and then checks that no keeper and no server has a hold, a waiter or permanent data.
 pub(crate) async fn check(world: &World) -> Result<(), Finding> {
     world.stop_faults();
     let clients = world.clients.take().into_iter().flatten();
@@ -50,9 +51,9 @@ pub(crate) async fn check(world: &World) -> Result<(), Finding> {
     check_no_permanent_data(world)
 }
 
-/// Lets the clean-up on Redis finish.
+/// Closes the keepers, and lets the clean-up on Redis finish.
 ///
-/// Closing only waits for the revocations. A lease would hide a leak, so only orphans get the time to expire.
+/// Waiting for a lease would hide a leaked hold. So this waits that long only if the faults may have left orphans.
 async fn settle_redis(world: &World, model: &RedisModel, clients: &[Client]) -> Result<(), Finding> {
     let faults_end = world.faults().end;
     let orphan_expiry = orphan_expiry(world);
@@ -76,12 +77,12 @@ async fn settle_redis(world: &World, model: &RedisModel, clients: &[Client]) -> 
     Ok(())
 }
 
-/// How long Redis may keep what the faults have left without a client to clean it up, if they can have.
+/// How long Redis may keep an *orphan*, which is data that no client can clean up. `None` if the faults can leave none.
 fn orphan_expiry(world: &World) -> Option<Duration> {
     let faults = world.faults();
 
-    // No client can clean up after a crash, or after a copy of a request that the network has made. A use-by is a
-    // time on the server's clock, so a step back can also let a late request run.
+    // No client can clean up after a crash, or after a copy of a request that the network has made. The server rejects
+    // a late request by its own clock, so a step back can also let such a request run.
     let has_orphans = faults.has_crash || faults.has_late_copy || !faults.stepped_back.is_zero();
     // The servers' clocks do not follow a simulated suspend, so they keep a key that its client knows has expired.
     let has_orphans = has_orphans || faults.suspended >= LEASE / 2;
@@ -97,6 +98,7 @@ async fn settle_sessions(world: &World, clients: &[Client]) -> Result<(), Findin
     let outages_end = world.faults().outages_end;
     let has_crash = world.faults().has_crash;
 
+    // Each client locks a name of its own, which keeps its session open until this function returns.
     let mut anchors = JoinSet::new();
     for Client { keeper, link, .. } in clients {
         let mutex = keeper
@@ -105,6 +107,7 @@ async fn settle_sessions(world: &World, clients: &[Client]) -> Result<(), Findin
         anchors.spawn(async move { mutex.lock().await });
     }
 
+    // Wait for the clients to recover from the outages, and for the delayed requests to arrive.
     sleep(outages_end.saturating_sub(world.now()) + LEASE * 2).await;
     if world.scenario.is_distant() {
         // Some heartbeat is always on its way.
@@ -113,11 +116,13 @@ async fn settle_sessions(world: &World, clients: &[Client]) -> Result<(), Findin
         world.network.wait_until_idle().await;
     }
 
-    // A session soon removes an entry that it does not know, which would hide a late transaction.
+    // Check now, because a session soon removes an entry that it does not know, which would hide a late transaction.
+    // After a crash, the entries of the dead client may still be waiting for its session to expire.
     if !has_crash {
         check_no_permanent_data(world)?;
     }
 
+    // Let the sessions of crashed clients expire.
     sleep((faults_end + LEASE * 2).saturating_sub(world.now())).await;
     Ok(())
 }
@@ -187,7 +192,7 @@ async fn remove_declared(world: &World, names: &[String]) -> Result<(), Finding>
             let available = semaphore.available_permits().await.unwrap();
             semaphore.remove().await.unwrap().then_some(available)
         }
-        // Only a name that was given up can have a latch that nobody has counted down.
+        // After a call with an unknown outcome, the rounds move to a new name. That may leave the old latch set.
         Object::Latch if names.len() > NAMES.len() => {
             for name in names {
                 observer.latch(name).remove().await.unwrap();

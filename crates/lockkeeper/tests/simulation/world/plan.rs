@@ -17,7 +17,8 @@ pub(crate) const SLOW_REPLY: Mishap = Mishap::Call(Fault::DelayReply(RESPONSE_TI
 /// A request that arrives after any hold has ended.
 pub(crate) const LATE_REQUEST: Mishap = Mishap::Call(Fault::DelayRequest(Duration::from_secs(8)));
 
-/// Steps that end inside the last block of tokens, before it, and before the whole run.
+/// Steps of a server's clock, from which fencing tokens are derived. A step back lands inside the block of tokens that
+/// was last reserved for hand-offs, before that block, or before the whole run.
 pub(crate) const CLOCK_STEPS: [Duration; 3] = [Duration::from_micros(1_999), ms(9), Duration::from_secs(4)];
 
 /// How long a node of a quorum does not vote after it has lost its data.
@@ -100,26 +101,45 @@ impl Mishap {
         })
     }
 
-    /// The faults of a machine. A run has one kind, because tokens are promised to survive each alone.
+    /// Chooses one kind of fault of a machine, and returns a function that draws a mishap of that kind.
+    ///
+    /// A run has only one kind, because tokens are promised to survive each kind alone.
     fn of_a_machine(store: Store, object: Object) -> fn() -> Self {
-        let back = || Self::ClockBack(one_of(CLOCK_STEPS));
-        let forward = || Self::ClockForward(one_of(CLOCK_STEPS));
-        // These objects are nothing but their data.
-        let is_data = matches!(object, Object::CountingSemaphore | Object::Latch | Object::Barrier);
+        // These objects are nothing but their data, so they cannot survive its loss.
+        let survives_data_loss = !matches!(object, Object::CountingSemaphore | Object::Latch | Object::Barrier);
 
         match (store, fastrand::u8(..5)) {
-            (_, 4) => || Self::Suspend(ms(fastrand::u64(..4_000))),
-            (Store::Redis | Store::Quorum, 0) if !is_data => || Self::DataLoss,
-            (Store::Redis | Store::Quorum, 1) => forward,
-            (Store::Redis | Store::Quorum, _) => back,
+            (_, 4) => Self::random_suspend,
+            (Store::Redis | Store::Quorum, 0) if survives_data_loss => || Self::DataLoss,
+            (Store::Redis | Store::Quorum, 1) => Self::random_step_forward,
+            (Store::Redis | Store::Quorum, _) => Self::random_step_back,
+            // The other stores have sessions. Only their records depend on a wall clock, so both directions may mix.
             (_, 0) => || Self::SessionEnded,
-            // Only records depend on a wall clock there.
-            (_, 1) => || {
-                let directions: [fn(Duration) -> Self; 2] = [Self::ClockBack, Self::ClockForward];
-                one_of(directions)(one_of(CLOCK_STEPS))
-            },
-            _ => || Self::StoreCrash(ms(one_of([0, fastrand::u64(..600), fastrand::u64(..5_000)]))),
+            (_, 1) => Self::random_step,
+            _ => Self::random_store_crash,
         }
+    }
+
+    fn random_suspend() -> Self {
+        Self::Suspend(ms(fastrand::u64(..4_000)))
+    }
+
+    fn random_step_back() -> Self {
+        Self::ClockBack(one_of(CLOCK_STEPS))
+    }
+
+    fn random_step_forward() -> Self {
+        Self::ClockForward(one_of(CLOCK_STEPS))
+    }
+
+    fn random_step() -> Self {
+        let steps: [fn() -> Self; 2] = [Self::random_step_back, Self::random_step_forward];
+        let step = one_of(steps);
+        step()
+    }
+
+    fn random_store_crash() -> Self {
+        Self::StoreCrash(ms(one_of([0, fastrand::u64(..600), fastrand::u64(..5_000)])))
     }
 }
 
@@ -165,6 +185,7 @@ impl Plan {
         };
 
         for _ in 0..fastrand::u8(1..=3) {
+            // A wave is short and dense, or long and sparse. A gap is the number of calls between two mishaps.
             let (length, max_gap) = one_of([(fastrand::u8(1..7), 3), (fastrand::u8(4..20), 12)]);
             for number in 0..length {
                 let mut mishap = if fastrand::u8(..6) == 0 {
@@ -185,6 +206,7 @@ impl Plan {
                     }
                 }
 
+                // A wave begins at any of the next 80 calls.
                 let max_skip = if number == 0 { 80 } else { max_gap };
                 let skip = fastrand::usize(..max_skip);
                 plan.push_back(PlannedMishap {

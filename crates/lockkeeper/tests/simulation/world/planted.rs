@@ -17,6 +17,7 @@ const MAX_RUNS: u64 = 2_000;
 /// More calls than a long hold needs.
 const MAX_CALLS: usize = 60;
 
+/// Whether one of the first [`MAX_RUNS`] seeds shows the violation.
 fn is_found(violation: Violation, scenario: impl Fn() -> Scenario) -> bool {
     (0..MAX_RUNS).any(|seed| run(seed, Trace::Off, &scenario).violation() == Some(violation))
 }
@@ -52,6 +53,7 @@ fn a_deadline_that_counts_from_the_answer_is_found() {
     assert!(is_found_by(plans, Violation::TwoHolders, Store::Redis, defect));
 }
 
+/// A session must count as alive from when its heartbeat was sent. Counted from a slow reply, it ends too late.
 #[test]
 fn a_proof_that_counts_from_the_reply_is_found() {
     let plans = partitions_after_slow_replies(MAX_CALLS);
@@ -65,6 +67,7 @@ fn a_server_that_runs_requests_too_late_is_found() {
     assert!(is_found_by(late_requests(), Violation::Leaked, Store::Redis, defect));
 }
 
+/// Settling a session must keep its unanswered commits from taking effect later.
 #[test]
 fn a_settle_that_does_nothing_is_found() {
     let defect = Defect::Session(SessionDefect::SettleDoesNothing);

@@ -58,7 +58,12 @@ impl Rival {
 }
 
 /// Acquires the set three times beside the rivals. Asserts that all are served within the `PROGRESS_BOUND`.
-fn serve(store: Store, latency: Duration, rivals: Vec<Rival>, set: impl Fn(&Keeper) -> MultiLock) -> Served {
+fn acquire_beside_rivals(
+    store: Store,
+    latency: Duration,
+    rivals: Vec<Rival>,
+    set: impl Fn(&Keeper) -> MultiLock,
+) -> Served {
     let scenario = Scenario {
         clients: rivals.iter().map(|rival| rival.place + 1).max().unwrap(),
         latencies: vec![latency],
@@ -103,20 +108,22 @@ fn serve(store: Store, latency: Duration, rivals: Vec<Rival>, set: impl Fn(&Keep
 )]
 fn many_names_are_served_if_each_is_busy_a_quarter_of_the_time((store, count): (Store, u32)) {
     let names = || (0..count).map(|number| format!("name-{number}"));
+    let work = ms(500);
     let rival = |name| Rival {
         place: 1,
         mutex: ORDINARY,
         name,
-        work: ms(500),
-        pause: ms(1_500),
+        work,
+        pause: work * 3,
     };
 
-    let served = serve(store, ms(1), names().map(rival).collect(), |keeper| {
+    let served = acquire_beside_rivals(store, ms(1), names().map(rival).collect(), |keeper| {
         keeper.multi_lock(names())
     });
 
-    // Twice the time in which a quarter of the names could each finish one whole turn.
-    assert!(served.waited <= ms(500) * count / 4 * 2, "{served:?}");
+    // The bound is twice the time for waiting out one whole hold on each busy name.
+    let all_busy_holds = work * count / 4;
+    assert!(served.waited <= all_busy_holds * 2, "{served:?}");
 }
 
 /// Each of the processes always waits for `a` and for `b`.
@@ -139,18 +146,22 @@ fn a_and_b(keeper: &Keeper) -> MultiLock {
         .mutex(keeper.fair_mutex("b"))
 }
 
-/// The set passes each queue twice at most, because it releases its other member in the first wait.
+/// The set waits in each of the two queues, and may have to wait again for a member that it has released meanwhile.
+/// The bound allows three passes through both queues.
 #[test(model = [Store::Redis].into_iter().chain(SESSION_STORES).flat_map(|store| [(store, true), (store, false)]))]
 fn two_names_are_served_if_each_has_a_queue_of_three_seconds((store, is_fair): (Store, bool)) {
     let mutex = if is_fair { FAIR } else { ORDINARY };
     let set = |keeper: &Keeper| MultiLock::new().mutex(mutex(keeper, "a")).mutex(mutex(keeper, "b"));
-    let served = serve(store, ms(1), queues(3, ms(1_000), mutex), set);
-    assert!(served.waited <= ms(3_000 + 3_000) * 3, "{served:?}");
+    let served = acquire_beside_rivals(store, ms(1), queues(3, ms(1_000), mutex), set);
+
+    let one_queue = ms(3_000);
+    let both_queues = one_queue * 2;
+    assert!(served.waited <= both_queues * 3, "{served:?}");
 }
 
 #[test(model = SESSION_STORES)]
 fn two_names_are_served_by_a_distant_store(store: Store) {
-    let served = serve(store, ms(150), queues(3, ms(100), FAIR), |keeper| {
+    let served = acquire_beside_rivals(store, ms(150), queues(3, ms(100), FAIR), |keeper| {
         keeper.multi_lock(["a", "b"])
     });
     assert!(served.waited <= PROGRESS_BOUND, "{served:?}");
@@ -182,7 +193,7 @@ fn a_long_wait_spends_at_most_a_tenth_of_a_fixed_lease_or_max_hold((store, is_fi
     // A lease is also shortened by its margin and the allowance for drift.
     let reserved = if is_fixed { ms(20 + 12) } else { Duration::ZERO };
 
-    let remaining = serve(store, ms(1), queues(4, ms(1_000), FAIR), set).remaining;
+    let remaining = acquire_beside_rivals(store, ms(1), queues(4, ms(1_000), FAIR), set).remaining;
     assert!(remaining >= LIFETIME - LIFETIME / 10 - reserved, "{remaining:?}");
 }
 
@@ -198,9 +209,30 @@ fn readers_writers_and_permits_are_refreshed_too(store: Store) {
         set.lease(Lease::fixed(ms(1_000))).margin(ms(20))
     };
 
-    let remaining = serve(store, ms(1), queues(3, ms(1_000), FAIR), set).remaining;
+    let remaining = acquire_beside_rivals(store, ms(1), queues(3, ms(1_000), FAIR), set).remaining;
     // At most a tenth of the lease is spent. The margin takes 20 ms, and the allowance for drift 12.
     assert!(remaining >= ms(900 - 20 - 12), "{remaining:?}");
+}
+
+struct RoundTrips {
+    lock: u128,
+    unlock: u128,
+}
+
+/// Locks and unlocks `count` free names, and measures both in round trips of 40 ms.
+async fn measure_round_trips(world: &World, keeper: &Keeper, count: usize) -> RoundTrips {
+    let set = keeper.multi_lock((0..count).map(|name| format!("{count}:{name}")));
+
+    let began = world.now();
+    let guard = set.lock().await.unwrap();
+    let locked = world.now();
+    guard.unlock().await.unwrap();
+
+    // Rounding down hides the network's jitter.
+    RoundTrips {
+        lock: (locked - began).as_millis() / 40,
+        unlock: (world.now() - locked).as_millis() / 40,
+    }
 }
 
 #[test(model = Store::ALL)]
@@ -212,22 +244,13 @@ fn ten_free_names_take_as_many_round_trips_as_one(store: Store) {
 
     let outcome = run_with(0, Trace::Off, scenario, async |world| {
         let keeper = world.client(0).keeper;
-        let round_trips = async |count: usize| {
-            let set = keeper.multi_lock((0..count).map(|name| format!("{count}:{name}")));
-            let began = world.now();
-            let guard = set.lock().await.unwrap();
-            let locked = world.now();
-            guard.unlock().await.unwrap();
-            // A round trip takes 40 ms. Rounding down hides the network's jitter.
-            [locked - began, world.now() - locked].map(|time| time.as_millis() / 40)
-        };
-
         // The first call connects.
-        round_trips(2).await;
+        measure_round_trips(world, &keeper, 2).await;
+
         // A quorum needs a second round for a name whose nodes chose different tokens.
         let to_lock = if store == Store::Quorum { 2 } else { 1 };
         for count in [1, 10] {
-            let [lock, unlock] = round_trips(count).await;
+            let RoundTrips { lock, unlock } = measure_round_trips(world, &keeper, count).await;
             assert!(lock <= to_lock, "{lock} for {count} names");
             assert_eq!(unlock, 1, "for {count} names");
         }

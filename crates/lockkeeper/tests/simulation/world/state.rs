@@ -31,6 +31,9 @@ const AFTERMATH: Duration = LEASE.saturating_mul(2);
 /// The least number of rounds of a latch or a barrier.
 const MIN_ROUNDS: u32 = 4;
 
+/// The count of a scenario's hand-off budget. It is so high that the budget's time ends first.
+const MAX_HANDOFFS: u32 = 4_000;
+
 /// One process.
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
@@ -78,13 +81,41 @@ pub(crate) struct FaultRecord {
 }
 
 impl FaultRecord {
+    /// Counts a client's call, and decides what happens to it. Returns the fault for the network to apply, if any.
+    ///
+    /// A mishap of a machine goes to `strike_later`, because a server may be sending this call and cannot change now.
+    fn choose_fault(
+        &mut self,
+        call: &Call,
+        max_jitter_ms: Option<u64>,
+        strike_later: impl FnOnce(Mishap),
+    ) -> Option<Fault> {
+        self.calls += 1;
+        let Some(mishap) = self.plan.strikes(call.at) else {
+            let delay = max_jitter_ms.and_then(random_jitter);
+            self.note_jitter(call, delay);
+            return delay.map(Fault::DelayRequest);
+        };
+
+        self.note_mishap(call, mishap);
+        if let Mishap::Call(fault) = mishap {
+            return Some(fault);
+        }
+        strike_later(mishap);
+        None
+    }
+
+    /// Notes whether `call` may overtake a delayed acquire of the same client, node and names.
+    ///
+    /// That acquire may then leave a ticket behind without any fault, which the check for leftovers must allow.
     fn note_jitter(&mut self, call: &Call, delay: Option<Duration>) {
         self.delayed_acquires.retain(|(_, until)| call.at <= *until);
 
-        if matches!(
+        let may_remove_ticket = matches!(
             call.kind,
             CallKind::Acquire | CallKind::RaiseToken | CallKind::ReturnTicket
-        ) {
+        );
+        if may_remove_ticket {
             self.has_overtaken_acquire |= self.delayed_acquires.iter().any(|(acquire, _)| {
                 acquire.link == call.link && acquire.node == call.node && acquire.names == call.names
             });
@@ -119,6 +150,12 @@ impl FaultRecord {
     }
 }
 
+/// A delay for one call in four. Without jitter, the same client would win every race.
+fn random_jitter(max_ms: u64) -> Option<Duration> {
+    (fastrand::u8(..4) == 0).then(|| ms(fastrand::u64(1..=max_ms)))
+}
+
+/// Everything that the callers and the checks of one run share.
 #[derive(Debug)]
 pub(crate) struct World {
     pub(crate) scenario: Scenario,
@@ -129,7 +166,9 @@ pub(crate) struct World {
     pub(crate) observer: Keeper,
     /// The first violation.
     pub(crate) finding: SetOnce<Finding>,
+    /// The process in each place. It starts on first use.
     pub(crate) clients: RefCell<Vec<Option<Client>>>,
+    /// All names that the run may have used.
     pub(crate) names: RefCell<Vec<String>>,
     pub(crate) holds: Cell<u64>,
     /// The longest time that a call took after the last fault.
@@ -183,7 +222,7 @@ impl World {
             let clock = SteeredClock::running();
             let mut builder = Keeper::builder().clock(clock.clone()).unreachable_after(NEVER);
             if let Some(time) = self.scenario.handoff_time {
-                builder = builder.handoff_budget(time, 4_000);
+                builder = builder.handoff_budget(time, MAX_HANDOFFS);
             }
 
             let link = self.network.link();
@@ -223,27 +262,14 @@ impl World {
         let has_jitter = self.scenario.script.is_none() || max_jitter_ms > 1;
 
         self.network.choose(move |call| {
-            let mut faults = faults.lock().unwrap();
             // The first link is the observer's.
             if call.link == 0 {
                 return None;
             }
 
-            faults.calls += 1;
-            let Some(mishap) = faults.plan.strikes(call.at) else {
-                // Without jitter, the same client would win every race.
-                let delay = (has_jitter && fastrand::u8(..4) == 0).then(|| ms(fastrand::u64(1..=max_jitter_ms)));
-                faults.note_jitter(call, delay);
-                return delay.map(Fault::DelayRequest);
-            };
-
-            faults.note_mishap(call, mishap);
-            match mishap {
-                Mishap::Call(fault) => return Some(fault),
-                // A server may be sending this call, so it cannot be changed here.
-                mishap => drop(sender.send((mishap, call.link, call.node))),
-            }
-            None
+            let strike_later = |mishap| _ = sender.send((mishap, call.link, call.node));
+            let mut faults = faults.lock().unwrap();
+            faults.choose_fault(call, has_jitter.then_some(max_jitter_ms), strike_later)
         });
 
         while let Some((mishap, link, node)) = mishaps.recv().await {
@@ -260,7 +286,8 @@ impl World {
         self.note(client, format_args!("meets {mishap:?} on node {node}"));
 
         if let Mishap::Suspend(length) = mishap {
-            // A late heartbeat may still extend a session whose holders have not looked at their deadlines.
+            // On Redis, a hold whose deadline passes in the suspend must stay lost. With sessions that is not checked:
+            // a late heartbeat may still extend a session whose holders have not looked at their deadlines.
             if matches!(self.servers, Servers::Redis(..)) {
                 self.checker.before_suspend(&client.link, length);
             }
@@ -268,6 +295,7 @@ impl World {
             return;
         }
 
+        // The checker excuses the holds that the servers may have ended early. `None` stands for all clients.
         match self.servers.suffer(mishap, &client.link, node) {
             Victims::Nobody => {}
             Victims::Client => self.checker.excuse(Some(link), self.now()),

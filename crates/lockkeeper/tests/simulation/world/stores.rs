@@ -33,7 +33,7 @@ impl Servers {
         let sessions = |flavour| {
             let options = SessionOptions {
                 session_limits: (Duration::ZERO, LEASE),
-                // With the shorter one, each waiter with the usual lease moves its entry.
+                // With the shorter timeout, a waiter with the usual lease has to move its entry to another session.
                 max_waiting_timeout: one_of([LEASE, LEASE * 2 / 3]),
                 response_timeout,
             };
@@ -127,7 +127,8 @@ impl Servers {
                 });
                 keys.collect()
             }
-            // A later sweep removes records. Each session has an entry for its process.
+            // Only entries count, because a later sweep removes records. The library's own entries, such as the one for
+            // each session's process, and the anchors are meant to be there.
             Self::Session(model, _) => {
                 let names = model
                     .names()

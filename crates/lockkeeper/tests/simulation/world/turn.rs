@@ -32,7 +32,7 @@ pub(crate) enum End {
     Drop,
     /// The future of `unlock` is dropped after its first poll.
     CancelledUnlock,
-    /// The holder extends its lease, works again, and unlocks.
+    /// The holder extends its lease before it works, and then unlocks.
     Extend,
     /// A reader upgrades and a writer downgrades, to work again. Others unlock.
     Convert,

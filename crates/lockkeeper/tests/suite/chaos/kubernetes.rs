@@ -177,7 +177,8 @@ async fn leaders_change_under_faults() {
     note!("{changes} changes of leader: {counts:?}");
 }
 
-/// The successor is in time only if its watch has recovered, or if it polls.
+/// The leader keeps its term through the faults, and then resigns. A successor must follow soon, which needs a standby
+/// whose watch has recovered from the faults, or that polls.
 #[test(packets, multi_thread)]
 async fn a_leader_keeps_its_term_under_short_cuts_and_loss() {
     let network = Network::private();

@@ -12,9 +12,12 @@ use super::processes::{Worker, stop_workers};
 use super::session::{SESSION_TIMEOUT, jobs, wait_until_all_names_are_free};
 use crate::fixture::LONG_TIMEOUT;
 
+/// The workers' jobs: ordinary mutexes in the default layout.
+const WORKER_MIX: &str = "redisson";
+
 #[derive(Clone, Copy, Debug)]
 enum Fault {
-    /// The server loses the latest releases.
+    /// The server crashes with commits that it has not flushed, so it loses the latest releases.
     CrashServer,
     FreezeServer,
     KillWorker,
@@ -45,7 +48,7 @@ impl Clients {
         let worker_url = with_timeout(&urls[0]);
         let mut workers = Vec::new();
         for _ in 0..2 {
-            workers.push(Worker::start(run, &worker_url, "redisson").await);
+            workers.push(Worker::start(run, &worker_url, WORKER_MIX).await);
         }
 
         Self {
@@ -70,7 +73,7 @@ impl Clients {
             Fault::KillWorker => {
                 self.workers.remove(0).kill(run);
                 self.workers
-                    .push(Worker::start(run, &self.worker_url, "redisson").await);
+                    .push(Worker::start(run, &self.worker_url, WORKER_MIX).await);
             }
             Fault::FreezeWorker => {
                 self.workers[0].process.freeze();

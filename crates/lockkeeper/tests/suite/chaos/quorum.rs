@@ -15,10 +15,14 @@ const NAMES: [&str; 2] = [HOT, "warm"];
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
+    /// The node restarts at once, without its data.
     Restart,
     Freeze,
+    /// The node's connections are reset.
     Reset,
+    /// A script on its way to the node is held back for a while.
     Delay,
+    /// The node is down for a while, and restarts without its data.
     Outage,
     RestartMinority,
 }
@@ -33,6 +37,7 @@ async fn five_nodes() {
     run(ProxiedRedis::quorum(5, Layout::Plain)).await;
 }
 
+/// Three keepers compete for two mutexes under each fault. No holds may overlap, and no node may keep a lock.
 async fn run(redis: ProxiedRedis) {
     use Fault::{Delay, Freeze, Outage, Reset, Restart, RestartMinority};
 

@@ -78,11 +78,15 @@ async fn run(store: Store, faults: &[Fault]) {
     let mut run = Run::new(jobs(), LONG_TIMEOUT);
 
     // Three keepers know only one member each. They cannot move, so they lose their holds with that member.
-    // The other two know all three members. Each pair is the first member in the URL, and the number of members.
-    let keepers = [(0, 1), (1, 1), (2, 1), (0, 3), (1, 3)].map(|(first, count)| {
-        let url = url_from(&ensemble, first, count);
-        Keeper::connect_lazy(&url).unwrap()
-    });
+    // The other two know all three members.
+    let connect = |first_member, members| Keeper::connect_lazy(&url_from(&ensemble, first_member, members)).unwrap();
+    let keepers = [
+        connect(0, 1),
+        connect(1, 1),
+        connect(2, 1),
+        connect(0, 3),
+        connect(1, 3),
+    ];
     for keeper in &keepers {
         run.add(keeper, 1);
     }

@@ -93,7 +93,10 @@ async fn a_waiter_in_the_plain_layout_gets_the_name_that_is_released(store: Stor
     let ids = keeper.any_mutex(&names).layout(Layout::Plain);
     let before = keeper.round_trips();
     let waiting = spawn(async move { ids.lock().await });
-    wait_for("a search", async || keeper.round_trips() > before + names.len() as u64).await;
+    wait_for("a request for each name", async || {
+        keeper.round_trips() > before + names.len() as u64
+    })
+    .await;
 
     held.remove(5).unlock().await.unwrap();
     let guard = soon("the free name", waiting).await.unwrap().unwrap();
@@ -124,6 +127,7 @@ async fn the_only_free_one_of_1024_is_found_at_once(store: StoreUnderTest) {
     let _held = hold_all(&other, &names[1..]).await;
     let ids = keeper.any_mutex(&names);
 
+    // Both a single attempt and a call that may wait must find it.
     for ids in [ids.clone().max_wait(Duration::ZERO), ids] {
         let before = keeper.round_trips();
         let started = Instant::now();

@@ -80,9 +80,10 @@ pub(super) async fn barrier_handles(
     barriers
 }
 
-/// Runs `meanwhile` with a third participant while a round of two runs its action. The third participant then arrives,
-/// and must end up in the next round.
-async fn during_the_action(store: &StoreUnderTest, meanwhile: impl AsyncFnOnce(&Barrier)) {
+/// Asserts that a third participant, which arrives while a round of two runs its action, ends up in the next round.
+///
+/// `meanwhile` gets the third participant's handle during the action, before that arrival.
+async fn assert_late_arrival_joins_next_round(store: &StoreUnderTest, meanwhile: impl AsyncFnOnce(&Barrier)) {
     let barriers = barrier_handles(store, 3, "full", 2).await;
     let waiting = spawn_participant(&barriers[0]);
     wait_for_participants(&barriers[0], 1).await;
@@ -102,7 +103,7 @@ async fn during_the_action(store: &StoreUnderTest, meanwhile: impl AsyncFnOnce(&
     soon("the action", started).await.unwrap();
 
     meanwhile(&barriers[2]).await;
-    let early = spawn_participant(&barriers[2]);
+    let late = spawn_participant(&barriers[2]);
     let_others_run(&store.keeper().await).await;
     assert!(!waiting.is_finished());
 
@@ -112,7 +113,7 @@ async fn during_the_action(store: &StoreUnderTest, meanwhile: impl AsyncFnOnce(&
 
     let next = soon("the next round", barriers[0].wait()).await.unwrap();
     assert!(next.round > acted.round);
-    assert_eq!(soon("the early one", early).await.unwrap().unwrap().round, next.round);
+    assert_eq!(soon("the late arrival", late).await.unwrap().unwrap().round, next.round);
 }
 
 #[test(on = STORES.core())]
@@ -271,13 +272,13 @@ async fn the_last_arrival_runs_the_action_before_the_barrier_opens(store: StoreU
 
 #[test(on = STORES)]
 async fn an_arrival_during_the_action_joins_the_next_round(store: StoreUnderTest) {
-    during_the_action(&store, async |_| {}).await;
+    assert_late_arrival_joins_next_round(&store, async |_| {}).await;
 }
 
 /// A late arrival does not open the round, run its action, or break it by leaving.
 #[test(on = STORES.in_virtual_time())]
 async fn an_attempt_during_the_action_changes_nothing(store: StoreUnderTest) {
-    during_the_action(&store, async |late| {
+    assert_late_arrival_joins_next_round(&store, async |late| {
         let attempt = late.clone().max_wait(Duration::ZERO);
         assert_times_out(Duration::ZERO, attempt.wait()).await;
         let twice = async || -> Result<(), Error> { panic!("a second action in one round") };

@@ -153,7 +153,7 @@ async fn a_participant_whose_runtime_ended_breaks_the_barrier_with_its_lease() {
 async fn a_broken_barrier_stays_so_until_it_is_reset(store: StoreUnderTest) {
     let barriers = barrier_handles(&store, 2, "broken", 2).await;
 
-    // Only a zero timeout is sure to arrive before it leaves.
+    // A wait that times out breaks the barrier. With a zero timeout, its arrival is sure to reach the server first.
     assert!(barriers[0].clone().max_wait(Duration::ZERO).wait().await.is_err());
     wait_for("a broken barrier", async || barriers[1].is_broken().await.unwrap()).await;
     for _ in 0..3 {

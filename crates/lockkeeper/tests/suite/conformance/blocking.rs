@@ -34,12 +34,24 @@ impl Pair {
         Self { first, second, store }
     }
 
+    /// The mutex `name` of each keeper.
     fn two(&self, name: &str) -> (Mutex, Mutex) {
         (
             self.first.mutex(name).layout(self.store.layout()),
             self.second.mutex(name).layout(self.store.layout()),
         )
     }
+}
+
+/// Waits for the mutex, and releases it again.
+#[track_caller]
+fn assert_can_lock(mutex: &Mutex) {
+    drop(mutex.blocking_lock().unwrap());
+}
+
+#[track_caller]
+fn assert_free(mutex: &Mutex) {
+    drop(mutex.blocking_try_lock().unwrap());
 }
 
 #[test(on = STORES)]
@@ -53,8 +65,9 @@ fn locks_and_excludes(pair: &Pair) {
     let guard = second.blocking_try_lock().unwrap();
     assert!(guard.token() > token);
 
+    // Dropping a guard releases too.
     drop(guard);
-    drop(first.blocking_lock().unwrap());
+    assert_can_lock(&first);
 }
 
 #[test(on = STORES.shared_layer())]
@@ -77,7 +90,7 @@ fn a_thread_reenters(pair: &Pair) {
     drop(inner);
     assert!(matches!(second.blocking_try_lock(), Err(Error::Busy { .. })));
     assert_eq!(innermost.unlock().unwrap(), Unlocked::Freed);
-    drop(second.blocking_try_lock().unwrap());
+    assert_free(&second);
 }
 
 #[test(on = STORES.shared_layer())]
@@ -120,7 +133,7 @@ fn a_movable_guard_ends_in_another_thread(pair: &Pair) {
 
     let guard = second.blocking_lock().unwrap().into_async();
     thread::spawn(move || drop(guard)).join().unwrap();
-    drop(first.blocking_lock().unwrap());
+    assert_can_lock(&first);
 }
 
 #[test(on = STORES)]
@@ -130,7 +143,7 @@ fn closing_frees(pair: &Pair) {
 
     let report = pair.first.blocking_close().unwrap();
     assert_eq!(report.freed, ["closed"]);
-    drop(second.blocking_try_lock().unwrap());
+    assert_free(&second);
 
     drop(guard);
     assert!(matches!(first.blocking_lock(), Err(Error::Closed)));

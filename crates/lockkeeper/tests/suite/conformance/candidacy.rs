@@ -42,6 +42,7 @@ async fn a_standby_takes_over_when_the_leader_resigns(store: StoreUnderTest) {
     assert!(leader.is_leader());
     assert!(!standby.is_leader(), "two holders");
 
+    // A resignation through a clone ends the leader's term.
     let lost = leader.hold().unwrap().lost();
     let clone = leader.clone();
     let (reason, resigned) = tokio::join!(soon("the end of the term", lost), clone.resign());
@@ -51,6 +52,7 @@ async fn a_standby_takes_over_when_the_leader_resigns(store: StoreUnderTest) {
     assert!(!leader.is_leader(), "two holders");
     assert!(wait_for_term(&mut standby).await > term, "a token has fallen");
 
+    // The candidacy reports first the end of its term, and then its own end.
     assert_eq!(leader.changed().await.unwrap(), None);
     assert_lost!(leader.changed().await, LossReason::Resigned);
     soon("a second resignation", leader.resign()).await.unwrap();
@@ -136,6 +138,7 @@ async fn a_leader_whose_work_returns_resigns_and_campaigns_again(store: StoreUnd
     let (term, seen) = soon("the first term", terms.recv()).await.unwrap();
     assert_eq!(seen, Some(term));
 
+    // A rival is elected, so the leader has resigned. Once the rival has left, the leader gets another term.
     let rival = soon("the resignation", second.election("jobs").campaign()).await;
     drop(rival.unwrap());
     let (next_term, _) = soon("the next term", terms.recv()).await.unwrap();
@@ -157,7 +160,7 @@ async fn a_deposed_leader_campaigns_again(store: StoreUnderTest) {
     assert!(matches!(timeout(LEASE, leader.changed()).await.unwrap(), Ok(None)));
     assert!(wait_for_term(&mut leader).await > term, "a token has fallen");
 
-    // The candidacy has dropped that term's guard, and work that looks late must still stop.
+    // A view of the old term still reports its loss, although the candidacy has dropped that term's guard.
     assert_eq!(soon("the old term", hold.lost()).await, LossReason::GoneOnServer);
     assert_eq!(leader.owner(term), None);
 }
@@ -182,13 +185,35 @@ async fn the_next_term_begins_only_after_the_margin(store: StoreUnderTest) {
     assert!((ms(800)..ms(1_000)).contains(&lost.elapsed()), "{:?}", lost.elapsed());
 }
 
+/// How a leader's work stops, and when the leader resigns.
+struct Shutdown {
+    /// How long the work goes on after its term has ended.
+    time_to_stop: Duration,
+    /// Whether `max_hold` ends the term before the leader resigns.
+    term_ends_first: bool,
+}
+
 #[test(on = STORES.in_virtual_time())]
 async fn a_resignation_waits_for_the_work_within_the_margin(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
 
-    // The work stops within the margin of 800 ms or outlasts it. In the last row, `max_hold` has ended the term before.
-    for (is_lost, time_to_stop) in [(false, ms(300)), (false, LEASE), (true, ms(300))] {
+    // The margin is 800 ms.
+    let within_the_margin = Shutdown {
+        time_to_stop: ms(300),
+        term_ends_first: false,
+    };
+    let beyond_the_margin = Shutdown {
+        time_to_stop: LEASE,
+        ..within_the_margin
+    };
+    let after_the_term = Shutdown {
+        term_ends_first: true,
+        ..within_the_margin
+    };
+
+    for shutdown in [within_the_margin, beyond_the_margin, after_the_term] {
+        let time_to_stop = shutdown.time_to_stop;
         let election = first.election("jobs").max_hold(ms(5_000)).margin(ms(800));
         let mut leader = election.stand().unwrap();
         wait_for_term(&mut leader).await;
@@ -200,7 +225,7 @@ async fn a_resignation_waits_for_the_work_within_the_margin(store: StoreUnderTes
             sleep(time_to_stop).await;
             drop(hold);
         });
-        if is_lost {
+        if shutdown.term_ends_first {
             assert_eq!(leader.changed().await.unwrap(), None);
         }
 

@@ -22,9 +22,10 @@ pub(crate) enum Capability {
     RealTime,
 }
 
-/// Otherwise a wrong declaration could skip cases unnoticed.
+/// A call must work if its store declares the capability, and be unsupported if not.
+/// Without this test, a wrong declaration could skip cases unnoticed.
 #[test(on = STORES.core().and_kubernetes())]
-async fn a_stage_rejects_exactly_what_it_lacks(store: StoreUnderTest) {
+async fn a_store_rejects_exactly_what_it_lacks(store: StoreUnderTest) {
     use Capability::{CountingSemaphore, Election, OtherObjects, PlainLayout, RedissonFencedMutex};
 
     let keeper = store.keeper().await;

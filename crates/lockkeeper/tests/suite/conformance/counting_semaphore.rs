@@ -114,6 +114,8 @@ async fn adding_may_go_below_zero(store: StoreUnderTest) {
 async fn several_releases_satisfy_a_waiter_for_several_permits(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
+
+    // The waiter is first in the releasing process, and then in another. It needs four permits, and two are there.
     for other in [first.counting_semaphore("many"), second.counting_semaphore("many")] {
         let here = first.counting_semaphore("many");
         here.add_permits(2).await.unwrap();
@@ -153,6 +155,7 @@ async fn a_timed_wait_ends_with_the_permits_or_on_time(store: StoreUnderTest) {
     let here = first.counting_semaphore("timed");
     here.try_set_permits(2).await.unwrap();
 
+    // Two permits exist. A single attempt fails for four, and succeeds for two.
     assert!(matches!(here.try_acquire_many(4).await, Err(Error::Busy { .. })));
     let zero = here.clone().max_wait(Duration::ZERO).acquire_many(4).await;
     assert!(matches!(zero, Err(Error::Busy { .. })), "{zero:?}");
@@ -164,6 +167,7 @@ async fn a_timed_wait_ends_with_the_permits_or_on_time(store: StoreUnderTest) {
         .expect("zero is one full attempt");
     here.release(2).await.unwrap();
 
+    // A wait for four times out, unless two more are released in time.
     assert_times_out(ms(200), here.clone().max_wait(ms(200)).acquire_many(4)).await;
 
     let waiting = spawn(async move { second.counting_semaphore("timed").max_wait(SOON).acquire_many(4).await });

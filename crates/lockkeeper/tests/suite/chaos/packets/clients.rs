@@ -80,7 +80,7 @@ async fn a_waiter_on_postgres_is_served_while_its_listening_connection_is_dead()
     let mutex = mutex_of_new_keeper().await;
     let waiter = spawn(async move { mutex.lock().await });
 
-    // The first `LISTEN` is that of the probe.
+    // The keeper first sends a `LISTEN` to test whether notifications arrive. The second one is for the lock.
     let is_listening = async || server.log().matches("statement: LISTEN").count() >= 2;
     wait_until("a listener", LONG_TIMEOUT, is_listening).await;
 
