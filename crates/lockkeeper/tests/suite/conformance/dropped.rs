@@ -13,8 +13,9 @@ use redis::cmd;
 
 use crate::fixture::{SOON, hourly, soon, spawn};
 
-/// For each number of polls, the microseconds after which the other holder releases.
-const PAUSES: [u64; 9] = [0, 300, 2_000, 700, 5_000, 1_000, 0, 3_000, 400];
+/// The test has one round for each entry. Round `n` drops the call after `n` polls, and the other holder releases after
+/// this many microseconds.
+const RELEASE_DELAYS_US: [u64; 9] = [0, 300, 2_000, 700, 5_000, 1_000, 0, 3_000, 400];
 
 const MULTI_NAMES: [&str; 3] = ["multi:1", "multi:2", "multi:3"];
 
@@ -103,7 +104,8 @@ fn calls() -> Vec<(&'static str, MakeCall)> {
         term.unlock().await.map(drop)
     });
 
-    // The work fails with `None`, which leaves no mark, so the next call takes the lock too.
+    // A successful run would make later calls skip the lock. So the work fails, with the error `None`.
+    // Only `Some(error)` comes from the library.
     let job = call(|keeper| async move {
         let job = hourly(&keeper, "job").lease(LEASE);
         let outcome = job.run(async |_| Err::<(), Option<Error>>(None)).await;
@@ -152,11 +154,15 @@ async fn take_all(keeper: &Keeper) -> impl Sized + use<> {
     soon("everything", taken).await
 }
 
-/// Releases the counting semaphore's permits if the call completed. A dropped call must undo itself.
-async fn give_back(counter: &CountingSemaphore, what: &str, has_completed: bool) {
-    if what == "counter" && has_completed {
-        counter.release(3).await.unwrap();
-    }
+/// Waits until all three permits of the counting semaphore are available. `after` is for the failure message.
+async fn wait_for_all_permits(counter: &CountingSemaphore, after: &str) {
+    wait_until(&format!("three permits after {after}"), SOON, async || {
+        match counter.available_permits().await.unwrap() {
+            3 => Ok(()),
+            counted => Err(counted),
+        }
+    })
+    .await;
 }
 
 /// Drops the call named `what` after each number of polls. After each, `other` must be able to acquire everything.
@@ -166,12 +172,17 @@ async fn assert_drops_leave_nothing_taken(keeper: &Keeper, other: &Keeper, what:
     counter.try_set_permits(3).await.unwrap();
     let (_, make) = calls().into_iter().find(|(name, _)| *name == what).unwrap();
 
-    for (polls, pause) in PAUSES.into_iter().enumerate() {
-        // First on a free object.
-        let has_completed = poll_and_drop(make(keeper), polls).await;
-        give_back(&counter, what, has_completed).await;
+    // This call returns no guard. If it completes, the test releases its permits. If it is dropped, the library must.
+    let takes_counted_permits = what == "counter";
 
-        // Then on one that is released just before or after the drop.
+    for (polls, pause) in RELEASE_DELAYS_US.into_iter().enumerate() {
+        // First drop the call while its object is free.
+        let has_completed = poll_and_drop(make(keeper), polls).await;
+        if has_completed && takes_counted_permits {
+            counter.release(3).await.unwrap();
+        }
+
+        // Then drop it while `other` holds the object, or just after `other` has released it.
         let held = take_all(other).await;
         let call = spawn(poll_and_drop(make(keeper), polls));
         // untimed: the pause only varies the order of the release and the drop, and every order must pass.
@@ -182,20 +193,13 @@ async fn assert_drops_leave_nothing_taken(keeper: &Keeper, other: &Keeper, what:
             .await
             .unwrap_or_else(|_| panic!("{what} after {polls} polls still waits"))
             .unwrap();
-        give_back(&counter, what, has_completed).await;
+        if has_completed && takes_counted_permits {
+            counter.release(3).await.unwrap();
+        }
 
         // In-flight requests must not leave anything held.
         drop(take_all(other).await);
-
-        wait_until(
-            &format!("three permits after {polls} polls of {what}"),
-            SOON,
-            async || match counter.available_permits().await.unwrap() {
-                3 => Ok(()),
-                counted => Err(counted),
-            },
-        )
-        .await;
+        wait_for_all_permits(&counter, &format!("{polls} polls of {what}")).await;
     }
 }
 
@@ -211,13 +215,26 @@ async fn nothing_stays_taken_on_redis(what: &'static str) {
         assert!(report.unconfirmed.is_empty(), "{report:?}");
     }
 
-    // A `PTTL` of -1 means that the key has no expiry, and -2 that it is gone. The keys that begin with a brace, such
-    // as those of readers and permits, must be gone.
+    assert_no_stray_keys(&server).await;
+}
+
+/// Asserts that only counts and token counters lack an expiry, and that no auxiliary key is left to expire.
+async fn assert_no_stray_keys(server: &RedisServer) {
     for key in server.keys().await {
         let ttl: i64 = server.query(cmd("PTTL").arg(&key)).await;
-        let stays = ["permits", "counter", "given"].contains(&&*key) || key.starts_with("redisson_lock_token");
-        assert!(ttl != -1 || stays, "{key} stays for ever");
-        assert!(ttl < 0 || !key.starts_with("{"), "{key} is left");
+        let is_permanent = ttl == -1;
+        let will_expire = ttl >= 0;
+
+        let is_count = ["permits", "counter", "given"].contains(&key.as_str());
+        let is_token_counter = key.starts_with("redisson_lock_token");
+        if is_permanent {
+            assert!(is_count || is_token_counter, "{key} stays for ever");
+        }
+
+        // Auxiliary keys, such as those of readers and permits, begin with a brace.
+        if will_expire {
+            assert!(!key.starts_with("{"), "{key} is left");
+        }
     }
 }
 

@@ -1,6 +1,7 @@
-//! A mutex's guard can be left to expire. `real_clock` and the simulation check when that lock ends.
+//! `leave_to_expire` gives up a mutex's guard without unlocking, so the lock stays busy until its lease expires.
 //!
-//! That needs a fixed lease and a hold that no other guard shares. Otherwise the error gives the guard back.
+//! The call needs a fixed lease and a hold that no other guard shares. Otherwise its error gives the guard back.
+//! `real_clock` and the simulation check when the lock expires.
 
 use lockkeeper::{Error, HoldState, InvalidInput, Lease, LossReason, Scope, Unlocked};
 
@@ -20,8 +21,8 @@ fn is_invalid(error: &Error, expected: InvalidInput) -> bool {
 #[test(on = STORES.core())]
 async fn the_lock_is_busy_for_all_and_outlasts_close_unless_it_has_a_session(store: StoreUnderTest) {
     let keeper = store.keeper().await;
-    let own = store.mutex(&keeper, "form").lease(FIXED);
-    let other = store.mutex(&store.keeper().await, "form");
+    let own = store.mutex(&keeper, "lock").lease(FIXED);
+    let other = store.mutex(&store.keeper().await, "lock");
     let scope = Scope::new();
     let guard = scope.lock(&own).await.unwrap();
     let view = guard.view();
@@ -31,35 +32,45 @@ async fn the_lock_is_busy_for_all_and_outlasts_close_unless_it_has_a_session(sto
     assert!(scope.try_lock(&own).await.unwrap_err().is_busy());
     assert!(other.try_lock().await.unwrap_err().is_busy());
 
-    assert_eq!(keeper.close().await.freed, [""; 0]);
-    assert_eq!(other.is_locked().await.unwrap(), !store.has_sessions());
+    let report = keeper.close().await;
+    assert_eq!(report.freed, [""; 0]);
+
+    // Closing ends the keeper's sessions, and with them the lock. On Redis, the lock stays.
+    let is_still_locked = other.is_locked().await.unwrap();
+    assert_eq!(is_still_locked, !store.has_sessions());
+
+    // The keeper counts the lock neither as held nor as lost.
     assert_eq!(keeper.stats().held, 0);
     assert_eq!(keeper.stats().lost, 0);
 }
 
 #[test(on = STORES)]
-fn one_of_a_threads_repeated_calls_gets_the_lock(pair: &Pair) {
-    let form = pair.store.mutex(&pair.first, "form").lease(FIXED);
+fn a_thread_cannot_reenter_a_lock_that_it_left_to_expire(pair: &Pair) {
+    let mutex = pair.store.mutex(&pair.first, "lock").lease(FIXED);
+    let outer = mutex.blocking_lock().unwrap();
+    let inner = mutex.blocking_lock().unwrap();
 
-    // The inner guard shares its hold with the outer one, so it comes back.
-    let outer = form.blocking_lock().unwrap();
-    let inner = form.blocking_lock().unwrap().leave_to_expire().unwrap_err().guard;
+    // The inner guard shares its hold with the outer one, so the error gives it back.
+    let inner = inner.leave_to_expire().unwrap_err().guard;
     assert_eq!(inner.unlock().unwrap(), Unlocked::StillHeld);
 
-    // The thread no longer owns a lock that it has left to expire, so it cannot re-enter.
+    // The outer guard is the only one now.
     outer.leave_to_expire().unwrap();
     for _ in 0..20 {
-        assert!(form.blocking_try_lock().unwrap_err().is_busy());
+        assert!(mutex.blocking_try_lock().unwrap_err().is_busy());
     }
 }
 
 #[test(on = STORES.shared_layer())]
 async fn a_renewed_or_shared_guard_comes_back_unchanged(store: StoreUnderTest) {
-    // A renewed lease is rejected, and the scope still has the hold.
-    let renewed = store.mutex(&store.keeper().await, "form");
+    // The default lease is renewed, so the call is rejected.
+    let renewed = store.mutex(&store.keeper().await, "lock");
     let scope = Scope::new();
-    let failed = scope.lock(&renewed).await.unwrap().leave_to_expire().unwrap_err();
+    let guard = scope.lock(&renewed).await.unwrap();
+    let failed = guard.leave_to_expire().unwrap_err();
     assert!(is_invalid(&failed.error, InvalidInput::Lease), "{failed:?}");
+
+    // The scope still has the hold, and can re-enter it.
     drop(scope.try_lock(&renewed).await.unwrap());
     assert_eq!(failed.guard.unlock().await.unwrap(), Unlocked::Freed);
 
@@ -69,6 +80,7 @@ async fn a_renewed_or_shared_guard_comes_back_unchanged(store: StoreUnderTest) {
     let inner = scope.lock(&fixed).await.unwrap();
     let failed = outer.leave_to_expire().unwrap_err();
     assert!(is_invalid(&failed.error, InvalidInput::Call), "{failed:?}");
+
     drop(inner);
     failed.guard.leave_to_expire().unwrap();
     assert!(fixed.is_locked().await.unwrap());
@@ -77,7 +89,9 @@ async fn a_renewed_or_shared_guard_comes_back_unchanged(store: StoreUnderTest) {
 #[test(on = StoreSet::ONE_LAYOUT.needing(&[Capability::Election]).shared_layer())]
 async fn a_leaders_guard_comes_back(store: StoreUnderTest) {
     let election = store.keeper().await.election("leader").lease(FIXED);
-    let failed = election.campaign().await.unwrap().leave_to_expire().unwrap_err();
+    let leadership = election.campaign().await.unwrap();
+
+    let failed = leadership.leave_to_expire().unwrap_err();
     assert!(is_invalid(&failed.error, InvalidInput::Call), "{failed:?}");
     assert_eq!(failed.guard.unlock().await.unwrap(), Unlocked::Freed);
 }

@@ -14,6 +14,8 @@ const LEASE: Duration = Duration::from_secs(30);
 /// So long that more than [`LEASE`] is left after any case.
 const LONGER: Duration = Duration::from_secs(100);
 
+/// Asserts that the hold outlasts its first [`LEASE`], by the guard's `remaining` time and by the server's TTL.
+/// A store with sessions has no TTL, and on its real servers the session limits the guard's time.
 async fn assert_extended(store: &StoreUnderTest, keeper: &Keeper, name: &str, remaining: Duration) {
     store.assert_extended(remaining, LEASE);
     let found = keeper.inspect(name).await.unwrap();
@@ -26,6 +28,7 @@ async fn a_mutex_is_extended_and_never_shortened(store: StoreUnderTest) {
     let mutex = store.mutex(&keeper, "mutex").lease(Lease::fixed(LEASE));
     let guard = mutex.lock().await.unwrap();
 
+    // The second extension asks for less than is left, and must not shorten the hold.
     for length in [LONGER, LEASE / 2] {
         guard.extend(length).await.unwrap();
         assert_extended(&store, &keeper, "mutex", guard.remaining()).await;

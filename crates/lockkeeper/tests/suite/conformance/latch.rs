@@ -30,17 +30,18 @@ async fn set_and_warm_up(latch: &CountDownLatch, count: u32) {
     assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
 }
 
-/// Waits until each of `waits` waiters has checked the latch twice. They then sleep until a signal or a re-check.
+/// Waits until `waits` waiters of `keeper` have seen the latch closed, and sleep until a signal or a re-check.
 ///
 /// `before` is the keeper's number of round trips before the waiters started.
 async fn wait_for_sleeping_waiters(store: &StoreUnderTest, keeper: &Keeper, name: &str, before: u64, waits: u64) {
     if store.has_sessions() {
-        // The waiters of a process share their requests here, and one check is enough. This call runs after it.
+        // The waiters of a process share their requests and one entry on the server. This read runs after theirs.
         keeper.latch(name).count().await.unwrap();
         let has_entry = async || keeper.inspect(name).await.unwrap().waiting.len() == 1;
         return wait_for("the waiters' entry", has_entry).await;
     }
 
+    // On Redis, each waiter reads the latch, subscribes, and reads it again.
     wait_for("sleeping waiters", async || {
         let checks = keeper.round_trips() - before;
         if checks >= 2 * waits { Ok(()) } else { Err(checks) }
@@ -90,26 +91,30 @@ async fn the_count_is_set_once_and_a_removed_latch_is_none(store: StoreUnderTest
     assert!(latch.try_set_count(7).await.unwrap());
 }
 
-/// Five async waiters and two blocking ones, in one process. From redisson/redisson#5349.
+/// The waiters are in one process, and another process counts down. From redisson/redisson#5349.
 #[test(on = STORES.needing(&[Capability::RealTime]))]
 async fn every_local_waiter_continues_with_the_last_count_down(store: StoreUnderTest) {
+    const COUNT: u32 = 5;
+    const ASYNC_WAITERS: u64 = 5;
+    const BLOCKING_WAITERS: u64 = 2;
+
     let first = store.keeper().await;
     let second = store.keeper().await;
     let latch = first.latch("all");
     let other = second.latch("all");
-    set_and_warm_up(&latch, 5).await;
+    set_and_warm_up(&latch, COUNT).await;
 
     let before = first.round_trips();
-    let waits: Vec<_> = (0..5).map(|_| start_waiter(&latch)).collect();
+    let waits: Vec<_> = (0..ASYNC_WAITERS).map(|_| start_waiter(&latch)).collect();
     let mut threads = Vec::new();
-    for _ in 0..2 {
+    for _ in 0..BLOCKING_WAITERS {
         let keeper = first.clone();
         let latch = latch.clone();
         threads.push(tokio::task::spawn_blocking(move || keeper.block_on(latch.wait())));
     }
-    wait_for_sleeping_waiters(&store, &first, "all", before, 5 + 2).await;
+    wait_for_sleeping_waiters(&store, &first, "all", before, ASYNC_WAITERS + BLOCKING_WAITERS).await;
 
-    for left in (0..5).rev() {
+    for left in (0..COUNT).rev() {
         assert!(waits.iter().chain(&threads).all(|wait| !wait.is_finished()), "{left}");
         assert_eq!(other.count_down().await.unwrap(), left);
     }
@@ -208,9 +213,9 @@ async fn a_removed_latch_ends_waits_with_a_result_of_its_own(store: StoreUnderTe
     assert_eq!(latch.wait().await.unwrap(), LatchEnd::Open);
 }
 
-/// The wait ends with its own latch, even if a new latch has the same name when the waiter checks.
+/// A latch is opened or removed, and at once set again. The waiter must report how the first latch ended.
 #[test(on = STORES)]
-async fn a_wait_outlives_a_latch_that_is_set_again(store: StoreUnderTest) {
+async fn a_wait_ends_with_its_own_latch_even_if_that_is_set_again(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
     let latch = first.latch("again");

@@ -21,8 +21,8 @@ async fn each_hold_has_its_own_lease_and_all_count_together(store: StoreUnderTes
     // The two permits of a semaphore, each with its own lease, leave none for a third caller.
     let first = short.acquire().await.unwrap();
     let second = long.acquire().await.unwrap();
-    assert!(first.remaining() < SHORTER);
-    assert!(second.remaining() > SHORTER);
+    assert!(first.remaining() < SHORTER, "the first permit has the shorter lease");
+    assert!(second.remaining() > SHORTER, "the second permit has the longer lease");
 
     assert!(
         matches!(long.try_acquire().await, Err(Error::Busy { .. })),

@@ -24,7 +24,7 @@ pub(super) async fn wait_until_free(keeper: &Keeper, name: &str) {
     wait_for(&format!("{name} to be free"), async || is_free(keeper, name).await).await;
 }
 
-/// Starts a waiter for the multi mutex, and returns once it has tried its names and begun to wait.
+/// Spawns a call for a multi lock of which a name is busy. Returns after two requests, when it has begun to wait.
 pub(super) async fn start_waiter(
     keeper: &Keeper,
     names: &'static [&'static str],
@@ -86,6 +86,7 @@ async fn of_many_callers_one_gets_all_and_the_others_nothing(store: StoreUnderTe
     let (taken, busy): (Vec<_>, Vec<_>) = outcomes.into_iter().partition(Result::is_ok);
     match taken.len() {
         1 => {}
+        // On a quorum, the callers can split the nodes so that none gets a majority.
         0 if store.may_split() => {}
         several => panic!("two holders or none: {several} have all"),
     }
@@ -136,7 +137,7 @@ async fn a_waiter_is_woken_by_whichever_name_frees_last(store: StoreUnderTest) {
             guard.unlock().await.unwrap();
         }
 
-        // The timeout is far below the 30 s re-check, so a signal must wake the waiter.
+        // `soon` gives up before the waiter's re-check after 30 s, so a signal must have woken it.
         let guard = soon("the woken waiter", waiter).await.unwrap().unwrap();
         guard.unlock().await.unwrap();
     }
@@ -284,8 +285,8 @@ async fn tokens_of_each_name_rise_across_holders(store: StoreUnderTest) {
 
         let keeper = if round % 2 == 0 { &first } else { &second };
         let guard = keeper.multi_lock(NAMES).lock().await.unwrap();
-        for ((position, name), (reported, token)) in NAMES.iter().enumerate().zip(guard.tokens()) {
-            assert_eq!(reported, *name);
+        for (position, (name, token)) in guard.tokens().enumerate() {
+            assert_eq!(name, NAMES[position]);
             assert_eq!(guard.token_of(name), token);
             assert!(
                 last[position] < token,

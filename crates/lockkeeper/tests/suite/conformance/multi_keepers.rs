@@ -57,12 +57,19 @@ async fn members_of_every_kind_are_held_together(store: StoreUnderTest) {
     assert!(guard.names().eq(["write", "mutex", "read", "permit", "fair"]));
     for (name, owner) in guard.names().zip(guard.owners()) {
         assert_eq!(other.inspect(name).await.unwrap().holders[0].owner, owner, "{name}");
-        assert_eq!(guard.token_of(name).is_none(), ["read", "permit"].contains(&name));
+
+        let is_shared = ["read", "permit"].contains(&name);
+        assert_eq!(
+            guard.token_of(name).is_none(),
+            is_shared,
+            "only exclusive members have a token"
+        );
     }
 
     let found = other.inspect("mutex").await.unwrap();
     assert_eq!(found.token, store.stored_token(guard.token_of("mutex").unwrap()));
 
+    // The next hold has a higher token for each exclusive member.
     let tokens: Vec<_> = guard
         .names()
         .filter_map(|name| Some((name.to_owned(), guard.token_of(name)?)))
@@ -78,10 +85,11 @@ async fn a_busy_member_leaves_the_others_free(store: StoreUnderTest) {
     let (keepers, other) = keepers(&store).await;
     let all = spread(&keepers);
 
-    for (busy, keeper) in NAMES.into_iter().zip(&keepers) {
+    for (busy, keeper_of_busy) in NAMES.into_iter().zip(&keepers) {
         let others = NAMES.into_iter().filter(|name| *name != busy);
         let blocker = soon("the blocker", other.mutex(busy).lock()).await.unwrap();
 
+        // A failed try leaves the other names free.
         let failed = all.try_lock().await;
         assert!(
             matches!(&failed, Err(Error::Busy { name, .. }) if name == busy),
@@ -91,11 +99,11 @@ async fn a_busy_member_leaves_the_others_free(store: StoreUnderTest) {
             assert!(is_free(&other, name).await);
         }
 
-        // A waiter does not keep the other names for good either.
-        let waiting = all.clone();
-        let before = keeper.round_trips();
-        let waiting = spawn(async move { waiting.lock().await });
-        wait_for("an attempt", async || keeper.round_trips() > before).await;
+        // A waiter may hold the other names for a while, but must give them up again.
+        let all = all.clone();
+        let before = keeper_of_busy.round_trips();
+        let waiting = spawn(async move { all.lock().await });
+        wait_for("an attempt", async || keeper_of_busy.round_trips() > before).await;
         for name in others {
             let alone = soon("a name that the waiter had", other.mutex(name).lock()).await;
             alone.unwrap().unlock().await.unwrap();
@@ -167,7 +175,8 @@ async fn a_call_that_is_dropped_at_any_point_leaves_nothing(store: StoreUnderTes
     let all = spread(&keepers);
     let blocker = other.mutex("c").lock().await.unwrap();
 
-    // The caller keeps the first two names for 50 to 100 ms while it waits for the third. The last row may be later.
+    // The call holds "a" and "b" for 50 to 100 ms while it waits for "c". The polls are 1 ms apart, so only the last
+    // drop can come after that time.
     for polls in [1, 2, 3, 4, 6, 10, 20, 80] {
         let mut call = Box::pin(all.lock());
         for _ in 0..polls {
@@ -189,9 +198,8 @@ async fn a_call_that_is_dropped_at_any_point_leaves_nothing(store: StoreUnderTes
 async fn crowds_in_opposite_orders_all_finish(store: StoreUnderTest) {
     // Six pairs of keepers, with two callers each. Every second pair has the names in reverse order.
     let mut callers = Vec::new();
-    for caller in 0..6 {
-        let mut names = ["a", "b"];
-        names.rotate_left(caller % 2);
+    for pair in 0..6 {
+        let names = if pair % 2 == 0 { ["a", "b"] } else { ["b", "a"] };
         let first = store.keeper().await.mutex(names[0]);
         let second = store.keeper().await.mutex(names[1]);
         let both = MultiLock::new().mutex(first).mutex(second);
@@ -220,12 +228,13 @@ async fn crowds_in_opposite_orders_all_finish(store: StoreUnderTest) {
     }
 }
 
-/// A fair mutex with a queue is busy for every attempt that does not wait.
+/// Other callers keep two fair mutexes queued, so no attempt finds either free. The multi lock must still get both.
 #[test(on = STORES.needing(&[Capability::OtherObjects]).in_virtual_time())]
 async fn a_set_gets_members_that_are_never_free(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let other = store.keeper().await;
 
+    // Three callers for each name lock it back to back, until their keeper closes.
     let load = ["a", "a", "a", "b", "b", "b"].map(|name| {
         let mutex = other.fair_mutex(name);
         spawn(async move { while mutex.run(|_| succeeding(sleep(ms(40)))).await.is_ok() {} })

@@ -1,4 +1,4 @@
-//! The lease of a multi mutex covers all its names, and so does a loss.
+//! The lease of a multi lock covers all its names, and so does a loss.
 
 use std::time::Duration;
 

@@ -144,7 +144,7 @@ async fn calls_of_another_kind_are_rejected_and_change_nothing(store: StoreUnder
 }
 
 #[test(on = STORES)]
-async fn held_permits_are_no_other_number(store: StoreUnderTest) {
+async fn other_kinds_reject_a_semaphore_whose_permits_are_all_held(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let semaphore = keeper.semaphore("held");
     semaphore.set_permits(2).await.unwrap();
@@ -186,7 +186,7 @@ async fn a_name_is_free_for_another_kind_once_it_is_given_up(store: StoreUnderTe
 }
 
 #[test(on = STORES.needing(&[Capability::PlainLayout]))]
-async fn a_plain_mutex_is_no_number(store: StoreUnderTest) {
+async fn a_plain_mutex_rejects_the_key_of_a_number(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     for stored in ALL {
         let name = &stored.kind().to_string();

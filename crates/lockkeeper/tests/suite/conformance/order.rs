@@ -1,4 +1,6 @@
 //! A process can acquire a name right after dropping its guard, whichever kinds of object it uses.
+//!
+//! A dropped guard releases in the background. An attempt that overtook this release would find the name busy.
 
 use std::pin::Pin;
 
@@ -9,6 +11,7 @@ use super::{StoreSet, StoreUnderTest};
 
 const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
+/// A call that returns a guard of any type.
 type Taken<'a> = Pin<Box<dyn Future<Output = Result<Box<dyn Send>, Error>> + Send + 'a>>;
 
 /// One way to acquire a name without waiting.
@@ -17,6 +20,7 @@ struct Way {
     take: for<'a> fn(&'a Keeper) -> Taken<'a>,
 }
 
+/// Builds an array of [`Way`] from lines of the form `"name": |keeper| guard;`.
 macro_rules! ways {
     ($($name:literal: |$keeper:ident| $take:expr;)+) => {
         [$(Way {
@@ -26,7 +30,8 @@ macro_rules! ways {
     };
 }
 
-/// Acquires and drops the name in each way, directly after each way. No attempt may find the name busy.
+/// For each ordered pair of `ways`, acquires in the first way, drops the guard, and at once acquires in the second.
+/// No attempt may fail.
 async fn assert_free_after_each_drop(keeper: &Keeper, ways: &[Way]) {
     for round in 0..4 {
         for former in ways {
@@ -53,7 +58,10 @@ async fn an_attempt_after_a_drop_succeeds_across_kinds(store: StoreUnderTest) {
         "fenced mutex": |keeper| keeper.redisson_fenced_mutex("a").try_lock().await?;
         "several names": |keeper| keeper.multi_lock(["a", "b"]).try_lock().await?;
     });
-    ways.retain(|way| way.name != "fenced mutex" || !store.has_sessions());
+    if store.has_sessions() {
+        // Only Redis has Redisson's fenced mutex.
+        ways.retain(|way| way.name != "fenced mutex");
+    }
 
     assert_free_after_each_drop(&store.keeper().await, &ways).await;
 }

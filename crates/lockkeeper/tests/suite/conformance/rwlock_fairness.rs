@@ -32,11 +32,31 @@ async fn has_waiting_writer(keeper: &Keeper, name: &str) -> bool {
     found.waiting.iter().any(|waiter| waiter.writes)
 }
 
-/// Only the readers that were already waiting, or had a request in flight, may enter before a waiting writer.
+/// Spawns `call`. The task returns its guard, and the value of `holds` at the moment of the grant.
+fn spawn_counting<G: Send + 'static>(
+    holds: &Arc<AtomicUsize>,
+    call: impl Future<Output = G> + Send + 'static,
+) -> JoinHandle<Grant<G>> {
+    let holds = Arc::clone(holds);
+    spawn(async move {
+        let guard = call.await;
+        let holds_so_far = holds.load(Ordering::SeqCst);
+        Grant { guard, holds_so_far }
+    })
+}
+
+struct Grant<G> {
+    guard: G,
+    holds_so_far: usize,
+}
+
+/// Readers lock back to back. Once a writer is queued, only a limited number of reads may still overtake it.
 #[test(on = STORES.in_virtual_time())]
 async fn fifty_readers_do_not_keep_a_writer_out(store: StoreUnderTest) {
     const READERS: usize = 50;
     const WRITES: usize = 5;
+    // Each reader may enter twice: with a call that was already waiting, and with a request that was in flight.
+    const MAX_OVERTAKING_READS: usize = 2 * READERS;
 
     let keepers = [store.keeper().await, store.keeper().await];
     let entered = Arc::new(AtomicUsize::new(0));
@@ -54,26 +74,21 @@ async fn fifty_readers_do_not_keep_a_writer_out(store: StoreUnderTest) {
 
     let lock = store.keeper().await.rwlock("crowd");
     for write in 0..WRITES {
-        let writing = spawn({
-            let lock = lock.clone();
-            let entered = Arc::clone(&entered);
-            async move {
-                let guard = lock.write().await.unwrap();
-                (entered.load(Ordering::SeqCst), guard)
-            }
-        });
-        wait_for("a notice, or the writer itself", async || {
+        let lock = lock.clone();
+        let writing = spawn_counting(&entered, async move { lock.write().await.unwrap() });
+        wait_for("the writer to queue or to acquire", async || {
             writing.is_finished() || has_waiting_writer(&watcher, "crowd").await
         })
         .await;
 
         let before = entered.load(Ordering::SeqCst);
-        let (at_entry, guard) = soon("the writer", writing).await.unwrap();
-        let passed = at_entry.saturating_sub(before);
-
-        // The bound allows each reader two entries, one for each exception in the rule above.
-        assert!(passed <= 2 * READERS, "{passed} readers came in before writer {write}");
-        guard.unlock().await.unwrap();
+        let grant = soon("the writer", writing).await.unwrap();
+        let passed = grant.holds_so_far.saturating_sub(before);
+        assert!(
+            passed <= MAX_OVERTAKING_READS,
+            "{passed} readers came in before writer {write}"
+        );
+        grant.guard.unlock().await.unwrap();
 
         // Readers make progress between the writes.
         let seen = entered.load(Ordering::SeqCst);
@@ -101,6 +116,7 @@ fn spawn_writer(lock: RwLock, stop: Arc<AtomicBool>, writes: Arc<AtomicUsize>) -
 /// A reader waits only for the writers that have arrived before it.
 #[test(on = STORES.in_virtual_time())]
 async fn writers_do_not_keep_a_reader_out(store: StoreUnderTest) {
+    // Four processes have two writers each.
     let mut locks = Vec::new();
     for _ in 0..4 {
         let lock = store.keeper().await.rwlock("stream");
@@ -120,20 +136,15 @@ async fn writers_do_not_keep_a_reader_out(store: StoreUnderTest) {
 
     let lock = keeper.rwlock("stream");
     for _ in 0..3 {
-        let reading = spawn({
-            let lock = lock.clone();
-            let writes = Arc::clone(&writes);
-            async move {
-                let guard = lock.read().await.unwrap();
-                (writes.load(Ordering::SeqCst), guard)
-            }
-        });
+        let lock = lock.clone();
+        let reading = spawn_counting(&writes, async move { lock.read().await.unwrap() });
 
+        // At most one write for each writer may come first.
         let before = writes.load(Ordering::SeqCst);
-        let (at_entry, guard) = soon("the reader", reading).await.unwrap();
-        let passed = at_entry.saturating_sub(before);
-        assert!(passed <= locks.len(), "{passed} writers came in before the reader");
-        guard.unlock().await.unwrap();
+        let grant = soon("the reader", reading).await.unwrap();
+        let passed = grant.holds_so_far.saturating_sub(before);
+        assert!(passed <= writing.len(), "{passed} writers came in before the reader");
+        grant.guard.unlock().await.unwrap();
     }
 
     stop.store(true, Ordering::SeqCst);
@@ -178,8 +189,10 @@ async fn a_writer_that_gives_up_lets_readers_in(store: StoreUnderTest) {
     });
     wait_for_writers(&first, "given up", 1).await;
 
+    // While the writer waits, it keeps new readers out.
     assert_times_out(ms(200), lock.clone().max_wait(ms(200)).read()).await;
 
+    // This reader enters once the writer has timed out.
     let waiting = spawn(async move { lock.read().await });
     writing.await.unwrap();
     drop(soon("the reader behind", waiting).await.unwrap().unwrap());
@@ -205,7 +218,7 @@ async fn a_dropped_wait_of_a_writer_lets_readers_in(store: StoreUnderTest) {
     assert!(is_busy(&second.rwlock("dropped").try_write().await));
 }
 
-/// A reader that polls takes its turn too.
+/// A writer holds the lock, a second writer queues, and then a reader begins to poll. The reader must not overtake it.
 #[test(on = STORES.in_virtual_time())]
 async fn a_waiting_reader_enters_after_the_writer(store: StoreUnderTest) {
     let first = store.keeper().await;

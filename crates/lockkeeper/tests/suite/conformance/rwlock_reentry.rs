@@ -110,7 +110,7 @@ async fn shared_holds_are_not_converted(store: StoreUnderTest) {
 }
 
 #[test(on = STORES.shared_layer())]
-async fn another_scope_is_a_stranger(store: StoreUnderTest) {
+async fn a_longer_lease_or_another_scope_cannot_reenter(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let lock = keeper.rwlock("out");
     let longer = lock.clone().lease(Lease::fixed(Duration::from_secs(90)));

@@ -167,7 +167,7 @@ async fn waiters_are_named_by_their_process(store: StoreUnderTest) {
 }
 
 #[test(on = STORES.shared_layer())]
-async fn a_pattern_that_is_none_is_rejected(store: StoreUnderTest) {
+async fn an_empty_or_overlong_pattern_is_rejected(store: StoreUnderTest) {
     let keeper = store.keeper().await;
 
     // A pattern may have at most 1,024 bytes.

@@ -8,8 +8,9 @@ use super::capability::Capability;
 use super::case::{self, Body};
 use crate::fixture::deployment::Topology;
 
-/// How widely a case runs on real servers. Every case also runs on the models. The methods of [`StoreSet`] that choose
-/// a variant explain it.
+/// How widely a case runs on real servers. It does not affect the models.
+///
+/// `Usual` is the default. Each other variant is explained at the method of [`StoreSet`] that chooses it.
 #[derive(Clone, Copy)]
 enum Reach {
     Core,
@@ -24,7 +25,7 @@ enum Reach {
 /// [`Pair`](super::blocking::Pair) of keepers if it is not async.
 #[derive(Clone, Copy)]
 pub(crate) struct StoreSet {
-    /// The needs of all cases in a file, and those of one case.
+    /// One list for each call of [`Self::needing`]. There are at most two: one for a whole file, and one for a case.
     needs: [&'static [Capability]; 2],
     layouts: &'static [Layout],
     reach: Reach,
@@ -47,7 +48,7 @@ impl StoreSet {
 
     /// The case is skipped on a store that lacks one of these.
     pub(crate) const fn needing(self, needs: &'static [Capability]) -> Self {
-        assert!(self.needs[1].is_empty());
+        assert!(self.needs[1].is_empty(), "`needing` can be called at most twice");
         Self {
             needs: [needs, self.needs[0]],
             ..self
@@ -80,7 +81,7 @@ impl StoreSet {
         self.with(Reach::VirtualTime)
     }
 
-    /// A case with thousands of callers or names.
+    /// A case with many callers, names or permits. On real servers, it runs only in the lane `long`.
     pub(crate) const fn load(self) -> Self {
         self.with(Reach::Load)
     }
@@ -94,11 +95,15 @@ impl StoreSet {
         use Lane::{Long, Stores, Timed, Wire};
         use Topology::*;
 
-        // One column for each of: core, usual, timed, load.
+        // Each arm gives the lane for four kinds of case. `None` means that this kind does not run there.
         let [core, usual, timed, load] = match (topology, layout) {
             (Kubernetes | KubernetesModel, _) if !self.on_kubernetes => return None,
             (Kubernetes, _) => [Some(Stores), Some(Stores), Some(Timed), None],
+
+            // These models run every kind of case, but have no plain layout.
             (Model(_) | KubernetesModel, _) => return (layout == Layout::Redisson).then_some(Lane::Model),
+
+            // Real servers. `Single` is one Redis server.
             (Single, Layout::Redisson) => [Some(Wire), Some(Wire), Some(Timed), Some(Long)],
             (Single, _) => [Some(Wire), Some(Long), Some(Timed), None],
             (Etcd | ZooKeeper | Postgres, Layout::Redisson) => [Some(Wire), Some(Stores), Some(Timed), Some(Long)],
@@ -107,6 +112,8 @@ impl StoreSet {
                 [Some(Stores), Some(Long), Some(Long), None]
             }
             (Unix | TlsCluster | EtcdThree | ZooKeeperThree, Layout::Redisson) => [Some(Long), Some(Long), None, None],
+
+            // Only the plain layout remains. Where a topology has it, the core cases run in it.
             _ if topology.lacks().contains(&Capability::PlainLayout) => [None; 4],
             _ => [Some(Long), None, None, None],
         };
@@ -121,6 +128,7 @@ impl StoreSet {
         }
     }
 
+    /// The rows of `case`: one for each layout and each store on which it runs.
     pub(crate) fn rows<Style>(self, case: impl Body<Style> + Copy + Send + Sync + 'static) -> Vec<Row> {
         self.rows_of(std::sync::Arc::new(move |setting| case.run(setting)))
     }

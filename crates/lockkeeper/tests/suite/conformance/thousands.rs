@@ -1,4 +1,4 @@
-//! Tests closing a keeper that has thousands of holds.
+//! `close_within` keeps its timeout, even if the keeper has hundreds or thousands of holds.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,8 @@ use crate::fixture::{RelayedNamespace, SessionStore};
 
 const LONG_TIMEOUT: Duration = Duration::from_secs(120);
 
-async fn hold(keeper: &Keeper, count: usize) -> Vec<MutexGuard> {
+/// Locks `count` mutexes, with up to 64 calls at a time.
+async fn lock_many(keeper: &Keeper, count: usize) -> Vec<MutexGuard> {
     let lock = |number| {
         let mutex = keeper
             .mutex(format!("order:{number:05}"))
@@ -20,23 +21,31 @@ async fn hold(keeper: &Keeper, count: usize) -> Vec<MutexGuard> {
     stream::iter(0..count).map(lock).buffer_unordered(64).collect().await
 }
 
-/// Takes `count` holds, and closes while `relay` is silent. The releases must go on afterwards.
+/// Takes `count` holds, and closes `keeper` while `relay` holds back its traffic.
+///
+/// The call must return in time, with every release unconfirmed. Once the traffic flows again, `other` must see all
+/// locks freed.
 async fn assert_closes_in_time(keeper: Keeper, other: Keeper, count: usize, relay: &Relay) {
     let timeout = Duration::from_secs(1);
-    let began = Instant::now();
-    let guards = hold(&keeper, count).await;
-    // Work for each hold is slow on a slow machine, but not slower than acquiring it.
-    let allowance = began.elapsed().max(timeout);
+    let locking_began = Instant::now();
+    let guards = lock_many(&keeper, count).await;
+
+    // Closing does some work for each hold. To allow for a slow machine, that may take as long as the locking did.
+    let allowance = locking_began.elapsed().max(timeout);
 
     relay.hold();
-    let began = Instant::now();
+    let closing_began = Instant::now();
     let report = keeper.close_within(timeout).await;
-    assert_in_time!(began.elapsed() < timeout + allowance, "{:?}", began.elapsed());
+    assert_in_time!(
+        closing_began.elapsed() < timeout + allowance,
+        "{:?}",
+        closing_began.elapsed()
+    );
     assert_eq!(report.freed.len(), 0);
     assert_eq!(report.unconfirmed.len(), count);
 
     relay.release();
-    // If any release were left, the keeper would retry it for minutes after the server is gone.
+    // The closed keeper still retries its releases in the background.
     wait_until("all releases", LONG_TIMEOUT, async || {
         let first = other.scan("order:*").unwrap().next().await;
         matches!(first, Ok(None))
@@ -49,15 +58,18 @@ async fn assert_closes_in_time(keeper: Keeper, other: Keeper, count: usize, rela
 async fn closing_keeps_its_timeout_on_the_embedded_engine() {
     let keeper = Keeper::embedded();
     let other = keeper.embedded_peer().unwrap();
-    let guards = hold(&keeper, 10_000).await;
+    let guards = lock_many(&keeper, 10_000).await;
     let began = tokio::time::Instant::now();
     let margin = guards[0].view().margin();
 
     let report = keeper.close_within(margin + Duration::from_secs(1)).await;
     assert_eq!(report.freed.len(), 10_000);
     assert_eq!(report.unconfirmed.len(), 0);
-    // The margins run side by side, and `close` checks every 5 ms whether it is done.
-    assert!((margin..=margin + Duration::from_millis(5)).contains(&began.elapsed()));
+
+    // The guards are still alive, so `close` gives their holders the margin to stop. It waits for that once, not once
+    // for each hold, and then notices within one poll that it is done.
+    let poll_interval = Duration::from_millis(5);
+    assert!((margin..=margin + poll_interval).contains(&began.elapsed()));
     assert_eq!(other.scan("order:*").unwrap().next().await.unwrap(), None);
 }
 

@@ -17,7 +17,9 @@ fn run_script(identity: &Identity, script: &str) {
     assert!(output.status.success(), "{script}: {output:?}");
 }
 
-/// OpenSSL marks such a certificate as an authority, which rustls rejects from a server.
+/// A certificate from `openssl req -x509` with these further `options`.
+///
+/// OpenSSL marks such a certificate as an authority, which rustls by itself rejects from a server.
 fn self_signed(options: &str) -> Identity {
     let identity = Identity::self_signed(&[]);
     let request = format!("openssl req -x509 -key $KEY -out $CERT -subj /CN=store.test {options}");
@@ -26,7 +28,7 @@ fn self_signed(options: &str) -> Identity {
 }
 
 /// The option of `openssl req` that makes a certificate valid for the name `store.test`.
-const NAME: &str = "-addext subjectAltName=DNS:store.test";
+const WITH_ALT_NAME: &str = "-addext subjectAltName=DNS:store.test";
 
 /// A server that presents `identity`, and a URL to which parameters can be appended. `None` if Redis lacks TLS.
 async fn serve(scheme: &str, identity: &Identity) -> Option<(Box<dyn Any + Send>, String)> {
@@ -87,7 +89,7 @@ async fn assert_fault(url: &str, expected: &str) -> String {
 #[test(stores = ["rediss", "etcds", "zookeepers", "postgres"], multi_thread)]
 async fn a_listed_certificate_is_trusted_for_its_own_names(scheme: &'static str) {
     needs!(Need::OpenSsl);
-    let identity = self_signed(NAME);
+    let identity = self_signed(WITH_ALT_NAME);
     let Some((_server, url)) = serve(scheme, &identity).await else {
         return;
     };
@@ -96,7 +98,11 @@ async fn a_listed_certificate_is_trusted_for_its_own_names(scheme: &'static str)
 
     // The client expects another name, and then lists another certificate.
     assert_fault(&trusting(&url, &identity, "other.test"), "wrong name").await;
-    assert_fault(&trusting(&url, &self_signed(NAME), "store.test"), "unknown issuer").await;
+    assert_fault(
+        &trusting(&url, &self_signed(WITH_ALT_NAME), "store.test"),
+        "unknown issuer",
+    )
+    .await;
 }
 
 #[test(stores, multi_thread)]
@@ -122,7 +128,7 @@ async fn a_certificate_with_only_a_common_name_gets_advice() {
 async fn the_advice_for_a_client_certificate_of_version_1_works() {
     needs!(Need::OpenSsl);
     needs!(Need::Tls);
-    let issuer = self_signed(NAME);
+    let issuer = self_signed(WITH_ALT_NAME);
     let authority = Authority::new();
     let client = Identity::self_signed(&[]);
 

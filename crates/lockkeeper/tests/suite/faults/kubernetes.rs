@@ -71,10 +71,12 @@ async fn a_wrong_token_namespace_or_certificate_is_reported_as_such() {
     let campaign = keeper.election("janitor").campaign().await;
     assert_refused(campaign, Refusal::Other, "\"absent\" does not exist");
 
+    // This URL names no authority for the server's certificate.
     let untrusted = Keeper::connect(&format!("kubernetes://:token@{}/default", cluster.address())).await;
     let is_unknown = matches!(untrusted, Err(Error::Tls { fault, .. }) if fault == TlsFault::UnknownIssuer);
     assert!(is_unknown, "{untrusted:?}");
 
+    // This one uses plain HTTP on the TLS port.
     let plain = Keeper::connect(&format!("kubernetes+http://{}/default", cluster.address())).await;
     assert!(plain.is_err());
 }
