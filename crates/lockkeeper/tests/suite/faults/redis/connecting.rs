@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockkeeper::{Credentials, Error, Keeper, KeeperBuilder, Lease, Refusal};
+use lockkeeper::{Credentials, Error, Keeper, KeeperBuilder, Lease, MutexGuard, Refusal};
 use lockkeeper_testkit::{RedisServer, ReplicatedGroup, acl_rules, independent_masters, wait_until};
 use redis::cmd;
 
@@ -18,7 +18,13 @@ const SOON: Duration = Duration::from_secs(30);
 /// Long enough to tell an outage from a slow server.
 const BRIEFLY: Duration = Duration::from_millis(800);
 
-/// The password that a credentials function returns. Some words make the function misbehave instead.
+// With one of these in place of its password, a `Vault` makes the credentials function misbehave.
+const FAIL: &str = "fail";
+const PANIC_IN_CALL: &str = "panic at once";
+const PANIC_IN_FUTURE: &str = "panic";
+const HANG: &str = "hang";
+
+/// A password that the test can change, and that keepers fetch through their credentials function.
 #[derive(Clone)]
 struct Vault(Arc<Mutex<&'static str>>);
 
@@ -31,25 +37,26 @@ impl Vault {
         *self.0.lock().unwrap() = password;
     }
 
+    /// A builder whose credentials function logs in as "shop", with the vault's current password.
     fn builder(&self) -> KeeperBuilder {
         let vault = self.clone();
         Keeper::builder().credentials(move |_| {
             let password = *vault.0.lock().unwrap();
-            assert_ne!(password, "panic at once");
+            assert_ne!(password, PANIC_IN_CALL);
             async move {
                 // untimed: the function must be able to use the timers of a runtime.
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 match password {
-                    "fail" => Err("the vault is sealed".into()),
-                    "panic" => panic!("on purpose"),
-                    "hang" => std::future::pending().await,
+                    FAIL => Err("the vault is sealed".into()),
+                    PANIC_IN_FUTURE => panic!("on purpose"),
+                    HANG => std::future::pending().await,
                     _ => Ok(Credentials::password(password).user("shop")),
                 }
             }
         })
     }
 
-    /// Replaces the password on the servers too, and closes the connections that used the old one.
+    /// Changes the password here and on the servers, and closes the user's connections. Creates the user if needed.
     async fn rotate(&self, servers: &[&RedisServer], password: &'static str) {
         let rule = format!(">{password}");
         let add = cmd("ACL")
@@ -68,7 +75,7 @@ impl Vault {
 }
 
 /// Creates a keeper while all servers are down, starts them, and changes the password during a hold.
-async fn starts_first_and_follows_the_password(url: &str, masters: &[&RedisServer], sentinels: &[RedisServer]) {
+async fn assert_keeper_outlasts_outage_and_rotation(url: &str, masters: &[&RedisServer], sentinels: &[RedisServer]) {
     let servers = || masters.iter().copied().chain(sentinels);
     for server in servers() {
         server.kill();
@@ -81,7 +88,7 @@ async fn starts_first_and_follows_the_password(url: &str, masters: &[&RedisServe
 
     // A restarted server lacks the user at first, and a refusal would end the wait. So the credentials function fails
     // until the user exists, which the keeper takes for an outage.
-    vault.set("fail");
+    vault.set(FAIL);
     let mutex = keeper.mutex("job").max_wait(SOON);
     let start_servers = async {
         for server in servers() {
@@ -92,13 +99,7 @@ async fn starts_first_and_follows_the_password(url: &str, masters: &[&RedisServe
     let (guard, ()) = tokio::join!(mutex.lock(), start_servers);
     let guard = guard.unwrap();
 
-    // The keeper has also written its process record.
-    let records = cmd("KEYS").arg("lockkeeper_process:*").take();
-    wait_until("the holder's record", SOON, async || {
-        let keys = join_all(masters.iter().map(|master| master.query::<Vec<String>>(&records))).await;
-        !keys.concat().is_empty()
-    })
-    .await;
+    wait_for_process_record(masters).await;
 
     vault.rotate(masters, "second").await;
     // An attempt to connect may have been under way with the old password.
@@ -107,13 +108,32 @@ async fn starts_first_and_follows_the_password(url: &str, masters: &[&RedisServe
 
     // The hold has survived the change, and goes to a waiter that uses the new password.
     let peer = vault.builder().connect_lazy(url).unwrap().mutex("job").max_wait(SOON);
+    let _next = assert_excluded_until_unlock(&peer, guard).await;
+
+    assert_password_is_refused(url, "first").await;
+}
+
+async fn wait_for_process_record(masters: &[&RedisServer]) {
+    let records = cmd("KEYS").arg("lockkeeper_process:*").take();
+    wait_until("the holder's record", SOON, async || {
+        let keys = join_all(masters.iter().map(|master| master.query::<Vec<String>>(&records))).await;
+        !keys.concat().is_empty()
+    })
+    .await;
+}
+
+/// Asserts that `guard` excludes `peer`, and that `peer` gets the lock after the release. Returns its guard.
+async fn assert_excluded_until_unlock(peer: &lockkeeper::Mutex, guard: MutexGuard) -> MutexGuard {
     assert!(matches!(peer.try_lock().await, Err(Error::Busy { .. })));
+
     let (next, unlocked) = tokio::join!(peer.lock(), guard.unlock());
     assert!(next.is_ok(), "{next:?}");
     assert!(unlocked.is_ok(), "{unlocked:?}");
+    next.unwrap()
+}
 
-    // The old password no longer works.
-    let refused = Vault::new("first").builder().connect_lazy(url).unwrap();
+async fn assert_password_is_refused(url: &str, password: &'static str) {
+    let refused = Vault::new(password).builder().connect_lazy(url).unwrap();
     let error = refused.mutex("job").max_wait(SOON).lock().await.unwrap_err();
     assert!(
         !error.is_retryable() && error.to_string().contains("permission"),
@@ -124,7 +144,7 @@ async fn starts_first_and_follows_the_password(url: &str, masters: &[&RedisServe
 #[test(wire)]
 async fn a_single_server() {
     let server = RedisServer::start();
-    starts_first_and_follows_the_password(&server.url(), &[&server], &[]).await;
+    assert_keeper_outlasts_outage_and_rotation(&server.url(), &[&server], &[]).await;
 }
 
 #[test(stores)]
@@ -134,22 +154,24 @@ async fn sentinels() {
         .down_after(SOON * 2)
         .start()
         .await;
-    starts_first_and_follows_the_password(&group.url(), &[&group.nodes()[0]], group.sentinels()).await;
+    assert_keeper_outlasts_outage_and_rotation(&group.url(), &[&group.nodes()[0]], group.sentinels()).await;
 }
 
 #[test(stores)]
 async fn a_cluster() {
     let cluster = tolerant_cluster(2).await;
-    // A listing also finds the masters by itself.
+
+    // A lazy keeper whose first call is a scan finds the masters too. They have no locks yet.
     let mut scan = Keeper::connect_lazy(&cluster.url()).unwrap().scan("*").unwrap();
     assert!(scan.next().await.unwrap().is_none());
-    starts_first_and_follows_the_password(&cluster.url(), &cluster.nodes().collect::<Vec<_>>(), &[]).await;
+
+    assert_keeper_outlasts_outage_and_rotation(&cluster.url(), &cluster.nodes().collect::<Vec<_>>(), &[]).await;
 }
 
 #[test(stores)]
 async fn a_quorum() {
     let (masters, url) = independent_masters(3);
-    starts_first_and_follows_the_password(&url, &masters.iter().collect::<Vec<_>>(), &[]).await;
+    assert_keeper_outlasts_outage_and_rotation(&url, &masters.iter().collect::<Vec<_>>(), &[]).await;
 }
 
 fn server_with_user() -> RedisServer {
@@ -180,20 +202,20 @@ fn the_blocking_keeper() {
 #[test(stores)]
 async fn a_faulty_credentials_function_fails_only_its_attempt() {
     let server = server_with_user();
-    let vault = Vault::new("fail");
+    let vault = Vault::new(FAIL);
     let builder = vault.builder();
     let lazy = builder.clone().connect_lazy(&server.url()).unwrap();
 
-    // Each row has a word that makes the function misbehave, and the message that connecting then gives.
+    // Each row has a fault of the function, and the message that connecting then gives.
     for (fault, message) in [
-        ("fail", "function failed: the vault is sealed"),
-        ("panic", "function panicked"),
-        ("panic at once", "function panicked"),
-        ("hang", "function timed out after 2s"),
+        (FAIL, "function failed: the vault is sealed"),
+        (PANIC_IN_FUTURE, "function panicked"),
+        (PANIC_IN_CALL, "function panicked"),
+        (HANG, "function timed out after 2s"),
     ] {
         vault.set(fault);
         // A panic may take long to print its backtrace.
-        let timeout = if fault == "hang" { "2s" } else { "30s" };
+        let timeout = if fault == HANG { "2s" } else { "30s" };
         let url = format!("{}?connect-timeout={timeout}", server.url());
         let error = builder.clone().connect(&url).await.unwrap_err();
         assert!(error.is_unreachable() && error.to_string().contains(message), "{error}");
@@ -206,7 +228,7 @@ async fn a_faulty_credentials_function_fails_only_its_attempt() {
 
 #[test(wire)]
 async fn a_keeper_that_never_connected_closes_and_drops_its_function() {
-    let vault = Vault::new("hang");
+    let vault = Vault::new(HANG);
     let keeper = vault.builder().connect_lazy("redis+cluster://127.0.0.1:1").unwrap();
     let mutex = keeper.mutex("job");
 

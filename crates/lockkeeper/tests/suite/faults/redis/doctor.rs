@@ -169,7 +169,9 @@ fn rules_in_guide(labels: &[&str]) -> String {
 #[test(stores = [true, false])]
 async fn observers_and_repeated_jobs_need_the_guides_row_for_inspecting(may_inspect: bool) {
     let mut labels = vec!["connecting", "loading", "being woken", "mutex", "election", "job"];
-    labels.extend(may_inspect.then_some("inspecting a name"));
+    if may_inspect {
+        labels.push("inspecting a name");
+    }
     let (_server, url) = server_with_user(&rules_in_guide(&labels));
     let keeper = Keeper::connect(&with_parameters(&url, "prefix=shop:")).await.unwrap();
 
@@ -178,11 +180,12 @@ async fn observers_and_repeated_jobs_need_the_guides_row_for_inspecting(may_insp
     assert_eq!(election.leader().await.is_ok(), may_inspect);
     assert_eq!(election.observe().changed().await.is_ok(), may_inspect);
 
-    // An older mark makes the loop catch up at once.
+    // The job last ran an hour ago, so its loop has a run to catch up on at once.
     let hour = Duration::from_secs(3600);
     let job = keeper.job("job").once_per(hour);
     let an_hour_ago = SystemTime::now() - hour;
     runs(&job.clone().due(an_hour_ago)).await.unwrap();
+
     let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
     let repeating = job.repeat(async move |_run| {
         let _ = started.send(());
@@ -192,13 +195,14 @@ async fn observers_and_repeated_jobs_need_the_guides_row_for_inspecting(may_insp
     // The loop runs the job if it may inspect, and otherwise ends with an error.
     tokio::select! {
         ended = repeating => {
-        assert!(ended.is_err(), "{ended:?}");
-        assert!(!may_inspect, "{ended:?}");
+            assert!(ended.is_err(), "{ended:?}");
+            assert!(!may_inspect, "{ended:?}");
         }
         Some(()) = starts.recv() => assert!(may_inspect),
     }
 }
 
+/// Each row is an ACL rule that takes commands away from a user who may do everything else.
 #[test(
     wire = ["-pexpire"],
     stores = ["-subscribe", "-ping", "-publish", "-hdel -unlink", "-scan", "-wait", "-lpos"],
@@ -216,9 +220,11 @@ async fn a_missing_command_is_named(lacking: &'static str) {
     };
 
     let (server, url) = server_with_user(&format!("~* &* +@all {lacking}"));
+    // A keeper sends `WAIT` only if replicas must confirm.
     let parameters = if lacking == "-wait" { "?replicas=1" } else { "" };
     let report = diagnose(&(url + parameters)).await;
 
+    // A finding names the rule to add, such as "+pexpire".
     let printed = format!("{report:#?}");
     assert!(
         severity(&report, "missing-commands") >= Some(least_severity),
@@ -228,16 +234,19 @@ async fn a_missing_command_is_named(lacking: &'static str) {
         printed.contains(&format!("\"this user lacks {}, for: ", lacking.replace('-', "+"))),
         "{printed}"
     );
+
     if lacking != "-hdel -unlink" {
         assert_trial(&report, trial, verdict, "");
     }
 
-    // The lack is serious exactly if it makes locking impossible.
-    assert_eq!(
-        severity(&report, "cannot-lock").or(severity(&report, "permissions")),
-        (verdict == Verdict::Forbidden).then_some(Serious),
-        "{printed}"
-    );
+    // One of these two findings appears exactly if locking is impossible.
+    let locking_finding = severity(&report, "cannot-lock").or(severity(&report, "permissions"));
+    if verdict == Verdict::Forbidden {
+        assert_eq!(locking_finding, Some(Serious), "{printed}");
+    } else {
+        assert_eq!(locking_finding, None, "{printed}");
+    }
+
     if verdict == Verdict::Slow {
         assert_eq!(severity(&report, "no-signals"), Some(Warning), "{printed}");
     }
@@ -261,12 +270,17 @@ async fn reports_tokens_ahead(url: &str) -> Vec<bool> {
         .diagnose(&with_parameters(url, LONG_CONNECT), None)
         .await
         .unwrap();
-    let leads = |report: &Diagnosis| {
-        let finding = report.findings.iter().find(|finding| finding.id == "tokens-ahead");
-        // The finding states the lead in seconds, which is 86 thousand and some.
-        finding.is_some_and(|finding| finding.found.contains(" 86") && finding.remedy.contains("tokens fall"))
+    reports.iter().map(has_tokens_ahead_finding).collect()
+}
+
+fn has_tokens_ahead_finding(report: &Diagnosis) -> bool {
+    let Some(finding) = report.findings.iter().find(|finding| finding.id == "tokens-ahead") else {
+        return false;
     };
-    reports.iter().map(leads).collect()
+
+    // The lead shrinks from 86,430 s while the test runs, so only its first two digits are compared.
+    let states_the_lead = finding.found.contains(" 86");
+    states_the_lead && finding.remedy.contains("tokens fall")
 }
 
 #[test(wire)]
@@ -310,7 +324,7 @@ async fn a_high_water_mark_that_leads_the_clock_is_found_in_any_slot_of_a_cluste
     }
 
     let reported = reports_tokens_ahead(&cluster.url()).await;
-    assert_eq!(reported.iter().filter(|leads| **leads).count(), 1);
+    assert_eq!(reported.iter().filter(|is_ahead| **is_ahead).count(), 1);
 }
 
 #[test(stores)]
@@ -333,7 +347,8 @@ async fn stand_ins_for_rented_redis_work(restriction: Restriction) {
     let mut report = diagnose(redis.url()).await;
 
     if withholds_commands {
-        // Of those commands, scripts use only the one that a remote hand-off needs.
+        // Of those commands, scripts use only the one that a remote hand-off needs. Its finding is taken out, so that
+        // the rest of the report must be healthy.
         let place = report.findings.iter().position(|found| found.id == "missing-commands");
         let missing = report.findings.remove(place.unwrap());
         assert!(

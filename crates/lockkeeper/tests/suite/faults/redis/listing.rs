@@ -18,7 +18,7 @@ async fn listed(keeper: &Keeper, pattern: &str) -> Result<BTreeMap<String, Inspe
     collected(keeper.scan(pattern)?).await
 }
 
-async fn with_foreign(keeper: &Keeper) -> BTreeMap<String, Inspection> {
+async fn listed_with_foreign(keeper: &Keeper) -> BTreeMap<String, Inspection> {
     collected(keeper.scan("*").unwrap().include_foreign(true))
         .await
         .unwrap()
@@ -77,8 +77,8 @@ async fn redissons_keys_are_recognised_and_unrelated_keys_are_not() {
     let certain = listed(&keeper, "*").await.unwrap();
     assert_eq!(certain.keys().collect::<Vec<_>>(), ["line", "lock", "permits", "rw"]);
 
-    // On request, it adds the keys that merely could be one: a number, and a string with an expiry.
-    let found = with_foreign(&keeper).await;
+    // On request, it adds the keys that merely could be one: the number "latch", and the expiring id "redis-py".
+    let found = listed_with_foreign(&keeper).await;
     let kinds: Vec<_> = found
         .iter()
         .map(|(name, object)| (name.as_str(), object.kind.unwrap()))
@@ -105,11 +105,8 @@ async fn redissons_keys_are_recognised_and_unrelated_keys_are_not() {
     );
     assert_eq!(found["permits"].acquired_permits(), Some(1));
 
-    assert_eq!(
-        listed(&keeper, "li*").await.unwrap().len(),
-        1,
-        "its own key is not there"
-    );
+    // The pattern finds "line" through its helper keys, although no key has that name. "list" is no lock.
+    assert_eq!(listed(&keeper, "li*").await.unwrap().len(), 1);
 }
 
 /// A scan must stay cheap on a server with millions of unrelated keys.
@@ -138,8 +135,22 @@ async fn unrelated_keys_are_not_inspected() {
 #[test(wire, multi_thread)]
 async fn values_larger_than_a_lock_are_not_read() {
     let server = RedisServer::start();
+    store_large_hashes(&server).await;
+    let keeper = Keeper::connect(&server.url()).await.unwrap();
+    let _guard = keeper.mutex("order:7").lock().await.unwrap();
+
+    assert_scan_transfers_little(&server, &keeper).await;
+    assert_scan_survives_invalid_utf8(&server, &keeper).await;
+
+    // Inspecting a large hash by name reports its Redis type.
+    let found = keeper.inspect("pages").await.unwrap();
+    assert_eq!(found.kind, Some(ObjectKind::Other("hash")));
+    assert_eq!(found.holders.len(), 0);
+}
+
+/// Stores hashes of about 6 MiB and 4 MiB, and one with many small fields.
+async fn store_large_hashes(server: &RedisServer) {
     // Each row has a hash, its number of fields, and the bytes of each value.
-    // An inspection reads at most 2 MiB of any hash.
     for (key, fields, size) in [("pages", 200, 1 << 15), ("session", 1, 1 << 22), ("settings", 2_000, 8)] {
         // Lua's `string.rep` copies byte by byte, and would take seconds.
         let fill = "local value = '1'
@@ -149,32 +160,32 @@ async fn values_larger_than_a_lock_are_not_read() {
         command.arg(fill).arg(1).arg(key).arg(fields).arg(size);
         let _: redis::Value = server.query(&command).await;
     }
+}
 
-    let keeper = Keeper::connect(&server.url()).await.unwrap();
-    let _guard = keeper.mutex("order:7").lock().await.unwrap();
-
-    let sent = async || -> u64 {
+async fn assert_scan_transfers_little(server: &RedisServer, keeper: &Keeper) {
+    let bytes_sent = async || -> u64 {
         server
             .info_field("stats", "total_net_output_bytes")
             .await
             .parse()
             .unwrap()
     };
-    let before = sent().await;
-    assert!(listed(&keeper, "*").await.unwrap().keys().eq(["order:7"]));
-    let sent = sent().await - before;
-    assert!(sent < 100_000, "{sent} bytes");
 
-    // A helper key with invalid UTF-8 does not break the scan either.
+    let before = bytes_sent().await;
+    assert!(listed(keeper, "*").await.unwrap().keys().eq(["order:7"]));
+    let sent = bytes_sent().await - before;
+    assert!(sent < 100_000, "{sent} bytes");
+}
+
+/// The helper key of the number "stock" has a value that is not UTF-8.
+async fn assert_scan_survives_invalid_utf8(server: &RedisServer, keeper: &Keeper) {
     for (key, value) in [("stock", &b"5"[..]), ("lockkeeper_number:{stock}", b"\xff")] {
         let _: redis::Value = server.query(cmd("SET").arg(key).arg(value)).await;
     }
-    assert_eq!(with_foreign(&keeper).await["stock"].kind, Some(ObjectKind::Number));
-
-    // Inspecting the key by name reports its Redis type.
-    let found = keeper.inspect("pages").await.unwrap();
-    assert_eq!(found.kind, Some(ObjectKind::Other("hash")));
-    assert_eq!(found.holders.len(), 0);
+    assert_eq!(
+        listed_with_foreign(keeper).await["stock"].kind,
+        Some(ObjectKind::Number)
+    );
 }
 
 #[test(wire, multi_thread)]

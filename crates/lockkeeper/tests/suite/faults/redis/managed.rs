@@ -22,13 +22,19 @@ const SHARDED: [Restriction; 3] = [
     Restriction::IgnoresHashTags,
 ];
 
-/// Names of many slots, names with a common hash tag, and at the end four pairs of names that share a slot by chance.
+/// The two names of each pair have no hash tag, but share a slot by chance.
+const PAIRS_IN_ONE_SLOT: [[&str; 2]; 4] = [
+    ["order:388031", "order:950280"],
+    ["order:182137", "order:1084903"],
+    ["order:1433339", "order:1457096"],
+    ["order:2043102", "order:2914192"],
+];
+
+/// Names of many slots, names with a common hash tag, and at the end those of [`PAIRS_IN_ONE_SLOT`].
 fn names() -> Vec<String> {
     let names = (0..16).flat_map(|number| [format!("n{number}"), format!("{{tag}}{number}")]);
-    let pairs = [
-        388_031, 950_280, 182_137, 1_084_903, 1_433_339, 1_457_096, 2_043_102, 2_914_192,
-    ];
-    names.chain(pairs.map(|number| format!("order:{number}"))).collect()
+    let paired = PAIRS_IN_ONE_SLOT.into_iter().flatten().map(str::to_owned);
+    names.chain(paired).collect()
 }
 
 async fn assert_held(other: &Keeper, layout: Layout, names: &[String], restriction: Restriction) {
@@ -58,22 +64,20 @@ async fn holds_that_are_renewed_together_stay_held(restriction: Restriction) {
     let lease = Lease::renewed(HOUR);
     let mut names = names();
     let write = async |name| keeper.rwlock(format!("{name}/w")).lease(lease).write().await.unwrap();
-    let guards = join_all(names.iter().map(write)).await;
+    let writers = join_all(names.iter().map(write)).await;
 
     // A keeper renews few names in another way than many. So one keeper holds the last two, and one all the others.
     let pair = names.split_off(names.len() - 2);
     let many = keeper.multi_lock(&names).lease(lease).lock().await.unwrap();
     let few = other.multi_lock(&pair).lease(lease).lock().await.unwrap();
 
-    let of_sets = || many.remaining().min(few.remaining());
     let shortest = || {
-        guards
-            .iter()
-            .map(RwLockWriteGuard::remaining)
-            .fold(of_sets(), Duration::min)
+        let of_writers = writers.iter().map(RwLockWriteGuard::remaining);
+        of_writers.chain([many.remaining(), few.remaining()]).min().unwrap()
     };
     clock.wait_for_renewal(shortest).await;
-    let states = guards.iter().map(RwLockWriteGuard::state);
+
+    let states = writers.iter().map(RwLockWriteGuard::state);
     for state in states.chain([many.state(), few.state()]) {
         assert_eq!(state, HoldState::Held);
     }
@@ -100,9 +104,12 @@ async fn a_multi_mutex_excludes_the_callers_of_each_name() {
 
         let all = names();
         let tagged: Vec<_> = all.iter().filter(|name| name.starts_with('{')).cloned().collect();
+        let mut sets = vec![all, tagged];
+        for pair in PAIRS_IN_ONE_SLOT.into_iter().rev() {
+            sets.push(pair.map(str::to_owned).to_vec());
+        }
 
-        // All names, those with a common hash tag, and each pair that shares a slot.
-        for names in [&all[..], &tagged].into_iter().chain(all.rchunks(2).take(4)) {
+        for names in &sets {
             let multi = keeper.multi_lock(names).max_wait(LONG_TIMEOUT);
             let guard = multi.lock().await.unwrap();
             assert_held(&other, Layout::Redisson, names, restriction).await;
@@ -112,7 +119,8 @@ async fn a_multi_mutex_excludes_the_callers_of_each_name() {
             let busy = other.mutex(&names[1]).try_lock().await.unwrap();
             assert!(matches!(multi.try_lock().await, Err(Error::Busy { name, .. }) if name == names[1]));
             let keys = redis.keys().await;
-            assert!(names.iter().filter(|name| keys.contains(name)).eq([&names[1]]));
+            let locked: Vec<_> = names.iter().filter(|name| keys.contains(name)).collect();
+            assert_eq!(locked, [&names[1]]);
             busy.unlock().await.unwrap();
         }
     }
@@ -120,6 +128,7 @@ async fn a_multi_mutex_excludes_the_callers_of_each_name() {
 
 #[test(stores)]
 async fn locks_and_operators_need_none_of_the_withheld_commands() {
+    // Each server lacks one command, which is either renamed or forbidden.
     let each_withheld = WITHHELD_COMMANDS
         .chunks(1)
         .flat_map(|command| [Restriction::Renamed(command), Restriction::Forbidden(command)]);
@@ -136,10 +145,12 @@ async fn locks_and_operators_need_none_of_the_withheld_commands() {
             assert!(keeper.scan("*")?.next().await?.is_some());
             keeper.force_unlock("m").await
         };
-        assert!(work.await.unwrap(), "{restriction:?}");
+        let was_unlocked = work.await.unwrap();
+        assert!(was_unlocked, "{restriction:?}");
     }
 }
 
+/// Asserts a refusal that names `cause`, blames neither the version nor TLS, and does not show the password "secret".
 #[track_caller]
 fn assert_refused<T>(result: Result<T, Error>, cause: &str) {
     let error = result.map(drop).unwrap_err();

@@ -10,21 +10,24 @@ const SOON: Duration = Duration::from_secs(20);
 
 /// The owner id of a process that no longer exists.
 const DEAD: &str = "8f0c5b1e-21a4-4be0-9cf1-0c8a5c2d7e11:8673445659311243724";
-/// The start of the command that writes its process record. The key ends with the last part of the id's UUID.
-const RECORD: &str = "SET lockkeeper_process:0c8a5c2d7e11";
+/// The key of its process record, which ends with the last part of the id's UUID.
+const DEAD_RECORD: &str = "lockkeeper_process:0c8a5c2d7e11";
 /// Its program, host, pid and keeper, as its process record and its connections name them.
 const DEAD_NAME: &str = "orders@web-7:4211:lockkeeper-0c8a5c2d7e11";
 
-/// Runs a command whose last argument may contain spaces.
-async fn execute(server: &RedisServer, words: &str, last: &str) {
-    let words: Vec<_> = words.split(' ').collect();
-    let _: redis::Value = server.query(cmd(words[0]).arg(&words[1..]).arg(last)).await;
+async fn set(server: &RedisServer, key: &str, value: &str) {
+    let _: redis::Value = server.query(cmd("SET").arg(key).arg(value)).await;
+}
+
+/// Stores the mutex `name`, held once by `owner`.
+async fn plant_hold(server: &RedisServer, name: &str, owner: &str) {
+    let _: redis::Value = server.query(cmd("HSET").arg(name).arg(owner).arg("1")).await;
 }
 
 /// Stores the mutex "dead", held by [`DEAD`]. The word `named` says that the process had named its connections.
 async fn plant_dead_holder(server: &RedisServer) {
-    execute(server, &format!("HSET dead {DEAD}"), "1").await;
-    execute(server, RECORD, &format!("{DEAD_NAME} named")).await;
+    plant_hold(server, "dead", DEAD).await;
+    set(server, DEAD_RECORD, &format!("{DEAD_NAME} named")).await;
 }
 
 /// The first holder, as a new operator's tool sees it.
@@ -58,13 +61,14 @@ async fn wait_for_record(server: &RedisServer) -> String {
 #[test(wire)]
 async fn every_kind_of_hold_names_its_process() {
     let server = RedisServer::start();
+    // The program's name is "a@b:c", which contains the separators of a process record.
     let url = format!("{}?client-name=a%40b:c", server.url());
     let keeper = Keeper::connect(&url).await.unwrap();
     let record = wait_for_record(&server).await;
 
     let started = Instant::now();
     keeper.semaphore("permit").try_set_permits(1).await.unwrap();
-    // The grant of this writer must not date the reader.
+    // The time of this writer's grant must not be reported as the start of the later read hold.
     drop(keeper.rwlock("read").write().await.unwrap());
 
     let day = Lease::fixed(Duration::from_secs(86_400));
@@ -97,6 +101,7 @@ async fn every_kind_of_hold_names_its_process() {
         wait_for_description(&server.url(), name, ", connected").await;
     }
 
+    // The process record must last longer than the longest lease, which is the day of "mutex".
     wait_until("the record outlives the lease", SOON, async || {
         server.query::<i64>(cmd("TTL").arg(&record)).await > 86_400
     })
@@ -121,7 +126,7 @@ async fn a_missing_permission_is_not_reported_as_a_missing_connection() {
         None
     );
 
-    // A dead holder is, but only to an operator who has both permissions.
+    // A dead holder is reported as disconnected, but only to an operator who has both permissions.
     plant_dead_holder(&server).await;
     wait_for_description(&server.url(), "dead", "orders on web-7 (pid 4211), not connected").await;
     for user in ["blind", "unnamed"] {
@@ -134,23 +139,26 @@ async fn foreign_holders_and_hostile_records_are_harmless() {
     let server = RedisServer::start();
     plant_dead_holder(&server).await;
 
-    // A Redisson client holds a lock whose name has an older token record.
-    execute(&server, &format!("HSET java {}:42", &DEAD[..36]), "1").await;
-    execute(
+    // A Redisson client holds a lock. Neither the record under the same UUID nor an old token record describes it.
+    let (uuid, _) = DEAD.split_once(':').unwrap();
+    plant_hold(&server, "java", &format!("{uuid}:42")).await;
+    set(
         &server,
-        "SET lockkeeper_token:{java}",
+        "lockkeeper_token:{java}",
         "1700000000000000 1 1700000000000000",
     )
     .await;
+
     let java = first_holder(&server.url(), "java").await;
     assert_eq!(java.process, None);
     assert_eq!(java.held_for, None);
 
-    // The record contains control characters, and then it is far too long.
-    execute(&server, RECORD, &format!("\u{1b}[2J\n\u{202e}{DEAD_NAME}")).await;
+    // Control characters in a record are replaced.
+    set(&server, DEAD_RECORD, &format!("\u{1b}[2J\n\u{202e}{DEAD_NAME}")).await;
     wait_for_description(&server.url(), "dead", "_[2J__orders on web-7 (pid 4211)").await;
 
-    execute(&server, RECORD, &("x".repeat(100_000) + DEAD_NAME)).await;
+    // A record that is far too long is ignored.
+    set(&server, DEAD_RECORD, &("x".repeat(100_000) + DEAD_NAME)).await;
     assert_eq!(first_holder(&server.url(), "dead").await.process, None);
 }
 
@@ -174,7 +182,7 @@ async fn absence_from_a_quorum_needs_a_reply_from_every_node() {
 async fn holders_are_named_on_every_shard_of_a_cluster() {
     let cluster = RedisCluster::start(2, false).await;
     let keeper = Keeper::connect(&cluster.url()).await.unwrap();
-    // The names are on different masters, so one of them is apart from the record.
+    // The names are on different masters, so one of them is not on the master of the process record.
     for name in ["a", "b"] {
         let _guard = keeper.mutex(name).lock().await.unwrap();
         wait_until("the record is read", SOON, async || {

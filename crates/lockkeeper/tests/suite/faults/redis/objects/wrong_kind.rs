@@ -7,7 +7,7 @@ use redis::cmd;
 use crate::fixture::{HOUR, LAYOUTS, ProxiedRedis, SOON, soon, spawn};
 
 /// Commands that each create a key which is not a mutex of this layout.
-fn commands(layout: Layout) -> Vec<Vec<&'static str>> {
+fn commands_for_other_kinds(layout: Layout) -> Vec<Vec<&'static str>> {
     let mut commands = vec![
         vec!["RPUSH", "K", "a", "b"],
         vec!["SADD", "K", "a"],
@@ -23,22 +23,42 @@ fn commands(layout: Layout) -> Vec<Vec<&'static str>> {
     commands
 }
 
+/// A key "K" that is not a mutex.
+struct ForeignKey {
+    command: Vec<&'static str>,
+    /// Whether the key gets an expiry of an hour after `command` has created it.
+    expires: bool,
+}
+
+fn foreign_keys(layout: Layout) -> Vec<ForeignKey> {
+    let mut keys = Vec::new();
+    for command in commands_for_other_kinds(layout) {
+        for expires in [true, false] {
+            let command = command.clone();
+            keys.push(ForeignKey { command, expires });
+        }
+    }
+
+    // With an expiry, a hash without a mode may count as a held lock, so these have none.
+    for command in [
+        vec!["HSET", "K", "colour", "red"],
+        vec!["HSET", "K", "shirts", "5", "shoes", "7"],
+    ] {
+        keys.push(ForeignKey {
+            command,
+            expires: false,
+        });
+    }
+    keys
+}
+
 /// From redisson/redisson#4023.
 #[test(multi_thread, wire = LAYOUTS)]
 async fn a_key_of_another_kind_is_rejected_and_kept(layout: Layout) {
     let redis = ProxiedRedis::new(layout);
     let keeper = redis.cold().await;
-    let commands = commands(layout);
-    // With an expiry, a hash without a mode may count as a held lock, so these have none.
-    let hashes = [
-        vec!["HSET", "K", "colour", "red"],
-        vec!["HSET", "K", "shirts", "5", "shoes", "7"],
-    ];
 
-    // Each case is a command that creates the key, and whether the key then gets an expiry of an hour.
-    let keys = commands.iter().flat_map(|command| [(command, true), (command, false)]);
-
-    for (command, expires) in keys.chain(hashes.iter().map(|command| (command, false))) {
+    for ForeignKey { command, expires } in foreign_keys(layout) {
         let _: redis::Value = redis.ask(cmd(command[0]).arg(&command[1..])).await;
         if expires {
             let _: () = redis.ask(cmd("PEXPIRE").arg("K").arg("3600000")).await;

@@ -14,8 +14,10 @@ use lockkeeper_testkit::lanes::Runtime;
 use crate::fixture::worker::{Worker, start};
 use crate::fixture::{LONG_TIMEOUT, ProxiedRedis, SOON, ms, spawn, wait_for};
 
-/// A holder on a frozen server.
-async fn stuck(flush_timeout: Duration) -> (ProxiedRedis, Keeper, MutexGuard) {
+const FLUSH_TIMEOUT: Duration = ms(300);
+
+/// Locks "a" and then freezes the server, so that no release can finish.
+async fn hold_on_frozen_server(flush_timeout: Duration) -> (ProxiedRedis, Keeper, MutexGuard) {
     let redis = ProxiedRedis::new(Layout::Redisson);
     let builder = Keeper::builder().flush_timeout(flush_timeout);
     let keeper = builder.connect(&redis.server().url()).await.unwrap();
@@ -24,8 +26,8 @@ async fn stuck(flush_timeout: Duration) -> (ProxiedRedis, Keeper, MutexGuard) {
     (redis, keeper, guard)
 }
 
-/// How long a thread lives that only drops `value`.
-fn time_to_end(value: impl Send + 'static) -> Duration {
+/// Drops `value` in a new thread, waits for that thread to end, and returns how long that took.
+fn drop_in_thread(value: impl Send + 'static) -> Duration {
     let began = Instant::now();
     thread::spawn(|| drop(value)).join().unwrap();
     began.elapsed()
@@ -33,27 +35,29 @@ fn time_to_end(value: impl Send + 'static) -> Duration {
 
 #[test(timed)]
 async fn the_end_of_a_thread_waits_for_the_timeout_at_most() {
-    let (_redis, _keeper, guard) = stuck(ms(300)).await;
-    let waited = time_to_end(guard);
-    assert!((ms(300)..SOON).contains(&waited), "{waited:?}");
+    let (_redis, _keeper, guard) = hold_on_frozen_server(FLUSH_TIMEOUT).await;
+    let waited = drop_in_thread(guard);
+    assert!((FLUSH_TIMEOUT..SOON).contains(&waited), "{waited:?}");
 }
 
 #[test(timed = [true, false])]
 async fn the_last_keeper_waits_for_the_release_of_another_thread(is_in_runtime: bool) {
-    let (_redis, keeper, guard) = stuck(ms(300)).await;
+    let (_redis, keeper, guard) = hold_on_frozen_server(FLUSH_TIMEOUT).await;
 
     let began = Instant::now();
     drop(guard);
-    let main = thread::spawn(move || {
+
+    // Another thread drops the keeper, and must wait for the release that this thread has started.
+    let other_thread = thread::spawn(move || {
         if is_in_runtime {
             Runtime::CurrentThread.block_on(Box::pin(async move { drop(keeper) }));
         } else {
             drop(keeper);
         }
     });
-    main.join().unwrap();
+    other_thread.join().unwrap();
 
-    assert!((ms(300)..SOON).contains(&began.elapsed()));
+    assert!((FLUSH_TIMEOUT..SOON).contains(&began.elapsed()));
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -76,7 +80,7 @@ async fn the_end_of_a_thread_does_not_wait_for_a_failed_node_of_a_quorum(failure
         Failure::Frozen => redis.servers[0].freeze(),
         Failure::Killed => redis.servers[0].kill(),
     }
-    let waited = time_to_end((guard, keeper));
+    let waited = drop_in_thread((guard, keeper));
 
     assert_in_time!(waited < ms(1_000), "{waited:?}");
 }
@@ -84,20 +88,22 @@ async fn the_end_of_a_thread_does_not_wait_for_a_failed_node_of_a_quorum(failure
 #[test(timed)]
 async fn nothing_waits_without_a_release_or_after_closing() {
     // The guard is still alive, so no release is pending.
-    let (redis, keeper, guard) = stuck(LONG_TIMEOUT).await;
-    assert!(time_to_end(keeper) < SOON);
+    let (redis, keeper, guard) = hold_on_frozen_server(LONG_TIMEOUT).await;
+    let waited = drop_in_thread(keeper);
+    assert!(waited < SOON);
     redis.server().thaw();
     guard.unlock().await.unwrap();
 
     // Closing has already given up on the release.
-    let (_redis, keeper, guard) = stuck(LONG_TIMEOUT).await;
+    let (_redis, keeper, guard) = hold_on_frozen_server(LONG_TIMEOUT).await;
     assert!(keeper.close_within(ms(1)).await.timed_out);
-    assert!(time_to_end((guard, keeper)) < SOON);
+    let waited = drop_in_thread((guard, keeper));
+    assert!(waited < SOON);
 }
 
 #[test(timed = [true, false], multi_thread)]
 async fn a_thread_that_runs_tasks_does_not_wait(is_task: bool) {
-    let (redis, keeper, guard) = stuck(LONG_TIMEOUT).await;
+    let (redis, keeper, guard) = hold_on_frozen_server(LONG_TIMEOUT).await;
 
     let began = Instant::now();
     let dropping = async move { drop((guard, keeper)) };
@@ -136,7 +142,7 @@ async fn the_timeout_of_a_resignation_starts_after_the_margin() {
     wait_for("the term", async || candidacy.is_leader()).await;
     let _view_of_running_work = candidacy.hold().unwrap();
 
-    time_to_end(candidacy);
+    drop_in_thread(candidacy);
     assert_eq!(keeper.election("a").leader().await.unwrap(), None);
 }
 
@@ -149,6 +155,6 @@ async fn the_end_of_a_thread_waits_for_the_release_of_a_lost_hold() {
     let _view_of_running_work = guard.view();
     guard.lost().await;
 
-    time_to_end(guard);
+    drop_in_thread(guard);
     assert!(!redis.is_locked("a").await);
 }

@@ -42,7 +42,7 @@ async fn a_frozen_holder_finds_its_hold_lost_and_its_write_refused(layout: Layou
             .write_guarded(next.token().get(), round)
             .expect("the present holder's write");
 
-        // The worker answers its four commands in order.
+        // The worker answers its four commands in order. "state" reports `Lost(reason)`.
         worker.0.thaw();
         let state = worker.answer().await;
         let reason = &state["Lost(".len()..state.len() - 1];
@@ -52,10 +52,13 @@ async fn a_frozen_holder_finds_its_hold_lost_and_its_write_refused(layout: Layou
             "{state}"
         );
 
-        assert!(worker.answer().await.contains("Stale"), "a late write is refused");
-        assert_eq!(worker.answer().await, reason);
+        let answer_to_write = worker.answer().await;
+        assert!(answer_to_write.contains("Stale"), "a late write is refused");
+        let answer_to_lost = worker.answer().await;
+        assert_eq!(answer_to_lost, reason);
+        let answer_to_unlock = worker.answer().await;
         let unlocked = format!(r#"Err(Lost {{ name: "frozen", reason: {reason} }})"#);
-        assert_eq!(worker.answer().await, unlocked);
+        assert_eq!(answer_to_unlock, unlocked);
 
         assert_eq!(next.state(), HoldState::Held, "its late unlock changes nothing");
         assert_eq!(redis.holder("frozen").await.as_deref(), Some(next.owner()));

@@ -18,7 +18,8 @@ fn server() -> RedisServer {
         .start()
 }
 
-fn url(server: &RedisServer) -> String {
+/// The URL of that user. `server.url()` is that of the default user, who may load scripts.
+fn app_url(server: &RedisServer) -> String {
     format!("redis://app:hunter2@{}", server.address())
 }
 
@@ -42,11 +43,20 @@ async fn with_loaded_scripts_everything_works_without_sending_one() {
     let clock = SteeredClock::running();
     let keeper = Keeper::builder()
         .clock(clock.clone())
-        .connect(&url(&server))
+        .connect(&app_url(&server))
         .await
         .unwrap();
-    let other = Keeper::connect(&url(&server)).await.unwrap();
+    let other = Keeper::connect(&app_url(&server)).await.unwrap();
 
+    renew_and_release_each_kind_of_mutex(&keeper, &clock).await;
+    wake_a_waiter(&server, &keeper, other).await;
+    use_other_objects(&keeper).await;
+
+    keeper.close().await;
+    assert_eq!(scripts_sent(&server).await, loaded, "nothing but hashes was sent");
+}
+
+async fn renew_and_release_each_kind_of_mutex(keeper: &Keeper, clock: &SteeredClock) {
     let lease = Lease::renewed(HOUR);
     let mutexes = [
         keeper.mutex("a"),
@@ -68,11 +78,14 @@ async fn with_loaded_scripts_everything_works_without_sending_one() {
     for (mutex, guard) in mutexes.iter().zip(guards) {
         assert!(mutex.try_lock().await.unwrap_err().is_busy());
         guard.unlock().await.unwrap();
+
         let stuck = mutex.lock().await.unwrap();
         assert!(keeper.force_unlock(stuck.name()).await.unwrap());
         assert!(stuck.unlock().await.unwrap_err().is_lost());
     }
+}
 
+async fn wake_a_waiter(server: &RedisServer, keeper: &Keeper, other: Keeper) {
     let guard = keeper.mutex("a").lock().await.unwrap();
     let waiting = spawn(async move { other.mutex("a").max_wait(LONG_TIMEOUT).lock().await });
     lockkeeper_testkit::wait_until("a subscriber", LONG_TIMEOUT, async || {
@@ -80,24 +93,25 @@ async fn with_loaded_scripts_everything_works_without_sending_one() {
         if channels.is_empty() { Err(channels) } else { Ok(()) }
     })
     .await;
+
     guard.unlock().await.unwrap();
     drop(waiting.await.unwrap().unwrap());
+}
 
+async fn use_other_objects(keeper: &Keeper) {
     let latch = keeper.latch("latch");
     assert!(latch.try_set_count(1).await.unwrap());
     latch.count_down().await.unwrap();
+
     keeper.inspect("a").await.unwrap();
     drop(keeper.rwlock("rw").write().await.unwrap());
     drop(keeper.rwlock("rw").read().await.unwrap());
-
-    keeper.close().await;
-    assert_eq!(scripts_sent(&server).await, loaded, "nothing but hashes was sent");
 }
 
 #[test(wire)]
 async fn a_missing_script_error_names_the_remedy() {
     let server = server();
-    let keeper = Keeper::connect(&url(&server)).await.unwrap();
+    let keeper = Keeper::connect(&app_url(&server)).await.unwrap();
     let error = keeper.mutex("a").max_wait(LONG_TIMEOUT).lock().await.unwrap_err();
 
     let text = format!("{error} {error:?}");
@@ -124,7 +138,7 @@ async fn a_missing_script_error_names_the_remedy() {
 #[test(wire)]
 async fn loading_without_permission_is_reported() {
     let server = server();
-    let error = load_scripts(&url(&server)).await.remove(0).result.unwrap_err();
+    let error = load_scripts(&app_url(&server)).await.remove(0).result.unwrap_err();
     assert!(
         matches!(
             &error,
@@ -142,11 +156,11 @@ async fn loading_without_permission_is_reported() {
 async fn scripts_are_loaded_into_replicas_too() {
     let group = ReplicatedGroup::builder().start().await;
     let cluster = RedisCluster::start(2, true).await;
-    let any = format!("redis+cluster://{}", cluster.replica(1).address());
+    let seeded_by_replica = format!("redis+cluster://{}", cluster.replica(1).address());
 
     for (url, servers) in [
         (group.url(), group.nodes().iter().collect::<Vec<_>>()),
-        (any, cluster.nodes().collect()),
+        (seeded_by_replica, cluster.nodes().collect()),
     ] {
         let loaded = load_scripts(&url).await;
         assert_eq!(loaded.len(), servers.len(), "{loaded:?}");

@@ -83,7 +83,8 @@ async fn wait_for_traffic_on_new_clock(group: &ReplicatedGroup) {
     .await;
 }
 
-/// The replica that takes over is 45 s ahead, which ends the default lease of 30 s there, or as far behind.
+/// If the clock of the promoted replica is 45 s ahead, the default lease of 30 s has expired there, and the holder must
+/// report the loss. If it is 45 s behind, the hold survives.
 #[test(long, multi_thread)]
 async fn a_new_master_with_another_clock_is_no_silent_loss() {
     needs!(Need::CCompiler);

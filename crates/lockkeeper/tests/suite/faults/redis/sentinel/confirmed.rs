@@ -19,9 +19,13 @@ async fn confirmed_by(group: &ReplicatedGroup, replicas: u32) -> Keeper {
         .unwrap()
 }
 
-/// `expected` is how many replicas have confirmed, and how many were wanted.
-fn is_unconfirmed(error: &Error, expected: (u32, u32)) -> bool {
-    matches!(error, Error::Unconfirmed { confirmed, wanted, .. } if (*confirmed, *wanted) == expected)
+/// Asserts an `Error::Unconfirmed`. `expected` has the confirmations received and wanted, as in "1 of 2".
+#[track_caller]
+fn assert_unconfirmed(error: &Error, expected: &str) {
+    let Error::Unconfirmed { confirmed, wanted, .. } = error else {
+        panic!("{error:?}")
+    };
+    assert_eq!(format!("{confirmed} of {wanted}"), expected, "{error:?}");
 }
 
 /// A grant is on the replicas before its caller has it.
@@ -45,7 +49,7 @@ async fn the_first_call_reports_missing_replicas_too() {
     let server = lockkeeper_testkit::RedisServer::start();
     let keeper = Keeper::connect(&format!("{}?replicas=2", server.url())).await.unwrap();
     let error = soon("a refusal", keeper.mutex("name").try_lock()).await.unwrap_err();
-    assert!(is_unconfirmed(&error, (0, 2)), "{error:?}");
+    assert_unconfirmed(&error, "0 of 2");
 }
 
 /// One of two replicas is cut off. The grant is refused and undone, so it blocks no later
@@ -60,7 +64,7 @@ async fn too_few_confirmations_undo_the_grant() {
 
     group.cut_link(1);
     let error = soon("a refusal", strict.mutex("name").try_lock()).await.unwrap_err();
-    assert!(is_unconfirmed(&error, (1, 2)), "{error:?}");
+    assert_unconfirmed(&error, "1 of 2");
     assert!(error.is_retryable() && !error.is_busy());
     wait_until("the undoing", SOON, async || !has(&group, 0, "name").await).await;
 
@@ -68,7 +72,7 @@ async fn too_few_confirmations_undo_the_grant() {
     let error = soon("a refusal", strict.mutex("name").max_wait(SOON).lock())
         .await
         .unwrap_err();
-    assert!(is_unconfirmed(&error, (1, 2)), "{error:?}");
+    assert_unconfirmed(&error, "1 of 2");
     wait_until("the undoing", SOON, async || !has(&group, 0, "name").await).await;
 
     // A keeper that needs one replica succeeds. Later callers get "busy", which needs no confirmation.
@@ -98,7 +102,7 @@ async fn disconnected_replicas_count_as_missing() {
 
     group.nodes()[1].kill();
     let error = soon("a refusal", all.mutex("a").try_lock()).await.unwrap_err();
-    assert!(is_unconfirmed(&error, (1, 2)), "{error:?}");
+    assert_unconfirmed(&error, "1 of 2");
 
     let guard = soon("the lock", one.mutex("b").lock()).await.unwrap();
     guard.unlock().await.unwrap();
@@ -106,7 +110,7 @@ async fn disconnected_replicas_count_as_missing() {
     group.nodes()[2].kill();
     for (keeper, wanted) in [(&all, 2), (&one, 1)] {
         let error = soon("a refusal", keeper.mutex("c").try_lock()).await.unwrap_err();
-        assert!(is_unconfirmed(&error, (0, wanted)), "{error:?}");
+        assert_unconfirmed(&error, &format!("0 of {wanted}"));
         wait_until("the undoing", SOON, async || !has(&group, 0, "c").await).await;
     }
 }
@@ -128,8 +132,10 @@ async fn a_replica_that_did_not_confirm_may_be_promoted() {
         .await;
     let other = Keeper::connect(&group.nodes()[1].url()).await.unwrap();
     let second = soon("the lock", other.mutex("name").lock()).await.unwrap();
-    assert_eq!(guard.state(), HoldState::Held, "two holders");
-    assert!(second.token() > guard.token(), "whom a resource can tell apart");
+
+    // Now there are two holders, as expected. Their tokens let a resource tell them apart.
+    assert_eq!(guard.state(), HoldState::Held);
+    assert!(second.token() > guard.token());
 
     // The replica that confirmed does have the lock.
     group.nodes()[2]
@@ -168,7 +174,7 @@ async fn a_renewal_without_confirmation_does_not_count() {
     // This time the replica stays away.
     group.cut_link(2);
     let error = soon("a refusal", guard.extend(ms(6000))).await.unwrap_err();
-    assert!(is_unconfirmed(&error, (1, 2)));
+    assert_unconfirmed(&error, "1 of 2");
 
     let reason = soon("the loss", guard.lost()).await;
     assert!(matches!(reason, LossReason::RenewalFailed(_)));
@@ -212,8 +218,8 @@ async fn waiting_for_replicas_blocks_no_other_traffic() {
     }
 
     let (first, second) = soon("two refusals", waiting).await.unwrap();
-    assert!(is_unconfirmed(&first.unwrap_err(), (1, 2)));
-    assert!(is_unconfirmed(&second.unwrap_err(), (1, 2)));
+    assert_unconfirmed(&first.unwrap_err(), "1 of 2");
+    assert_unconfirmed(&second.unwrap_err(), "1 of 2");
 }
 
 /// A grant that reached no replica is lost with its master. Without confirmation, the holder notices right after
@@ -231,7 +237,7 @@ async fn a_grant_that_was_not_copied_is_lost_or_was_never_given() {
     let error = soon("a refusal", careful.mutex("careful").try_lock())
         .await
         .unwrap_err();
-    assert!(is_unconfirmed(&error, (0, 2)), "{error:?}");
+    assert_unconfirmed(&error, "0 of 2");
 
     group.nodes()[0].kill();
     assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
