@@ -45,7 +45,7 @@ async fn entries(namespace: &RelayedNamespace, client: &Client) -> Vec<String> {
     join_all(names.into_iter().map(below)).await.concat()
 }
 
-/// Fifty names whose entries take about 30,000 bytes.
+/// A *group*: fifty names whose entries take about 30,000 bytes. The number only keeps groups apart.
 fn long_names(group: usize) -> impl Iterator<Item = String> {
     (0..50).map(move |member| format!("{group:0250}{member:0250}"))
 }
@@ -110,7 +110,8 @@ async fn a_session_on_zookeeper_stays_far_below_what_the_servers_can_close() {
     assert_session_full(&lock(51).await.unwrap_err());
 
     // So do nodes that another client deletes, once the keeper has counted again.
-    join_all(entries[..150].iter().map(|path| client.delete(path, None))).await;
+    let three_groups = &entries[..3 * 50];
+    join_all(three_groups.iter().map(|path| client.delete(path, None))).await;
     wait_until("room in the session", LONG_TIMEOUT, async || lock(51).await.is_ok()).await;
 }
 
@@ -169,6 +170,8 @@ async fn names_that_were_locked_once_leave_nothing(store: SessionStore) {
     };
 
     let keeper = tolerant_keeper(&namespace.url()).await;
+
+    // The tasks use four kinds of lock. Two kinds are unlocked explicitly, and two by dropping the guard.
     let use_names = async |task: usize| {
         for round in 0..10 {
             let name = format!("{task}:{round}");
@@ -226,6 +229,20 @@ async fn stored_names(store: SessionStore, namespace: &RelayedNamespace, zookeep
     namespace.etcd_keys(&prefix).iter().filter_map(name_of).collect()
 }
 
+/// Stores the mark of the job "recent" and three semaphores. Only the semaphore "expired" ends during a test.
+async fn store_records(keeper: &Keeper) {
+    keeper.semaphore("declared").try_set_permits(1).await.unwrap();
+    for (semaphore, seconds) in [("lasting", 3_600), ("expired", 2)] {
+        let length = Duration::from_secs(seconds);
+        keeper
+            .semaphore(semaphore)
+            .try_set_permits_for(1, length)
+            .await
+            .unwrap();
+    }
+    assert!(runs(&hourly(keeper, "recent")).await.unwrap());
+}
+
 /// The stores do not expire records, so keepers *sweep*: they delete expired ones now and then, and as they close.
 #[test(multi_thread, long = SessionStore::ALL)]
 async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(store: SessionStore) {
@@ -244,21 +261,11 @@ async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(store: SessionSto
     let earlier = connect(true).await;
     let holder = connect(false).await;
     let guard = holder.mutex("held").lock().await.unwrap();
-    earlier.semaphore("declared").try_set_permits(1).await.unwrap();
-
-    for (semaphore, seconds) in [("lasting", 3_600), ("expired", 2)] {
-        let length = Duration::from_secs(seconds);
-        earlier
-            .semaphore(semaphore)
-            .try_set_permits_for(1, length)
-            .await
-            .unwrap();
-    }
-    assert!(runs(&hourly(&earlier, "recent")).await.unwrap());
+    store_records(&earlier).await;
     earlier.close().await;
 
     wait_until("the sweep", LONG_TIMEOUT, async || {
-        // Each of these keepers sweeps as it closes.
+        // A keeper sweeps only if it has stored a record itself. So each of these writes a latch before it closes.
         let later = connect(false).await;
         later.latch("latch").remove().await.unwrap();
         later.latch("latch").try_set_count(1).await.unwrap();

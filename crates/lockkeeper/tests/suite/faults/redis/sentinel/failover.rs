@@ -36,7 +36,7 @@ async fn after_a_kill_holds_are_confirmed_or_reported_lost() {
             wait_until_replicated(&group, replica, name).await;
         }
     }
-    let deadline = fixed.remaining();
+    let remaining_before = fixed.remaining();
 
     // Delete these keys on the replicas, as if replication had missed them.
     for replica in [1, 2] {
@@ -60,7 +60,7 @@ async fn after_a_kill_holds_are_confirmed_or_reported_lost() {
         .await;
     }
     assert!(
-        fixed.remaining() <= deadline,
+        fixed.remaining() <= remaining_before,
         "confirming a fixed lease does not lengthen it"
     );
 
@@ -110,7 +110,7 @@ async fn waiters_retry_on_the_new_master() {
     })
     .await;
 
-    // Each keeper learns of the failover by itself, and the old master still accepts a release.
+    // Each keeper learns of the failover by itself. A release that came too early would go to the old master.
     wait_until("the holder on the new master", SOON, async || {
         let probe = holder.mutex("probe").try_lock().await;
         probe.is_ok() && has(&group, promoted, "probe").await
@@ -135,7 +135,7 @@ async fn an_old_master_that_comes_back_grants_nothing() {
     for replica in [1, 2] {
         wait_until_replicated(&group, replica, "mine").await;
     }
-    let before = grants_written(&group, 0).await;
+    let grants_before = grants_written(&group, 0).await;
 
     group.nodes()[0].freeze();
     // This request stays in the frozen master's buffer until it resumes.
@@ -149,14 +149,18 @@ async fn an_old_master_that_comes_back_grants_nothing() {
     let returned = Instant::now();
     let mut checks = 0;
     let third = keeper(&group).await;
-    // Read before the role, because a replica also counts the grants that it copies.
-    let mut written = grants_written(&group, 0).await;
+    let mut grants = grants_written(&group, 0).await;
 
-    // Sentinels demote the old master only after about ten seconds.
+    // Sentinels demote the old master only after about ten seconds. From then on it also counts the grants that it
+    // replicates. So each round reads the count first, and checks it only if the node is still a master afterwards.
     while group.masters_by_role().await.contains(&0) && returned.elapsed() < SOON {
         checks += 1;
-        // The old master grants nothing new. The bound leaves room for two requests that were in its buffer.
-        assert!(written <= before + 2, "{written} after {before}");
+        // The old master may only run the requests that were in its buffer during the freeze.
+        let most_buffered = 2;
+        assert!(
+            grants <= grants_before + most_buffered,
+            "{grants} after {grants_before}"
+        );
 
         for keeper in [&first, &second, &third] {
             assert!(matches!(keeper.mutex("mine").try_lock().await, Err(Error::Busy { .. })));
@@ -166,18 +170,18 @@ async fn an_old_master_that_comes_back_grants_nothing() {
             new.unlock().await.unwrap();
         }
 
-        written = grants_written(&group, 0).await;
+        grants = grants_written(&group, 0).await;
     }
 
-    assert!(checks > 0, "it never took itself for a master");
-    assert_in_time!(returned.elapsed() < SOON, "it stays a master for ever");
+    assert!(checks > 0, "the old master was demoted before the first check");
+    assert_in_time!(returned.elapsed() < SOON, "the old master was not demoted");
 
     assert_eq!(guard.state(), HoldState::Held);
     guard.unlock().await.unwrap();
     taken.unlock().await.unwrap();
 }
 
-/// How many grants a node has written.
+/// How many grants a node has written, judging by its calls of `HSET`.
 async fn grants_written(group: &ReplicatedGroup, node: usize) -> u64 {
     let reported = wait_until("counters", SOON, async || {
         let reported: Option<String> = group.ask(node, cmd("INFO").arg("commandstats")).await;
@@ -225,7 +229,7 @@ async fn a_demotion_by_hand_is_noticed_on_open_connections() {
     guard.unlock().await.unwrap();
 }
 
-/// The same without sentinels, behind an address that moves to the new master. A reconnect finds it.
+/// A demotion without sentinels, behind an address that moves to the new master. A reconnect finds that master.
 #[test(stores, multi_thread)]
 async fn an_address_that_moves_to_the_new_master_is_followed() {
     let group = ReplicatedGroup::builder().replicas(1).sentinels(0).start().await;

@@ -33,7 +33,7 @@ async fn use_mutex(group: &ReplicatedGroup) -> Result<(), Error> {
     guard.unlock().await.map(drop)
 }
 
-/// The listed permissions are sufficient, and each is necessary.
+/// The listed permissions suffice. The master's additional ones are necessary, and so is the query for its address.
 #[test(long, multi_thread)]
 async fn each_permission_for_a_replicated_group_is_needed() {
     RedisFeature::SentinelUsers.require();
@@ -61,7 +61,7 @@ async fn each_permission_for_a_replicated_group_is_needed() {
         assert!(is_reported, "{missing}: {error:?}");
     }
 
-    // The sentinel may not name the master.
+    // The user may no longer ask the sentinel for the master's address.
     set_user(master, &format!("{MUTEX} {}", of_master.join(" "))).await;
     set_user(sentinel, "+subscribe +ping &+switch-master").await;
     let error = soon("a refusal", use_mutex(&group)).await.unwrap_err();

@@ -122,6 +122,7 @@ async fn a_record_that_holds_no_token_is_reported_and_left_alone(layout: Layout)
     let keeper = redis.cold().await;
     let mutex = redis.mutex(&keeper, "odd");
     let peer = "redisson_lock_token:{odd}";
+    // Lists the clock key and the helper keys of the name, which all contain a brace.
     let written = async || redis.ask::<Vec<String>>(cmd("KEYS").arg("*{*")).await;
 
     // The clock key must be a sorted set, and Redisson's counter a plain decimal number below 2^53.
@@ -201,41 +202,65 @@ async fn strange_names_work_or_are_rejected(layout: Layout) {
     ];
 
     for name in names {
-        let first = redis.mutex(&keeper, name);
-        let second = redis.mutex(&other, name);
-        let guard = soon("a strange lock", first.lock())
-            .await
-            .unwrap_or_else(|error| panic!("{name:?}: {error}"));
-        assert_eq!(redis.holder(name).await.as_deref(), Some(guard.owner()), "{name:?}");
-        assert!(matches!(second.try_lock().await, Err(Error::Busy { .. })));
-        assert!(other.inspect(name).await.unwrap().is_held());
-
-        let waiting = spawn(async move { second.lock().await });
-        // The lock and its channel. Also the queue and the process channel, or in the plain layout the grant record,
-        // the record of a waiter and the ticket queue.
-        let expected = if layout == Layout::Plain { 5 } else { 4 };
-        let keys = wait_until("a waiter", SOON, async || {
-            let mut keys = redis.server().keys().await;
-            keys.extend(redis.server().pubsub_channels().await);
-            if keys.len() == expected { Ok(keys) } else { Err(keys) }
-        })
-        .await;
-
-        let slots = slots_of(&keys, &cluster_node).await;
-        assert_eq!(slots.len(), 1, "{name:?} is spread: {keys:?}");
-
-        assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
-        let next = soon("the strange lock's waiter", waiting).await.unwrap().unwrap();
-        assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
-        redis.wait_until_empty().await;
-        let _: () = redis.ask(&cmd("FLUSHALL")).await;
+        assert_name_works(&redis, layout, &keeper, &other, &cluster_node, name).await;
     }
 
-    // These names are empty, have braces that form no hash tag, or are too long.
+    assert_invalid_names_are_rejected(&redis, &keeper).await;
+}
+
+/// Asserts that `name` excludes and wakes a waiter, and that its keys and channels share one cluster slot.
+async fn assert_name_works(
+    redis: &ProxiedRedis,
+    layout: Layout,
+    keeper: &Keeper,
+    other: &Keeper,
+    cluster_node: &RedisServer,
+    name: &str,
+) {
+    let first = redis.mutex(keeper, name);
+    let second = redis.mutex(other, name);
+    let guard = soon("a strange lock", first.lock())
+        .await
+        .unwrap_or_else(|error| panic!("{name:?}: {error}"));
+    assert_eq!(redis.holder(name).await.as_deref(), Some(guard.owner()), "{name:?}");
+    assert!(matches!(second.try_lock().await, Err(Error::Busy { .. })));
+    assert!(other.inspect(name).await.unwrap().is_held());
+
+    let waiting = spawn(async move { second.lock().await });
+    let keys = wait_for_keys_and_channels_of_a_waiter(redis, layout).await;
+    let slots = slots_of(&keys, cluster_node).await;
+    assert_eq!(slots.len(), 1, "{name:?} is spread: {keys:?}");
+
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
+    let next = soon("the strange lock's waiter", waiting).await.unwrap().unwrap();
+    assert_eq!(next.unlock().await.unwrap(), Unlocked::Freed);
+    redis.wait_until_empty().await;
+    let _: () = redis.ask(&cmd("FLUSHALL")).await;
+}
+
+/// Waits until the server has all keys and channels of a held lock with one waiter, and returns them.
+async fn wait_for_keys_and_channels_of_a_waiter(redis: &ProxiedRedis, layout: Layout) -> Vec<String> {
+    let expected = match layout {
+        // The lock, its channel, the grant record, the record of a waiter and the ticket queue.
+        Layout::Plain => 5,
+        // The lock, its channel, the queue and the process channel.
+        _ => 4,
+    };
+
+    wait_until("a waiter", SOON, async || {
+        let mut keys = redis.server().keys().await;
+        keys.extend(redis.server().pubsub_channels().await);
+        if keys.len() == expected { Ok(keys) } else { Err(keys) }
+    })
+    .await
+}
+
+/// These names are empty, have braces that form no hash tag, or are too long.
+async fn assert_invalid_names_are_rejected(redis: &ProxiedRedis, keeper: &Keeper) {
     let sent = keeper.round_trips();
     let too_long = "n".repeat(513);
     for name in ["", "a{b", "}x", "a}b{c}", "{}", "{}x", too_long.as_str()] {
-        let rejected = redis.mutex(&keeper, name).lock().await;
+        let rejected = redis.mutex(keeper, name).lock().await;
         assert!(is_invalid_name(&rejected), "{name:?}: {rejected:?}");
         assert!(is_invalid_name(&keeper.inspect(name).await));
     }

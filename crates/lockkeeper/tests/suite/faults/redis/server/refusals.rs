@@ -29,9 +29,10 @@ async fn expect_refusal<T: Debug>(call: impl Future<Output = Result<T, Error>>) 
 fn assert_no_retry(redis: &ProxiedRedis) {
     let mut seen = HashSet::new();
     for request in redis.proxy().log().iter().filter(|request| is_acquire(request)) {
-        // The general script follows a small one that has declined.
+        // An acquire may first try a small script for uncontended locks, and then the general one. That is no retry.
         let script = request.argument(0).into_owned();
-        let is_first = seen.insert((request.connection, script, owners_and_numbers(request).0));
+        let (owners, _) = owners_and_numbers(request);
+        let is_first = seen.insert((request.connection, script, owners));
         assert!(is_first, "{request:?}");
     }
     assert!(!seen.is_empty());
@@ -77,10 +78,12 @@ async fn out_of_memory_refuses_acquires_and_nothing_else(layout: Layout) {
     assert!(!redis.is_locked("other").await);
     assert_no_retry(&redis);
 
+    // The existing hold is still renewed, extended and released.
     clock.wait_for_renewal(|| guard.remaining()).await;
     assert_eq!(guard.state(), HoldState::Held);
     guard.extend(HOUR * 2).await.unwrap();
-    assert!(redis.ttl("full").await > 7_000_000);
+    let almost_two_hours_ms = 7_000_000;
+    assert!(redis.ttl("full").await > almost_two_hours_ms);
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     assert!(!redis.is_locked("full").await);
 
@@ -177,6 +180,24 @@ impl Condition {
     }
 }
 
+/// Waits until the acquire of "awaited", the extension of "held" and the release of "unlocked" have been retried.
+async fn wait_for_retries(redis: &ProxiedRedis, condition: Condition, connections_before: u64) {
+    wait_until("two refusals of each", SOON, async || {
+        // A known replica gets no requests. Each retry opens a connection instead.
+        if condition.refusal() == Refusal::ReadOnly {
+            let calls = 3;
+            let connections_per_call = 3;
+            return redis.proxy().connections() >= connections_before + calls * connections_per_call;
+        }
+
+        let acquires = traffic(redis.proxy(), "awaited").acquires;
+        let renewals = traffic(redis.proxy(), "held").renewals;
+        let releases = traffic(redis.proxy(), "unlocked").releases;
+        acquires >= 2 && renewals >= 2 && releases >= 2
+    })
+    .await;
+}
+
 /// An acquire, an extension and a release are each retried until the server accepts them.
 #[test(multi_thread, wire = Condition::all_with(Layout::Redisson), stores = Condition::all_with(Layout::Plain))]
 async fn a_transient_refusal_is_waited_for((layout, condition): (Layout, Condition)) {
@@ -196,18 +217,9 @@ async fn a_transient_refusal_is_waited_for((layout, condition): (Layout, Conditi
     let waiting = locking(&mutex("awaited").max_wait(HOUR));
     let extending = spawn(async move { held.extend(HOUR * 2).await.map(|()| held) });
     let unlocking = spawn(unlocked.unlock());
-    wait_until("two refusals of each", SOON, async || {
-        // A known replica gets no requests. Each retry opens a connection instead, so nine are three per call.
-        if condition.refusal() == Refusal::ReadOnly {
-            return redis.proxy().connections() >= connections + 9;
-        }
-        let acquires = traffic(redis.proxy(), "awaited").acquires;
-        let renewals = traffic(redis.proxy(), "held").renewals;
-        let releases = traffic(redis.proxy(), "unlocked").releases;
-        acquires >= 2 && renewals >= 2 && releases >= 2
-    })
-    .await;
+    wait_for_retries(&redis, condition, connections).await;
 
+    // All three calls keep trying, and none has sent `SCRIPT KILL` or any other `SCRIPT` command.
     assert!(!waiting.is_finished());
     assert!(!extending.is_finished());
     assert!(!unlocking.is_finished());
@@ -405,23 +417,33 @@ async fn set_max_clients(admin: &mut MultiplexedConnection, most: usize) {
     command.exec_async(admin).await.unwrap();
 }
 
+/// Sets `maxclients` to the number of clients that are connected, so that the server accepts no further one.
+async fn limit_to_connected_clients(server: &RedisServer, admin: &mut MultiplexedConnection) {
+    // `client_list` opens a connection of its own. The limit must not include it, or a slot would become free.
+    let with_temporary = server.client_list().await.len();
+    wait_until("the end of the temporary connection", SOON, async || {
+        count_clients(admin).await < with_temporary
+    })
+    .await;
+
+    let connected = count_clients(admin).await;
+    set_max_clients(admin, connected).await;
+}
+
+async fn count_clients(admin: &mut MultiplexedConnection) -> usize {
+    let list: String = cmd("CLIENT").arg("LIST").query_async(admin).await.unwrap();
+    list.lines().count()
+}
+
 /// `maxclients` is reached. This may be transient, so calls retry within their wait.
 #[test(wire, multi_thread)]
 async fn a_full_server_is_reported_and_waited_for() {
     let redis = ProxiedRedis::new(Layout::Redisson);
     let keeper = redis.behind_proxy().await;
     let mut admin = redis.server().connection().await;
-    let connected: usize = redis.server().client_list().await.len();
+    limit_to_connected_clients(redis.server(), &mut admin).await;
 
-    // The limit becomes the number of clients that are connected.
-    wait_until("the inspecting connection gone", SOON, async || {
-        let list: String = cmd("CLIENT").arg("LIST").query_async(&mut admin).await.unwrap();
-        list.lines().count() < connected
-    })
-    .await;
-    let list: String = cmd("CLIENT").arg("LIST").query_async(&mut admin).await.unwrap();
-    set_max_clients(&mut admin, list.lines().count()).await;
-
+    // A new keeper cannot connect.
     let error = Keeper::connect(&redis.server().url()).await.unwrap_err();
     assert!(!error.is_busy(), "{error:?}");
     // The server closes the connection right after its error reply, which may get lost.
@@ -434,7 +456,14 @@ async fn a_full_server_is_reported_and_waited_for() {
     );
     assert!(reported, "{error:?}");
 
-    drop(redis.mutex(&keeper, "inside").lock().await.expect("who is in stays in"));
+    // The keeper that is already connected still works.
+    drop(
+        redis
+            .mutex(&keeper, "inside")
+            .lock()
+            .await
+            .expect("a lock on an open connection"),
+    );
 
     // Now the keeper's connections are reset, and it cannot reconnect. The limit is lowered first, because the release
     // of the guard above reconnects at once.

@@ -170,5 +170,6 @@ async fn a_demotion_that_one_connection_meets_replaces_the_others() {
     })
     .await;
 
+    // This read uses another connection than the release. Only the promoted server knows the leader.
     assert!(keeper.election("leader").leader().await.unwrap().is_some());
 }

@@ -54,7 +54,7 @@ async fn hedged_count_down(meanwhile: impl AsyncFnOnce(&RedisServer, &SteeredClo
     }
 
     meanwhile(&server, &clock).await;
-    let _far = proxy.on(Matcher::scripts()).delay_replies(Duration::from_millis(20));
+    let _slow_replies = proxy.on(Matcher::scripts()).delay_replies(Duration::from_millis(20));
     connecting.release();
     let result = counting.await;
     Outcome {

@@ -1,11 +1,13 @@
 //! A signal connection that is silent, closed or reset is replaced without losing a wake-up.
+//!
+//! The *signal connection* carries a keeper's subscriptions. Its *heartbeat* sends a `PING` if it has been silent.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use lockkeeper::{Error, Keeper, Layout, MutexGuard};
 use lockkeeper_testkit::proxy::Request;
-use lockkeeper_testkit::{Matcher, wait_until};
+use lockkeeper_testkit::{Matcher, Rule, wait_until};
 use redis::cmd;
 use tokio::task::JoinHandle;
 
@@ -13,7 +15,7 @@ use crate::fixture::proxied_redis::locking;
 use crate::fixture::{ProxiedRedis, SOON, soon};
 
 /// Less than the second after which a waiter without a subscription retries.
-const MOMENT: Duration = Duration::from_millis(900);
+const SIGNALLED_WITHIN: Duration = Duration::from_millis(900);
 
 /// A holder and a subscribed waiter, whose signal connection the test then breaks.
 struct Listening {
@@ -56,17 +58,22 @@ impl Listening {
                 .any(|request| request.connection > self.connection)
         })
         .await;
-        self.close_old_connection(redis);
+        close_at_server(redis, self.connection);
     }
 
-    /// Closes the server's side of the black-holed connection, which still has the subscription.
-    fn close_old_connection(&self, redis: &ProxiedRedis) {
-        redis.proxy().reset(&Matcher::any().on_connection(self.connection));
+    /// Black-holes the signal connection, and waits until that has swallowed traffic, such as a heartbeat.
+    async fn black_hole(&self, redis: &ProxiedRedis) -> Rule {
+        let hole = redis
+            .proxy()
+            .on(Matcher::any().on_connection(self.connection))
+            .black_hole();
+        hole.fired().await;
+        hole
     }
 
     /// Asserts that a release wakes the waiter promptly, and that the next wait has a working subscription.
     async fn assert_recovers(self, redis: &ProxiedRedis, name: &str) {
-        let connection = self.connection;
+        // This release may happen while the waiter has no working subscription.
         self.guard.unlock().await.unwrap();
         let freed = Instant::now();
         let (guard, granted) = soon("the freed lock", self.waiting).await.unwrap().unwrap();
@@ -74,7 +81,7 @@ impl Listening {
         guard.unlock().await.unwrap();
 
         // A second wait must be woken by a signal, which only the new connection can deliver.
-        redis.proxy().reset(&Matcher::any().on_connection(connection));
+        close_at_server(redis, self.connection);
         let other = redis.direct().await;
         let guard = redis.mutex(&other, name).lock().await.unwrap();
         let waiting = locking(&redis.mutex(&self.waiter, name));
@@ -83,10 +90,15 @@ impl Listening {
         guard.unlock().await.unwrap();
         let freed = Instant::now();
         let (guard, granted) = soon("the lock after its signal", waiting).await.unwrap().unwrap();
-        assert!(granted - freed < MOMENT, "{:?}", granted - freed);
+        assert!(granted - freed < SIGNALLED_WITHIN, "{:?}", granted - freed);
         guard.unlock().await.unwrap();
         redis.wait_for_cleanup(name).await;
     }
+}
+
+/// Resets a connection. If it was black-holed, the server would otherwise keep counting it as a subscriber.
+fn close_at_server(redis: &ProxiedRedis, connection: u64) {
+    redis.proxy().reset(&Matcher::any().on_connection(connection));
 }
 
 /// The connection delivers neither messages nor errors. Only the heartbeat detects that. From redis-rs/redis-rs#404.
@@ -95,27 +107,19 @@ async fn a_silent_signal_connection_is_found_out() {
     let redis = ProxiedRedis::new(Layout::Redisson);
     let listening = Listening::on(&redis, "silent").await;
 
-    let hole = redis
-        .proxy()
-        .on(Matcher::any().on_connection(listening.connection))
-        .black_hole();
-    hole.fired().await;
+    let _hole = listening.black_hole(&redis).await;
 
     listening.wait_for_replacement(&redis).await;
     listening.assert_recovers(&redis, "silent").await;
 }
 
-/// The release message itself is lost in the black hole. From redis-rs/redis-rs#404.
+/// The holder releases without waiting for a new connection, so the message is lost. From redis-rs/redis-rs#404.
 #[test(timed, multi_thread)]
-async fn a_release_during_a_black_hole_is_found_within_two_probes() {
+async fn a_release_during_a_black_hole_still_reaches_the_waiter() {
     let redis = ProxiedRedis::new(Layout::Redisson);
     let listening = Listening::on(&redis, "dark").await;
 
-    let hole = redis
-        .proxy()
-        .on(Matcher::any().on_connection(listening.connection))
-        .black_hole();
-    hole.fired().await;
+    let _hole = listening.black_hole(&redis).await;
 
     listening.assert_recovers(&redis, "dark").await;
 }
@@ -184,6 +188,6 @@ async fn subscribers_killed_again_and_again_lose_no_wake_up() {
         assert_in_time!(started.elapsed() < SOON, "a wake-up was lost");
     }
 
-    assert!(killed > 0, "nobody was killed: nothing was tried");
+    assert!(killed > 0, "no subscriber was killed, so the test shows nothing");
     redis.wait_for_cleanup("killed").await;
 }

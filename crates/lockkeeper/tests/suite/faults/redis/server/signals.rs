@@ -17,7 +17,7 @@ async fn a_failed_subscription_does_not_poison_the_name() {
     let waiter = redis.behind_proxy().await;
     let guard = redis.mutex(&holder, "poison").lock().await.unwrap();
 
-    // The heartbeat times out, so the connection is dropped with its subscription unconfirmed.
+    // The first wait's `SUBSCRIBE` is never answered, and that wait times out while the lock is held.
     let stuck = redis.proxy().on(Matcher::command("SUBSCRIBE")).black_hole();
     let wait_timeout = Duration::from_millis(500);
     let error = assert_fails_on_time(
@@ -28,6 +28,7 @@ async fn a_failed_subscription_does_not_poison_the_name() {
     assert!(matches!(error, Error::TimedOut { .. }), "{error:?}");
     stuck.fired().await;
 
+    // Later waits of the same keeper subscribe anew, and are all served.
     stuck.remove();
     let waiting: Vec<_> = (0..30)
         .map(|_| taking_a_turn(&redis.mutex(&waiter, "poison")))
@@ -51,14 +52,15 @@ async fn a_refused_subscription_only_costs_speed() {
         .user("deaf", "on nopass ~* resetchannels +@all")
         .start();
     let redis = ProxiedRedis::on(server, Layout::Redisson);
-    let holder = redis.direct().await;
-    let waiter = Keeper::connect(&format!("redis://deaf:x@{}/", redis.server().address()))
+    let ordinary = redis.direct().await;
+    let restricted = Keeper::connect(&format!("redis://deaf:x@{}/", redis.server().address()))
         .await
         .unwrap();
 
-    let guard = redis.mutex(&holder, "deaf-name").lock().await.unwrap();
+    // The restricted keeper waits. It may not subscribe, but gets the lock anyway.
+    let guard = redis.mutex(&ordinary, "deaf-name").lock().await.unwrap();
     let lease = Lease::renewed(Duration::from_secs(1));
-    let waiting = locking(&redis.mutex(&waiter, "deaf-name").lease(lease));
+    let waiting = locking(&redis.mutex(&restricted, "deaf-name").lease(lease));
     wait_until("the refusal", SOON, async || {
         let stats = redis.server().command_stats().await;
         stats.get("subscribe").is_some_and(|subscribe| subscribe.rejected > 0)
@@ -70,14 +72,14 @@ async fn a_refused_subscription_only_costs_speed() {
     let (guard, granted) = soon("the freed lock", waiting).await.unwrap().unwrap();
     assert!(granted - freed < Duration::from_secs(2), "{:?}", granted - freed);
 
-    let waiting = locking(&redis.mutex(&holder, "deaf-name"));
+    // Now it holds the lock, and may not publish its release. The ordinary waiter retries after the lease of a second.
+    let waiting = locking(&redis.mutex(&ordinary, "deaf-name"));
     redis.wait_for_subscriber("deaf-name").await;
-    // The release works without permission to publish. The waiter retries when the last known TTL expires.
     guard.unlock().await.unwrap();
     let (guard, _) = soon("the lock freed in silence", waiting).await.unwrap().unwrap();
 
-    // The user gets the permission during a wait.
-    let waiting = locking(&redis.mutex(&waiter, "deaf-name"));
+    // The restricted keeper waits again, gets the permission meanwhile, and subscribes.
+    let waiting = locking(&redis.mutex(&restricted, "deaf-name"));
     let () = redis
         .ask(cmd("ACL").arg("SETUSER").arg("deaf").arg("allchannels"))
         .await;

@@ -59,10 +59,24 @@ async fn the_next_hold_after_an_outage_survives() {
     assert_kept(&[guard], ms(4_000)).await;
 }
 
-/// Starts an outage, in which the keeper's own thread tries to release a lock, and ends it just after an attempt to
-/// connect. Asserts that a new hold with `lease` is then renewed in time.
+/// Waits for a new connection whose `HELLO` is in the black hole, or which was closed.
+async fn wait_for_failed_attempt_to_connect(redis: &ProxiedRedis) {
+    let proxy = redis.proxy();
+    let connections_before = proxy.connections();
+    let hellos_before = proxy.requests_of("HELLO");
+
+    let has_failed = || proxy.requests_of("HELLO") > hellos_before || proxy.open_connections() == 0;
+    wait_until("an attempt", SOON, async || {
+        proxy.connections() > connections_before && has_failed()
+    })
+    .await;
+}
+
+/// Asserts that a hold with `lease`, acquired right after an outage, is renewed in time.
 ///
-/// After an outage of this `length`, the keeper's next regular attempt would come too late for that.
+/// 1. The outage begins. A dropped guard makes the keeper try to reconnect in the background, for its release.
+/// 2. After `length`, the outage ends, just when one more of those attempts has failed.
+/// 3. The keeper's next regular attempt would come too late for the new hold, so its renewal must not wait for that.
 async fn assert_next_hold_survives(redis: &ProxiedRedis, outage: impl FnOnce(), length: Duration, lease: Duration) {
     let keeper = Keeper::connect(&format!("{}?connect-timeout=30s", redis.proxy().url())).await;
     let keeper = keeper.unwrap();
@@ -71,16 +85,7 @@ async fn assert_next_hold_survives(redis: &ProxiedRedis, outage: impl FnOnce(), 
     outage();
     drop(guard);
     tokio::time::sleep(length).await;
-
-    // An attempt has failed once its `HELLO` is in the black hole, or its connection was closed.
-    let hellos = || redis.proxy().requests_of("HELLO");
-    let attempts = redis.proxy().connections();
-    let before = hellos();
-    let has_failed = || hellos() > before || redis.proxy().open_connections() == 0;
-    wait_until("an attempt", SOON, async || {
-        redis.proxy().connections() > attempts && has_failed()
-    })
-    .await;
+    wait_for_failed_attempt_to_connect(redis).await;
 
     // The outage ends.
     redis.proxy().clear();
@@ -109,7 +114,7 @@ async fn a_renewal_does_not_wait_for_the_backoff_from_an_outage() {
 }
 
 /// Black-holes the open connections and asserts that `call` still finishes within the response timeout.
-async fn around_the_silence<T>(redis: &ProxiedRedis, what: &str, call: impl Future<Output = T>) -> T {
+async fn assert_bypasses_silence<T>(redis: &ProxiedRedis, what: &str, call: impl Future<Output = T>) -> T {
     let silent = silence(redis);
     let started = Instant::now();
     let outcome = soon(what, call).await;
@@ -124,29 +129,34 @@ async fn calls_find_their_way_around_a_silent_connection() {
     let keeper = redis.behind_proxy().await;
     let mutex = redis.mutex(&keeper, "found");
 
-    let guard = around_the_silence(&redis, "a try", mutex.try_lock()).await.unwrap();
-    around_the_silence(&redis, "an extension", guard.extend(ms(40_000)))
+    let guard = assert_bypasses_silence(&redis, "a try", mutex.try_lock())
         .await
         .unwrap();
-    let seen = around_the_silence(&redis, "a check", keeper.inspect("found"))
+    assert_bypasses_silence(&redis, "an extension", guard.extend(ms(40_000)))
+        .await
+        .unwrap();
+    let seen = assert_bypasses_silence(&redis, "a check", keeper.inspect("found"))
         .await
         .unwrap();
     assert_eq!(seen.holders[0].owner, guard.owner());
 
-    let freed = around_the_silence(&redis, "an unlock", guard.unlock()).await;
+    let freed = assert_bypasses_silence(&redis, "an unlock", guard.unlock()).await;
     assert_eq!(freed.unwrap(), Unlocked::Freed);
 
-    let guard = around_the_silence(&redis, "a lock", mutex.lock()).await.unwrap();
+    let guard = assert_bypasses_silence(&redis, "a lock", mutex.lock()).await.unwrap();
     let freeing = async {
         drop(guard);
         wait_until("a free lock", SOON, async || !redis.is_locked("found").await).await;
     };
-    around_the_silence(&redis, "a drop", freeing).await;
+    assert_bypasses_silence(&redis, "a drop", freeing).await;
 
-    // Wait for the earlier release, whose reply may still be in flight.
+    // This pair waits for the dropped guard's release, whose reply may still be in flight.
     mutex.lock().await.unwrap().unlock().await.unwrap();
+
     let short = mutex.max_wait(ms(500));
-    let guard = around_the_silence(&redis, "a short wait", short.lock()).await.unwrap();
+    let guard = assert_bypasses_silence(&redis, "a short wait", short.lock())
+        .await
+        .unwrap();
     guard.unlock().await.unwrap();
 }
 
@@ -182,7 +192,7 @@ async fn a_silent_connection_is_replaced_though_nobody_waits_long() {
     }
     assert!(slow.times_fired() > 0);
     let made = redis.proxy().connections() - connections;
-    assert!(made < 5, "it is slow, and well: {made}");
+    assert!(made < 5, "{made} new connections replaced one that was only slow");
 }
 
 /// Each reply takes longer than the 250 ms after which a request is hedged, but comes before a new connection is open.

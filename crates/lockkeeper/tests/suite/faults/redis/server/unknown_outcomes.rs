@@ -18,14 +18,14 @@ async fn a_frozen_server_grants_nothing_to_the_dead(layout: Layout) {
     let keeper = redis.behind_proxy_within(timeout).await;
     let ran = redis.server().calls("evalsha").await;
 
-    // Discard the clean-up requests.
+    // The acquire stays in the frozen server's buffer, and the try times out. Its clean-up requests are discarded.
     let clean_up = redis.proxy().on(releases("dead")).black_hole();
     redis.server().freeze();
     let error = redis.mutex(&keeper, "dead").try_lock().await.unwrap_err();
     assert_unreachable(&error);
     clean_up.fired().await;
 
-    // Wait well past the use-by time, since the estimate of the server's clock is rough on a busy machine.
+    // The server runs the acquire only well after its use-by, which the client estimates roughly on a busy machine.
     tokio::time::sleep(timeout).await;
     redis.server().thaw();
     wait_until("the late run", SOON, async || {
@@ -59,8 +59,11 @@ async fn a_lost_reply_costs_no_token(layout: Layout) {
     redis.wait_for_cleanup("lost").await;
 }
 
-/// The first request arrives before its use-by time, but after its retry was granted and released. The revocation
-/// of the owner id must still be running then.
+/// A late acquire takes a lock that no caller wants. The keeper must still be revoking its owner id, and free it.
+///
+/// 1. The first acquire is held back in the network, and its connection breaks.
+/// 2. The retry is granted, and the caller unlocks.
+/// 3. The first acquire arrives before its use-by time, and is granted too.
 #[test(timed, multi_thread)]
 async fn an_acquire_that_arrives_after_its_own_release_is_undone() {
     let redis = ProxiedRedis::recorded(Layout::Redisson);
@@ -151,9 +154,11 @@ async fn a_repeated_request_has_one_effect(layout: Layout) {
         assert!(!redis.is_locked("twice").await);
     }
 
-    // Each of the five rounds has sent at least four requests, and each of those has run twice.
-    assert!(steps().await - ran >= 40);
-    assert!(twice.times_fired() >= 20);
+    // Each round has sent an acquire, an inspection, an extension and a release. Each of those has run twice.
+    let rounds = 5;
+    let requests_per_round = 4;
+    assert!(steps().await - ran >= 2 * rounds * requests_per_round);
+    assert!(twice.times_fired() >= rounds * requests_per_round);
     drop(soon("the lock", redis.mutex(&other, "twice").try_lock()).await.unwrap());
 }
 

@@ -1,6 +1,7 @@
 //! Concurrent calls for different names that share a transaction.
 //!
-//! Timing decides which calls form a group. So a test checks every round, and ends once it has seen the group it needs.
+//! Such calls form a *group*, and timing decides which ones do. So a test repeats a round of calls in `wait_until`. The
+//! assertions must hold in every round, and the closure's result says whether the round had the group that is needed.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -48,8 +49,13 @@ fn transactions_of(guards: &[MutexGuard]) -> u64 {
     guards.iter().map(MutexGuard::token).collect::<BTreeSet<_>>().len() as u64
 }
 
+/// How many transactions the server has answered with a gRPC status that contains `code`.
 async fn transactions_with(server: &Ensemble, code: &str) -> u64 {
     metric(server, &["grpc_server_handled_total", "\"Txn\"", code]).await
+}
+
+async fn all_transactions(server: &Ensemble) -> u64 {
+    transactions_with(server, "").await
 }
 
 #[test(timed)]
@@ -65,19 +71,20 @@ async fn locks_and_unlocks_share_transactions_and_a_busy_name_costs_no_resend() 
 
         let before = keeper.round_trips();
         let mut results = try_lock_all(&keeper, &names).await;
-        let locked = keeper.round_trips();
+        let lock_requests = keeper.round_trips() - before;
 
         let busy = results.remove(ODD);
         assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
         let guards = unwrap_all(results);
-        // The busy attempt may have been a request of its own.
-        assert!(locked - before <= transactions_of(&guards) + 1);
+        // No request was sent twice. The busy attempt may have been a request of its own.
+        assert!(lock_requests <= transactions_of(&guards) + 1);
 
-        // Without the busy result, these two guards are its neighbours. If one transaction granted both, the busy name
-        // was inside a group. Without groups, each caller needs two requests. The round may take a third of that.
-        let was_inside = guards[ODD - 1].token() == guards[ODD].token();
+        // With the busy result removed, these two guards are its neighbours.
+        let was_busy_name_in_a_group = guards[ODD - 1].token() == guards[ODD].token();
         unlock_all(guards).await;
-        was_inside && keeper.round_trips() - before <= CALLERS as u64 * 2 / 3
+
+        let requests_without_groups = CALLERS as u64 * 2;
+        was_busy_name_in_a_group && keeper.round_trips() - before <= requests_without_groups / 3
     })
     .await;
 
@@ -142,7 +149,9 @@ async fn a_full_server_refuses_a_group_and_still_releases_its_names() {
     assert!(stored_keys(&server, "row").is_empty());
 }
 
-/// The create revisions of the entries of the callers, one for each key.
+/// The create revisions of the callers' entries, one for each key. Entries of one transaction share a revision.
+///
+/// The name at [`ODD`] has another prefix, and is left out.
 fn revisions(namespace: &RelayedNamespace) -> Vec<String> {
     let fields = etcdctl(
         namespace.ensemble(),
@@ -159,7 +168,9 @@ async fn lose_grants(namespace: &RelayedNamespace) -> bool {
     let transactions = |revisions: &[String]| revisions.iter().collect::<BTreeSet<_>>().len();
     wait_until("the grants", LONG_TIMEOUT, async || {
         let stored = revisions(namespace);
-        stored.len() == CALLERS - 1 || transactions(&stored) as u64 >= SENDERS - 1
+        // Either all entries are stored, or all senders await a reply. One sender may have only the name at `ODD`.
+        let are_all_stored = stored.len() == CALLERS - 1;
+        are_all_stored || transactions(&stored) as u64 >= SENDERS - 1
     })
     .await;
 
@@ -184,7 +195,7 @@ async fn each_call_recovers_from_the_lost_reply_of_its_group() {
     open_session(&keeper, Lease::default()).await.unlock().await.unwrap();
 
     wait_until("a lost group", LONG_TIMEOUT, async || {
-        // The name at `ODD` has another prefix, so `revisions` counts one entry less than there are callers.
+        // The replies to the locks are lost. Each caller must still get its lock, with one entry.
         let names = new_names();
         let lock = async |name: &String| keeper.mutex(name).max_wait(LONG_TIMEOUT).lock().await;
         namespace.relay.hold_replies();
@@ -192,6 +203,7 @@ async fn each_call_recovers_from_the_lost_reply_of_its_group() {
         let guards = unwrap_all(results);
         assert_eq!(revisions(&namespace).len(), CALLERS - 1);
 
+        // The replies to the unlocks are lost too.
         namespace.relay.hold_replies();
         tokio::join!(unlock_all(guards), lose_releases(&namespace));
         assert_eq!(revisions(&namespace), [""; 0]);
@@ -209,10 +221,12 @@ async fn a_late_group_grants_nothing_to_callers_that_have_given_up() {
 
     // The callers give up once the relay holds several of their requests, which it keeps for later.
     let names = new_names();
+    let bytes_of_several_requests = SENDERS * 200;
+    let are_held = async || relay.held_bytes() as u64 > bytes_of_several_requests;
     relay.hold_requests();
     tokio::select! {
         results = try_lock_all(&keeper, &names) => panic!("{results:?}"),
-        () = wait_until("the requests", LONG_TIMEOUT, async || relay.held_bytes() as u64 > SENDERS * 200) => {}
+        () = wait_until("the requests", LONG_TIMEOUT, are_held) => {}
     }
     relay.strand();
 
@@ -221,9 +235,9 @@ async fn a_late_group_grants_nothing_to_callers_that_have_given_up() {
     unlock_all(unwrap_all(join_all(names.iter().map(lock)).await)).await;
 
     // Now the old requests arrive, and must store nothing.
-    let handled = transactions_with(&server, "").await;
+    let handled = all_transactions(&server).await;
     relay.release();
-    let have_arrived = async || transactions_with(&server, "").await > handled;
+    let have_arrived = async || all_transactions(&server).await > handled;
     wait_until("the late transactions", LONG_TIMEOUT, have_arrived).await;
     assert_eq!(stored_keys(&server, "row"), [""; 0]);
 }

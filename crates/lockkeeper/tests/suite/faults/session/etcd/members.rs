@@ -53,7 +53,11 @@ async fn a_transaction_that_arrives_after_its_retry_has_no_effect() {
     relay.hold_requests();
     let mutex = keeper.mutex("a").lease(lease).max_wait(LONG_TIMEOUT);
     let locking = tokio::spawn(async move { mutex.lock().await });
-    wait_until("the transaction", LONG_TIMEOUT, async || relay.held_bytes() > 150).await;
+    let least_transaction_bytes = 150;
+    wait_until("the transaction", LONG_TIMEOUT, async || {
+        relay.held_bytes() > least_transaction_bytes
+    })
+    .await;
     relay.strand();
     locking.await.unwrap().unwrap().unlock().await.unwrap();
 
@@ -67,7 +71,7 @@ async fn a_transaction_that_arrives_after_its_retry_has_no_effect() {
     drop(keeper.mutex("a").try_lock().await.unwrap());
 }
 
-/// Begins a new term by a restart, and waits until all earlier leases have ended.
+/// Restarts the only member, which causes a leader election. Waits until keepers have given up all earlier etcd leases.
 async fn replace_all_leases(server: &Ensemble, while_down: impl FnOnce()) {
     let leases = || {
         let listed = etcdctl(server, "lease list");
@@ -99,11 +103,12 @@ async fn after_an_election_all_entries_move_to_a_new_lease() {
     let held = other.mutex("a").lock().await.unwrap();
     let waiter = enqueue(&keeper, "a").await;
 
-    let entries =
-        || ["a/", "leader/", "m", "n"].map(|prefix| stored_keys(&server, prefix).into_iter().collect::<BTreeSet<_>>());
+    let keys_under = |prefix| stored_keys(&server, prefix).into_iter().collect::<BTreeSet<_>>();
+    let entries = || ["a/", "leader/", "m", "n"].map(keys_under);
     let before = entries();
     replace_all_leases(&server, || ()).await;
 
+    // The old leases have ended, but no entry has ended with them.
     assert_eq!(entries(), before);
     let leader = other.election("leader").leader().await.unwrap().unwrap();
     assert_eq!(&*leader.candidate, "me");
@@ -134,15 +139,25 @@ async fn wait_for_heartbeat_or_loss(guard: &MutexGuard) {
     .await;
 }
 
-/// The first election counts the replies that a move takes. In the second, there are as many keepers, and the nth
-/// keeper loses its nth reply.
+/// Asserts that a new hold of `keeper` survives its next heartbeat.
+async fn assert_session_works(keeper: &Keeper, lost_reply: u64, replies: u64) {
+    let mutex = keeper.mutex(lost_reply.to_string()).max_wait(LONG_TIMEOUT);
+    let guard = mutex.lock().await.unwrap();
+    wait_for_heartbeat_or_loss(&guard).await;
+    assert!(!is_lost(&guard), "reply {lost_reply} of {replies}");
+}
+
+/// A move takes several requests, and the reply to any of them may be lost.
+///
+/// A first election, with one keeper, counts the replies of a move. In a second one there is a keeper for each of those
+/// replies, and the nth keeper loses its nth reply.
 #[test(long, multi_thread)]
 async fn a_session_moves_to_its_new_lease_whichever_reply_is_lost() {
     let server = Ensemble::start(Store::Etcd, 1).await;
     let relayed = async || {
         let relay = server.lossy_relay(0).await;
         let [keeper] = keepers(&server.url_of(&[relay.address()])).await;
-        // A vacant barrier keeps the session open, and sends nothing.
+        // The barrier of one party opens at once. Its record then keeps the session open, without further requests.
         keeper.barrier(relay.address().to_string(), 1).wait().await.unwrap();
         (keeper, relay)
     };
@@ -154,23 +169,19 @@ async fn a_session_moves_to_its_new_lease_whichever_reply_is_lost() {
     keeper.close().await;
 
     // These keepers hold nothing yet, because a hold would add replies at times of its own.
-    let all = join_all((0..replies).map(|_| relayed())).await;
+    let keepers_and_relays = join_all((0..replies).map(|_| relayed())).await;
     let records = stored_keys(&server, "lockkeeper_process");
     let lose_replies = || {
-        for (lost, (_, relay)) in (1..).zip(&all) {
-            relay.lose_reply(lost);
+        for (lost_reply, (_, relay)) in (1..).zip(&keepers_and_relays) {
+            relay.lose_reply(lost_reply);
         }
     };
     replace_all_leases(&server, lose_replies).await;
 
-    let assert_session_works = async |(lost, (keeper, _)): (u32, &(Keeper, _))| {
-        let mutex = keeper.mutex(lost.to_string()).max_wait(LONG_TIMEOUT);
-        let guard = mutex.lock().await.unwrap();
-        wait_for_heartbeat_or_loss(&guard).await;
-        assert!(!is_lost(&guard), "reply {lost} of {replies}");
-    };
-    join_all((1..).zip(&all).map(assert_session_works)).await;
+    let numbered = (1..).zip(&keepers_and_relays);
+    join_all(numbered.map(|(lost_reply, (keeper, _))| assert_session_works(keeper, lost_reply, replies))).await;
 
+    // No process record was lost or added.
     assert_eq!(stored_keys(&server, "lockkeeper_process"), records);
 }
 

@@ -54,9 +54,13 @@ async fn a_hold_survives_when_every_statement_is_slow(link: Link) {
 /// What a keeper has when its pooler becomes slow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Warmth {
+    /// It has not connected yet.
     Nothing,
+    /// It has connected, but has locked nothing.
     Connection,
+    /// It has locked before, so its session is open.
     Session,
+    /// Its session is open, but its connections were closed.
     SessionWithoutConnection,
 }
 
@@ -129,16 +133,19 @@ async fn looking_behind_a_load_balancer_never_reads_the_standby(installer: &'sta
     let holder = database.keeper(installer).await;
     drop(lock(&holder, "b").await);
 
+    // The standby stops replicating before "a" is locked, so a read from it would find "a" free.
     let standby = database.server.start_standby(Replication::Asynchronous).await;
     let balancer = Pgpool::start(&database.server, &standby).await;
     standby.upstream().hold();
     let _guard = lock(&holder, "a").await;
 
+    // Each new keeper inspects and scans "a". Both must find it held, whichever server the balancer prefers.
     for _ in 0..10 {
         let seen = look_at(&url_for(OWNER, balancer.address())).await;
         assert_eq!(seen.map(Result::unwrap), HELD);
     }
 
+    // A role that may only read is refused, rather than shown the standby's data.
     for seen in look_at(&url_for(READER, balancer.address())).await {
         assert_refused(seen, Refusal::Unsupported, "the primary's own address");
     }
@@ -234,7 +241,8 @@ async fn a_waiter_for_any_of_many_names_wakes_promptly() {
 #[test(timed, multi_thread)]
 async fn a_short_hold_survives_a_new_connection_that_is_never_answered() {
     let namespace = namespace().await;
-    let guard = beating(&namespace.url_of(&[namespace.relay.address()]), "a", 2).await;
+    let session_seconds = 2;
+    let guard = beating(&namespace.url_of(&[namespace.relay.address()]), "a", session_seconds).await;
     wait_for_heartbeat(&guard).await;
 
     namespace.relay.swallow_connections(1);
@@ -248,7 +256,8 @@ async fn a_short_hold_survives_a_new_connection_that_is_never_answered() {
 #[test(timed, multi_thread)]
 async fn a_heartbeat_reconnects_at_its_own_pace_during_a_restart() {
     let namespace = namespace().await;
-    let guard = beating(&namespace.url_of(&[namespace.relay.address()]), "a", 4).await;
+    let session_seconds = 4;
+    let guard = beating(&namespace.url_of(&[namespace.relay.address()]), "a", session_seconds).await;
     wait_for_heartbeat(&guard).await;
 
     namespace.relay.refuse_connections(15);
@@ -264,11 +273,14 @@ async fn a_heartbeat_adds_few_logins_to_a_server_that_answers_none(seconds: u64)
     let keeper = Keeper::connect(&namespace.url_of(&[namespace.relay.address()]))
         .await
         .unwrap();
+
+    // The session's timeout is `seconds`. After the extension, only heartbeats move the hold's deadline.
     let lease = Lease::fixed(Duration::from_secs(seconds));
     let guard = keeper.mutex("a").lease(lease).lock().await.unwrap();
     guard.extend(HOUR).await.unwrap();
     wait_for_heartbeat(&guard).await;
 
+    // No new connection is answered, so the keeper tries to log in until the hold is lost.
     let before = namespace.relay.accepted();
     namespace.relay.swallow_connections(100);
     namespace.relay.cut();
@@ -331,7 +343,9 @@ async fn a_silent_connection_is_replaced_in_time_after_a_slow_reply(link: Link) 
     drop(soon("the third lock", third).await.unwrap().unwrap());
 }
 
-/// A statement that outlasts twice the response timeout, or 4 s, is given up. The server may then count as unreachable.
+/// The keeper gives up on a statement after twice the response timeout, which makes 4 s.
+///
+/// So with statements of 3 s the wait must succeed. With 5 s it may report an unreachable server, but it must end.
 #[test(long = [3_u64, 5], multi_thread)]
 async fn the_wait_at_an_open_latch_ends_when_every_statement_is_slow(seconds: u64) {
     let (namespace, pooler, network) = slow_namespace().await;

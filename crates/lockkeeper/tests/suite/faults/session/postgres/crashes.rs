@@ -230,7 +230,7 @@ async fn an_undone_move_does_not_block_the_name() {
     held.unlock().await.unwrap();
     let guard = waiter.await.unwrap().unwrap();
 
-    // The saved entry replaces the moved one. The release must remove it anyway.
+    // The saved entry replaces the moved one. The release must remove it anyway, or the last lock would time out.
     namespace
         .sql("DELETE FROM lockkeeper.entry WHERE name = 'a'; INSERT INTO lockkeeper.entry TABLE lockkeeper.standby")
         .await;
