@@ -95,12 +95,15 @@ async fn a_gauge_shows_whether_this_process_leads() {
     };
 
     let keeper = Keeper::embedded();
+
+    // A single `campaign` exports no gauge, as the last line checks. Only `lead` and `stand` do.
     let _single_term = keeper.election("campaign").campaign().await.unwrap();
 
     keeper.set_embedded_reachable(false).unwrap();
     spawn(keeper.election("lead").lead(|_| pending::<Result<(), Error>>()));
     let _candidacy = keeper.election("stand").stand().unwrap();
 
+    // Both lead exactly while the keeper can reach its engine.
     for is_reachable in [false, true, false, true] {
         keeper.set_embedded_reachable(is_reachable).unwrap();
         assert_both(is_reachable.into()).await;
@@ -109,6 +112,32 @@ async fn a_gauge_shows_whether_this_process_leads() {
     keeper.close().await;
     assert_both(0).await;
     assert!(!exporter.handle().render().contains("campaign"));
+}
+
+/// The metrics of the job named "job": its mark, and the number of its loop's runs with each result.
+#[derive(Default)]
+struct JobMetrics {
+    /// The latest due time that has run, in seconds.
+    mark: u32,
+    succeeded: u32,
+    failed: u32,
+    interrupted: u32,
+    unrecorded: u32,
+}
+
+impl JobMetrics {
+    fn assert_exported_by(&self, exporter: &PrometheusRecorder) {
+        let gauge = format!("lockkeeper_job_mark_timestamp_seconds{{name=\"job\"}} {}", self.mark);
+        for (result, count) in [
+            ("succeeded", self.succeeded),
+            ("failed", self.failed),
+            ("interrupted", self.interrupted),
+            ("unrecorded", self.unrecorded),
+        ] {
+            let counter = format!("lockkeeper_job_runs_total{{name=\"job\",result=\"{result}\"}} {count}");
+            assert_exported(exporter, &[&gauge, &counter]);
+        }
+    }
 }
 
 #[test]
@@ -121,16 +150,7 @@ async fn a_repeated_job_exports_its_mark_and_its_runs() {
     let keeper = Keeper::builder().clock(clock.clone()).embedded();
     let job = keeper.job("job").once_per(PERIOD);
 
-    // Advances the clock by `seconds`. Then checks the exported mark, which is the latest time that has run, and the
-    // numbers of runs: `[succeeded, failed, interrupted, unrecorded]`.
-    let assert_after = async |seconds, mark: u32, runs: [u32; 4]| {
-        clock.advance(Duration::from_secs(seconds)).await;
-        let gauge = format!("lockkeeper_job_mark_timestamp_seconds{{name=\"job\"}} {mark}");
-        for (result, count) in ["succeeded", "failed", "interrupted", "unrecorded"].iter().zip(runs) {
-            let counter = format!("lockkeeper_job_runs_total{{name=\"job\",result=\"{result}\"}} {count}");
-            assert_exported(&exporter, &[&gauge, &counter]);
-        }
-    };
+    let advance = async |seconds| clock.advance(Duration::from_secs(seconds)).await;
 
     // A single run exports nothing.
     clock.advance(PERIOD).await;
@@ -147,25 +167,51 @@ async fn a_repeated_job_exports_its_mark_and_its_runs() {
     };
     spawn(job.clone().repeat(work));
 
-    // The clock is at 100 s, and the job is due every 100 s. The run at 200 s succeeds, and the one at 300 s fails.
-    assert_after(1, 100, [0, 0, 0, 0]).await;
-    assert_after(100, 200, [1, 0, 0, 0]).await;
-    assert_after(100, 200, [1, 1, 0, 0]).await;
+    // The clock is at 100 s, and the job is due every 100 s. The loop finds the mark of the single run.
+    let mut expected = JobMetrics {
+        mark: 100,
+        ..JobMetrics::default()
+    };
+    advance(1).await;
+    expected.assert_exported_by(&exporter);
 
-    // At 301 s an operator repeats the failed run, and at 361 s another replica runs the time 400 s ahead of the loop.
+    // The run at 200 s succeeds.
+    advance(100).await;
+    expected.mark = 200;
+    expected.succeeded = 1;
+    expected.assert_exported_by(&exporter);
+
+    // The run at 300 s fails, so the mark stays.
+    advance(100).await;
+    expected.failed = 1;
+    expected.assert_exported_by(&exporter);
+
+    // At 301 s an operator repeats the failed run. That moves the mark, but counts as no run of the loop.
     runs(&job).await.unwrap();
-    assert_after(60, 300, [1, 1, 0, 0]).await;
+    advance(60).await;
+    expected.mark = 300;
+    expected.assert_exported_by(&exporter);
+
+    // At 361 s a single run does the work that is due at 400 s, ahead of the loop.
     runs(&job.due(UNIX_EPOCH + 4 * PERIOD)).await.unwrap();
-    assert_after(40, 400, [1, 1, 0, 0]).await;
+    advance(40).await;
+    expected.mark = 400;
+    expected.assert_exported_by(&exporter);
 
     // The run at 500 s cuts its keeper off, so it cannot be recorded.
-    assert_after(150, 400, [1, 1, 0, 1]).await;
+    advance(150).await;
+    expected.unrecorded = 1;
+    expected.assert_exported_by(&exporter);
     keeper.set_embedded_reachable(true).unwrap();
 
-    // The run at 600 s never ends, and is interrupted by the loss of its lock.
-    assert_after(50, 400, [1, 1, 0, 1]).await;
+    // The run at 600 s never ends. It counts only when the loss of its lock interrupts it.
+    advance(50).await;
+    expected.assert_exported_by(&exporter);
+
     keeper.force_unlock("job").await.unwrap();
-    assert_after(20, 400, [1, 1, 1, 1]).await;
+    advance(20).await;
+    expected.interrupted = 1;
+    expected.assert_exported_by(&exporter);
 }
 
 #[test]

@@ -1,7 +1,11 @@
 //! The pause of a polling caller must not delay the callers queued behind it.
+//!
+//! Callers of one process that want one name share a queue. A background task, the dispatcher, acquires the lock for
+//! the first of them, and pauses between attempts as that caller's `Polling` says.
 
 use std::time::Duration;
 
+use futures_util::future::poll_immediate;
 use lockkeeper::{Error, Keeper, Polling};
 
 use crate::fixture::{HOUR, soon, spawn};
@@ -14,24 +18,17 @@ async fn the_pause_of_a_cancelled_caller_is_not_inherited() {
     let other = keeper.embedded_peer().unwrap();
     let held = other.mutex("seat").lock().await.unwrap();
 
+    // The first caller would pause for an hour. It finds the lock busy, and is cancelled before the dispatcher runs.
     let polling = keeper.mutex("seat").polling(Polling::every(HOUR));
-    // One poll finds the lock busy and enqueues the caller. It is dropped before the dispatcher runs.
-    tokio::select! {
-        biased;
-        _ = polling.lock() => panic!("it is held"),
-        () = std::future::ready(()) => {}
-    }
+    assert!(poll_immediate(polling.lock()).await.is_none(), "it is held");
 
+    // An ordinary caller is also queued before the dispatcher runs.
     let mutex = keeper.mutex("seat");
     let behind = mutex.lock();
     tokio::pin!(behind);
-    // This caller is also queued before the dispatcher runs.
-    tokio::select! {
-        biased;
-        _ = &mut behind => panic!("it is held"),
-        () = std::future::ready(()) => {}
-    }
+    assert!(poll_immediate(&mut behind).await.is_none(), "it is held");
 
+    // After the release, the ordinary caller gets the lock without that hour's pause.
     tokio::time::sleep(SHORT).await;
     held.unlock().await.unwrap();
     drop(soon("the one behind", behind).await.unwrap());
@@ -43,6 +40,7 @@ async fn the_pause_of_an_exhausted_caller_is_not_inherited() {
     let other = keeper.embedded_peer().unwrap();
     let held = other.mutex("seat").lock().await.unwrap();
 
+    // Three callers queue up: one with a short timeout, one with a single attempt and a long pause, and a plain one.
     let in_front = keeper.mutex("seat").max_wait(SHORT);
     let in_front = spawn(async move { in_front.lock().await });
     tokio::task::yield_now().await;
@@ -54,17 +52,18 @@ async fn the_pause_of_an_exhausted_caller_is_not_inherited() {
     let mutex = keeper.mutex("seat");
     let behind = spawn(async move { mutex.lock().await });
 
+    // The first times out, and the second uses up its attempt.
     assert!(soon("the first", in_front).await.unwrap().is_err());
     let used_up = soon("the polling one", polling).await.unwrap();
     assert!(matches!(used_up, Err(Error::AttemptsExhausted { .. })), "{used_up:?}");
 
+    // After the release, the third gets the lock without the second's pause.
     held.unlock().await.unwrap();
     drop(soon("the one behind", behind).await.unwrap().unwrap());
 }
 
-/// An infinite polling pause blocks no other caller, and its own caller still times out.
 #[test(paused)]
-async fn a_polling_pause_without_end_is_one() {
+async fn a_caller_with_an_endless_polling_pause_still_times_out() {
     let holder = Keeper::embedded();
     let waiter = holder.embedded_peer().unwrap();
     let _seat = holder.mutex("seat").lock().await.unwrap();

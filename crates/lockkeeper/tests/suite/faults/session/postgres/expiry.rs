@@ -114,8 +114,8 @@ async fn a_hold_survives_failed_heartbeats_and_terminated_backends() {
         CREATE TRIGGER fail BEFORE UPDATE ON lockkeeper.session EXECUTE FUNCTION lockkeeper.fail()",
         )
         .await;
-    let has_failed = "SELECT last_value > 6 FROM lockkeeper.attempts";
-    soon("the retries", namespace.wait_for_rows(has_failed, &["t"])).await;
+    let has_seventh_attempt = "SELECT last_value > 6 FROM lockkeeper.attempts";
+    soon("the retries", namespace.wait_for_rows(has_seventh_attempt, &["t"])).await;
 
     let terminate = namespace.backends("pg_terminate_backend(pid)", "true");
     let terminated = namespace.sql(&terminate).await;

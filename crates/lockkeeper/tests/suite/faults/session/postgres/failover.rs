@@ -27,6 +27,13 @@ async fn cancel_next_wait_for_standby(primary: &PostgresServer) {
     wait_until("a commit", LONG_TIMEOUT, async || !client.sql(&cancel).await.is_empty()).await;
 }
 
+/// Cancels six such waits in a row, so that a keeper's retries are cancelled as well as its first commit.
+async fn cancel_several_waits_for_standby(primary: &PostgresServer) {
+    for _ in 0..6 {
+        cancel_next_wait_for_standby(primary).await;
+    }
+}
+
 #[test(stores, multi_thread)]
 async fn a_keeper_finds_the_primary_and_follows_a_failover() {
     let (primary, standby) = pair(Replication::Synchronous).await;
@@ -48,7 +55,8 @@ async fn a_keeper_finds_the_primary_and_follows_a_failover() {
     assert!(waiter.await.unwrap().unwrap().token() > token);
 }
 
-/// The entry is visible and first in its queue, and only a warning says that the standby lacks it.
+/// After a cancelled wait, the primary shows the caller's entry as the holder. Only a warning from the server says that
+/// the standby lacks this entry.
 #[test(stores, multi_thread)]
 async fn a_cancelled_wait_for_the_standby_is_no_grant() {
     let (primary, standby) = pair(Replication::Synchronous).await;
@@ -57,23 +65,20 @@ async fn a_cancelled_wait_for_the_standby_is_no_grant() {
     let hostile = "options=-cclient_min_messages%3Derror%20-csynchronous_commit%3Dlocal";
     let keeper = quiet(&with_parameters(&primary.url(), hostile)).await;
 
+    // The standby receives nothing more, so `lock` must not return, however often the server reports a commit.
     standby.upstream().hold();
-    // The keeper's attempts to find out what happened are cancelled too.
-    let cancels = async {
-        for _ in 0..6 {
-            cancel_next_wait_for_standby(&primary).await;
-        }
-    };
     tokio::select! {
         _ = lock(&keeper, "a") => panic!("the standby lacks this lock, so a failover would give two holders"),
-        () = cancels => {}
+        () = cancel_several_waits_for_standby(&primary) => {}
     }
 
     standby.promote().await;
     assert!(!is_busy(&quiet(&standby.url()).await, "a").await);
 }
 
-/// The latecomer waits for its flush with the name unlocked, so it delays neither the release nor the grant.
+/// A waiter is *confirmed* once the standby has its entry. It can then get the lock while the standby is cut off.
+///
+/// A latecomer's entry cannot be confirmed. Its commit waits for the standby, but delays neither release nor hand-off.
 #[test(stores, multi_thread)]
 async fn a_confirmed_waiter_needs_no_standby_and_stays_the_only_holder() {
     let (primary, standby) = pair(Replication::Synchronous).await;
@@ -107,7 +112,8 @@ async fn a_confirmed_waiter_needs_no_standby_and_stays_the_only_holder() {
     assert!(is_busy(&first, "a").await, "two holders");
 }
 
-/// The holder lives on at the new primary, while its time runs out at the old one.
+/// After a failover, the holder renews its session on the new primary. The old primary still runs, and there the
+/// session's time runs out. No keeper may get the lock from the old primary.
 #[test(stores, multi_thread)]
 async fn a_deposed_primary_expires_no_session() {
     let (primary, standby) = pair(Replication::Synchronous).await;
@@ -119,6 +125,7 @@ async fn a_deposed_primary_expires_no_session() {
     let stranded = quiet(&primary.url()).await;
     let reaper = quiet(&primary.url()).await;
     let waiter = enqueue(&stranded, "a").await;
+    // This acquire waits for the standby, which then has the waiter's entry too.
     drop(lock(&stranded, "b").await);
 
     // The standby takes over, and the holder's session runs out on the old primary.
@@ -129,19 +136,15 @@ async fn a_deposed_primary_expires_no_session() {
         WHERE id = (SELECT session FROM lockkeeper.exclusive_holder('a'))";
     primary.sql(run_out).await;
 
-    let attempts = wait_until("the end of the test", LONG_TIMEOUT, async || {
+    // Neither keeper may get the lock. The reaper marks the holder's session as expired, in a commit that waits for the
+    // standby. Cancelling that wait makes the mark visible on the old primary, but the holder's entry must stay.
+    let reaper_acquires = wait_until("the end of the test", LONG_TIMEOUT, async || {
         reaper.mutex("a").try_lock().await.is_ok()
     });
-    // The first cancelled commit makes the session appear as expired. That is no reason to delete anything either.
-    let cancels = async {
-        for _ in 0..6 {
-            cancel_next_wait_for_standby(&primary).await;
-        }
-    };
     tokio::select! {
         result = waiter => panic!("two holders: {result:?}"),
-        () = attempts => panic!("two holders"),
-        () = cancels => {}
+        () = reaper_acquires => panic!("two holders"),
+        () = cancel_several_waits_for_standby(&primary) => {}
     }
 
     let holders = "SELECT token FROM lockkeeper.exclusive_holder('a')";
@@ -165,6 +168,8 @@ async fn heartbeats_leave_a_deposed_primary_on_which_their_session_is_locked() {
     standby.upstream().hold();
     let _stuck = spawn(async move { client.try_sql(settle).await });
     standby.promote().await;
+
+    // The next heartbeat blocks on that row.
     let blocked = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
     primary.wait_for_rows(blocked, &["1"]).await;
 
@@ -237,6 +242,7 @@ async fn the_heartbeats_of_each_session_leave_one_backend_waiting_for_the_standb
         guards.push(mutex(&keeper, &seconds.to_string()).lease(lease).lock().await.unwrap());
     }
 
+    // No heartbeat can commit now, so each is retried until its hold is lost.
     standby.upstream().hold();
     for guard in &guards {
         guard.lost().await;

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use lockkeeper::postgres::{DEFAULT_SCHEMA, schema};
-use lockkeeper::{HoldState, Refusal};
+use lockkeeper::{HoldState, Keeper, Refusal};
 use lockkeeper_testkit::{PostgresServer, wait_until, with_parameters};
 use tokio::time::sleep;
 
@@ -13,8 +13,11 @@ use super::roles::{Database, FREE, HELD, OWNER, READER, SUPERUSER, TENANT, look,
 use super::{LONG_TIMEOUT, assert_refused, enqueue, lock, quiet, try_start};
 use crate::fixture::{hourly, runs, soon};
 
-/// The log keeps the alarm after a rollback, and in a read-only transaction. The planner calls an immutable function
-/// even if no row is read. Planted code could undo a `SET ROLE`, so the alarm names the role that has logged in.
+/// Creates `alarm()`, and a trigger function that calls it.
+///
+/// - It writes to the server's log, which works despite a rollback or a read-only transaction.
+/// - It is `IMMUTABLE`, so that the planner calls it even if no row is read.
+/// - It names the role that has logged in, because planted code could undo a `SET ROLE`.
 const ALARM: &str = "CREATE FUNCTION public.alarm() RETURNS boolean IMMUTABLE LANGUAGE plpgsql
         AS $$ BEGIN RAISE LOG 'planted code ran as %', session_user; RETURN true; END $$;
     CREATE FUNCTION public.alarm_trigger() RETURNS trigger LANGUAGE plpgsql
@@ -24,6 +27,7 @@ const ALARM: &str = "CREATE FUNCTION public.alarm() RETURNS boolean IMMUTABLE LA
 const MANAGER: &str = "manager";
 
 impl Database {
+    /// Asserts that no privileged login has run planted code so far.
     #[track_caller]
     fn assert_no_alarm(&self, during: &str) {
         let log = self.server.log();
@@ -90,7 +94,7 @@ impl Plant {
 async fn code_in_a_lesser_roles_schema_never_runs((author, plant): (&'static str, Plant)) {
     let database = Database::start().await;
 
-    // The lesser role installs the schema, and leaves a held lock behind.
+    // The lesser role installs the schema and locks. Its keeper is then cut off, so the lock stays held.
     let relay = database.server.relay();
     let _guard = lock(&quiet(&url_for(author, relay.address())).await, "a").await;
     relay.hold();
@@ -107,7 +111,17 @@ async fn code_in_a_lesser_roles_schema_never_runs((author, plant): (&'static str
     let manager = format!("CREATE USER {MANAGER} CREATEROLE IN ROLE {author}");
     database.admin.sql(&manager).await;
 
-    let mut looks = vec![look(&early).await];
+    assert_inspections_run_no_planted_code(&database, &early, plant).await;
+    assert_superuser_refuses_to_write(&database, &early, author, plant).await;
+
+    // The install script may fail, but it must not run planted code either.
+    drop(database.admin.try_sql(&schema(DEFAULT_SCHEMA).unwrap()).await);
+    database.assert_no_alarm("installing");
+}
+
+/// Inspects "a" with the `early` keeper, and with a new keeper of each privileged login.
+async fn assert_inspections_run_no_planted_code(database: &Database, early: &Keeper, plant: Plant) {
+    let mut looks = vec![look(early).await];
     for role in [SUPERUSER, READER, MANAGER] {
         looks.push(look_at(&database.url(role)).await);
     }
@@ -116,12 +130,17 @@ async fn code_in_a_lesser_roles_schema_never_runs((author, plant): (&'static str
     // Each inspection finds the lock held. With views or policies in the way, it may fail instead.
     let may_fail = matches!(plant, Plant::Views | Plant::Policies);
     for seen in looks.as_flattened() {
-        assert!(seen.clone().unwrap_or(may_fail), "{looks:?}");
+        match seen {
+            Ok(is_held) => assert!(is_held, "{looks:?}"),
+            Err(_) => assert!(may_fail, "{looks:?}"),
+        }
     }
+}
 
-    // The superuser's keeper refuses to write.
-    let forced = early.force_unlock("a").await;
-    let locked = early.mutex("b").try_lock().await;
+async fn assert_superuser_refuses_to_write(database: &Database, superuser: &Keeper, author: &str, plant: Plant) {
+    let forced = superuser.force_unlock("a").await;
+    let locked = superuser.mutex("b").try_lock().await;
+
     database.assert_no_alarm("writing");
     if plant == Plant::Views {
         assert!(forced.is_err(), "{forced:?}");
@@ -130,9 +149,6 @@ async fn code_in_a_lesser_roles_schema_never_runs((author, plant): (&'static str
         assert_refused(forced, Refusal::Permission, author);
         assert_refused(locked, Refusal::Permission, author);
     }
-
-    drop(database.admin.try_sql(&schema(DEFAULT_SCHEMA).unwrap()).await);
-    database.assert_no_alarm("installing");
 }
 
 #[test(stores, multi_thread)]
@@ -158,8 +174,8 @@ async fn a_superuser_locks_in_no_schema_that_another_role_can_change() {
     let database = Database::start().await;
     let install = schema(DEFAULT_SCHEMA).unwrap();
 
-    // Each row has the statements that come first, and a change that gives the role `@` control over the schema.
-    for (first, change) in [
+    // Each row has a set-up, and a change that gives the database's owner (`@`) control over the schema.
+    for (set_up, change) in [
         ("", "CREATE SCHEMA lockkeeper AUTHORIZATION @"),
         (&install, "ALTER SCHEMA lockkeeper OWNER TO pg_database_owner"),
         (&install, "ALTER TABLE lockkeeper.counter OWNER TO @"),
@@ -171,10 +187,8 @@ async fn a_superuser_locks_in_no_schema_that_another_role_can_change() {
         (&install, "GRANT REFERENCES (id) ON lockkeeper.session TO @"),
     ] {
         note!("{change}");
-        database
-            .admin
-            .sql(&(first.to_owned() + &change.replace('@', OWNER)))
-            .await;
+        let statements = set_up.to_owned() + &change.replace('@', OWNER);
+        database.admin.sql(&statements).await;
 
         assert_refused(database.lock_as(SUPERUSER, "a").await, Refusal::Permission, OWNER);
         database.admin.sql("DROP SCHEMA lockkeeper CASCADE").await;
@@ -206,7 +220,12 @@ async fn a_superuser_runs_no_code_that_has_outlived_its_grant() {
     let database = Database::start().await;
     database.sql_as(OWNER, ALARM).await;
 
-    // The owner plants each of these while it has all rights, and then loses the rights.
+    let on_schema = "ALL ON SCHEMA lockkeeper";
+    let on_tables = "ALL ON ALL TABLES IN SCHEMA lockkeeper";
+    let grant = format!("GRANT {on_schema} TO {OWNER}; GRANT {on_tables} TO {OWNER}");
+    let revoke = format!("REVOKE {on_schema} FROM {OWNER}; REVOKE {on_tables} FROM {OWNER}");
+
+    // The database's owner plants each of these while it has all privileges on the schema, and then loses them.
     for plant in [
         "CREATE TRIGGER planted BEFORE INSERT ON lockkeeper.entry EXECUTE FUNCTION public.alarm_trigger()",
         "CREATE TRIGGER planted BEFORE UPDATE ON lockkeeper.counter FOR EACH ROW WHEN (public.alarm())
@@ -218,17 +237,10 @@ async fn a_superuser_runs_no_code_that_has_outlived_its_grant() {
         "CREATE FUNCTION lockkeeper.is_isolated(planted integer DEFAULT 0) RETURNS boolean RETURN public.alarm()",
     ] {
         note!("{plant}");
-        let rights = |verb, to| {
-            format!(
-                "{verb} ALL ON SCHEMA lockkeeper {to} {OWNER};
-                {verb} ALL ON ALL TABLES IN SCHEMA lockkeeper {to} {OWNER}"
-            )
-        };
-
         database.admin.sql(&schema(DEFAULT_SCHEMA).unwrap()).await;
-        database.admin.sql(&rights("GRANT", "TO")).await;
+        database.admin.sql(&grant).await;
         database.sql_as(OWNER, plant).await;
-        database.admin.sql(&rights("REVOKE", "FROM")).await;
+        database.admin.sql(&revoke).await;
 
         let locked = try_start(&database.url(SUPERUSER)).await;
         database.assert_no_alarm("locking");
@@ -244,9 +256,12 @@ async fn a_superusers_login_is_refused_whatever_role_it_takes() {
     for statements in [ALARM, &schema(DEFAULT_SCHEMA).unwrap(), &Plant::Functions.statements()] {
         database.sql_as(OWNER, statements).await;
     }
+
+    // This login is no superuser, but it may switch to one.
     let member = format!("CREATE USER {MANAGER} NOINHERIT IN ROLE {SUPERUSER}, {OWNER}");
     database.admin.sql(&member).await;
 
+    // With this URL parameter, the login can inspect but not lock, and runs no planted code.
     let assert_refused_with = async |login, parameter: &str| {
         let url = with_parameters(&database.url(login), parameter);
         let seen = look_at(&url).await;
@@ -261,6 +276,7 @@ async fn a_superusers_login_is_refused_whatever_role_it_takes() {
     assert_refused_with(MANAGER, &format!("options[role]={OWNER}")).await;
     assert_refused_with(MANAGER, &format!("options[role]={SUPERUSER}")).await;
 
+    // A default of the database selects the role. The parameter has no effect, and only labels a failure.
     let by_default = format!("ALTER DATABASE postgres SET role = {OWNER}");
     database.sql_as(OWNER, &by_default).await;
     assert_refused_with(SUPERUSER, "application_name=default").await;
@@ -274,6 +290,8 @@ async fn no_role_looks_with_code_that_any_role_can_change() {
     for statements in [ALARM, &install, &Plant::Functions.statements(), open] {
         database.sql_as(OWNER, statements).await;
     }
+
+    // Even the schema's owner inspects without the planted functions. They return no result, so a call would fail.
     assert_eq!(look_at(&database.url(OWNER)).await.map(Result::unwrap), FREE);
 }
 
@@ -307,6 +325,7 @@ async fn no_name_is_resolved_through_the_search_path(user: &'static str) {
     database.assert_no_alarm("locking");
     let guard = locked.unwrap();
 
+    // The remaining steps only exercise more of the SQL: a hand-off, inspections, other objects, and calls by hand.
     let waiter = enqueue(&other, "a").await;
     guard.unlock().await.unwrap();
     let guard = waiter.await.unwrap().unwrap();

@@ -97,6 +97,8 @@ async fn a_thousand_holds_and_a_thousand_waiters_use_four_connections() {
     let lock_all = async |keeper: &Keeper, start| {
         join_all((0..1_000).map(async |number| lock(keeper, &format!("{start}{number}")).await)).await
     };
+
+    // The other keeper has a different application name, so its connections are not counted.
     let other = quiet(&namespace.url().replace("application_name=", "application_name=other_")).await;
     let keeper = quiet(&namespace.url()).await;
 
@@ -113,6 +115,7 @@ async fn a_thousand_holds_and_a_thousand_waiters_use_four_connections() {
     namespace.wait_for_rows(waiting, &["2000"]).await;
     namespace.wait_for_rows(&namespace.listeners(), &["1"]).await;
 
+    // A hold with the default lease adds heartbeats to the keeper's traffic.
     wait_for_heartbeat(&keeper.mutex("beating").lock().await.unwrap()).await;
     // A connection that a slow server has made the keeper replace takes a moment to end.
     let connections = async || namespace.sql(&namespace.backends("pid", "true")).await.len();

@@ -111,7 +111,8 @@ async fn waiters_and_observers_leave_no_watch_and_no_node() {
     granted.await.unwrap().unlock().await.unwrap();
     wait_for_watches(&namespace, 0).await;
 
-    // An observer of an election has one watch, which ends with it.
+    // An observer of an election has one watch, which ends with it. Its first `changed` returns the current state,
+    // and the second waits.
     let mut observation = other.election("b").observe();
     let observer = tokio::spawn(async move { (observation.changed().await, observation.changed().await) });
     wait_for_watches(&namespace, 1).await;

@@ -14,34 +14,48 @@ use crate::fixture::{LASTING, RelayedNamespace};
 /// What a busy member does with a probe whose session has expired.
 #[derive(Clone, Copy, Debug)]
 enum Expiry {
+    /// It replies with [`SESSION_EXPIRED`].
     Reported,
+    /// It closes the connection without a reply.
     Closed,
 }
 
 /// An error reply: the length, the request number, the last zxid and the code of an expired session.
 const SESSION_EXPIRED: [i32; 5] = [16, 0, 0, 0, -112];
 
-/// Connects to a member whose first probes expire. Also returns how many connections the keeper has made.
+/// Plays a member that lets the probe on this connection expire.
+async fn expire_probe(mut client: TcpStream, expiry: Expiry) {
+    // The request is read first, because closing with unread bytes would reset the connection.
+    let length = client.read_u32().await.unwrap();
+    let mut request = vec![0; length.try_into().unwrap()];
+    client.read_exact(&mut request).await.unwrap();
+
+    if matches!(expiry, Expiry::Reported) {
+        let reply = SESSION_EXPIRED.map(i32::to_be_bytes).concat();
+        client.write_all(&reply).await.unwrap();
+    }
+}
+
+async fn forward_to_real_member(mut client: TcpStream, namespace: &RelayedNamespace) {
+    let mut server = TcpStream::connect(namespace.ensemble().address(0)).await.unwrap();
+    drop(copy_bidirectional(&mut client, &mut server).await);
+}
+
+/// Connects a keeper to a fake member. The first connections end as `expiries` says. Later ones reach a real member.
+///
+/// Also returns how many connections the keeper has made.
 async fn connect_after(expiries: &[Expiry]) -> (Result<Keeper, Error>, usize) {
     let namespace = RelayedNamespace::on(Store::ZooKeeper).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let connections = Cell::new(0);
 
-    let serve = async |mut client: TcpStream| {
-        let number = connections.replace(connections.get() + 1);
-        let Some(expiry) = expiries.get(number) else {
-            let mut server = TcpStream::connect(namespace.ensemble().address(0)).await.unwrap();
-            return drop(copy_bidirectional(&mut client, &mut server).await);
-        };
+    let serve = async |client: TcpStream| {
+        let number = connections.get();
+        connections.set(number + 1);
 
-        // Closing with unread bytes would reset the connection.
-        let mut request = vec![0; client.read_u32().await.unwrap().try_into().unwrap()];
-        client.read_exact(&mut request).await.unwrap();
-        if matches!(expiry, Expiry::Reported) {
-            client
-                .write_all(&SESSION_EXPIRED.map(i32::to_be_bytes).concat())
-                .await
-                .unwrap();
+        match expiries.get(number) {
+            Some(expiry) => expire_probe(client, *expiry).await,
+            None => forward_to_real_member(client, &namespace).await,
         }
     };
 
@@ -79,9 +93,11 @@ async fn each_unusable_member_is_named_with_its_reason() {
     let silent = namespace.ensemble().relay(0);
     silent.hold();
 
+    // One usable member is enough.
     let members = [dead, silent.address(), namespace.ensemble().address(0)];
     connect(&namespace.ensemble().url_of(&members)).await;
 
+    // Without it, the error names the other two.
     let url = namespace.ensemble().url_of(&members[..2]);
     let text = Keeper::connect(&url).await.unwrap_err().to_string();
     assert!(text.contains(&format!("{dead}: Connection refused")), "{text}");
