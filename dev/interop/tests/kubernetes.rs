@@ -55,6 +55,24 @@ async fn wait_until_elected(candidacy: &mut Candidacy) {
     while timeout(TIMEOUT, candidacy.changed()).await.unwrap().unwrap().is_none() {}
 }
 
+/// Waits until `read_renew_time` changes. Returns the latest time that surely precedes that renewal.
+async fn wait_for_renewal<T: PartialEq>(read_renew_time: impl Fn() -> T) -> Instant {
+    let mut before_renewal = Instant::now();
+    let previous = read_renew_time();
+
+    wait_until("a renewal", TIMEOUT, async || {
+        let asked = Instant::now();
+        let is_renewed = read_renew_time() != previous;
+        if !is_renewed {
+            before_renewal = asked;
+        }
+        is_renewed
+    })
+    .await;
+
+    before_renewal
+}
+
 /// Leadership passes from the peer to us, back to the peer, to us, and to the peer again.
 async fn assert_shares_a_lease_with(library: &str) {
     const LEASE: Duration = Duration::from_secs(6);
@@ -64,7 +82,7 @@ async fn assert_shares_a_lease_with(library: &str) {
     let relay = Relay::start(server);
     let election = election(relay.address(), &namespace, LEASE);
 
-    // The old replica leads, and the new one waits for its resignation.
+    // The peer leads first. We stand too, and are not elected for as long as it renews.
     let mut old = peer(library, server, &namespace, LEASE);
     wait_until_leading(&mut old).await;
     let mut candidacy = election.stand().unwrap();
@@ -79,7 +97,7 @@ async fn assert_shares_a_lease_with(library: &str) {
     old.close_input();
     wait_until_elected(&mut candidacy).await;
 
-    // The deployment is rolled back, so a peer starts again. It waits for as long as we renew.
+    // A new peer starts, as after a rollback of the deployment. It waits for as long as we renew.
     let mut restored = peer(library, server, &namespace, LEASE);
     sleep(2 * LEASE).await;
     let term = candidacy.term().expect("the peer waits");
@@ -90,24 +108,12 @@ async fn assert_shares_a_lease_with(library: &str) {
     assert!(!candidacy.is_leader(), "two holders");
     relay.release();
 
-    // The peer renews. `before_renewal` becomes the latest time that surely precedes one of its renewals.
+    // A lease later the peer still leads, as the missing term shows.
     sleep(LEASE).await;
     assert_eq!(election.leader().await.unwrap().unwrap().term, None);
 
-    let renewal = || cluster.lease(&namespace, NAME)["spec"]["renewTime"].take();
-    let mut before_renewal = Instant::now();
-    let previous = renewal();
-    wait_until("a renewal", TIMEOUT, async || {
-        let asked = Instant::now();
-        let is_renewed = renewal() != previous;
-        if !is_renewed {
-            before_renewal = asked;
-        }
-        is_renewed
-    })
-    .await;
-
-    // The peer is killed. We take over, but no earlier than one lease after that renewal.
+    // The peer is killed after a renewal. We take over, but no earlier than one lease after that renewal.
+    let before_renewal = wait_for_renewal(|| cluster.lease(&namespace, NAME)["spec"]["renewTime"].take()).await;
     restored.kill().unwrap();
     wait_until_elected(&mut candidacy).await;
     assert!(before_renewal.elapsed() >= LEASE);
@@ -221,8 +227,15 @@ async fn forward_and_count(mut client: TcpStream, server: SocketAddr, requests: 
     Ok(())
 }
 
-/// Returns the requests of a leader and of a standby in a minute, and the seconds to follow a resignation and a crash.
-async fn measure(library: &str) -> [f64; 4] {
+/// What one run of the comparison measures.
+struct Figures {
+    leader_requests_per_minute: f64,
+    standby_requests_per_minute: f64,
+    seconds_to_follow_resignation: f64,
+    seconds_to_follow_crash: f64,
+}
+
+async fn measure(library: &str) -> Figures {
     let cluster = KubernetesCluster::shared().await;
     let namespace = cluster.fresh_namespace();
     let start = async || Measured::start(library, cluster.proxy_address(), &namespace).await;
@@ -233,6 +246,7 @@ async fn measure(library: &str) -> [f64; 4] {
     let mut second = start().await;
     random_pause().await;
 
+    // Reset both counters, and count for a minute.
     let take_counts = || [&first, &second].map(|candidate| candidate.requests.swap(0, Ordering::Relaxed) as f64);
     take_counts();
     sleep(Duration::from_secs(60)).await;
@@ -246,12 +260,19 @@ async fn measure(library: &str) -> [f64; 4] {
     second.relay.hold();
     let after_crash = third.wait_until_leading().await;
 
-    [
-        of_leader,
-        of_standby,
-        after_resignation.as_secs_f64(),
-        after_crash.as_secs_f64(),
-    ]
+    Figures {
+        leader_requests_per_minute: of_leader,
+        standby_requests_per_minute: of_standby,
+        seconds_to_follow_resignation: after_resignation.as_secs_f64(),
+        seconds_to_follow_crash: after_crash.as_secs_f64(),
+    }
+}
+
+fn median_and_highest(mut values: Vec<f64>, decimals: usize) -> String {
+    values.sort_by(f64::total_cmp);
+    let median = values[values.len() / 2];
+    let highest = values[values.len() - 1];
+    format!("{median:.decimals$} ({highest:.decimals$})")
 }
 
 #[tokio::test]
@@ -261,21 +282,22 @@ async fn comparison() {
     let runs = |library| join_all((0..RUNS).map(move |_| measure(library)));
     let (ours, theirs) = tokio::join!(runs("Lockkeeper"), runs("client-go"));
 
-    let figures = [
-        "requests of the leader in a minute",
-        "requests of a standby in a minute",
-        "seconds to follow a resignation",
-        "seconds to follow a crash",
-    ];
+    let print_row = |label: &str, figure: fn(&Figures) -> f64| {
+        let decimals = if label.starts_with("seconds") { 2 } else { 0 };
+        let ours = median_and_highest(ours.iter().map(figure).collect(), decimals);
+        let theirs = median_and_highest(theirs.iter().map(figure).collect(), decimals);
+        println!("| {label} | {ours} | {theirs} |");
+    };
 
     println!("| median (highest) of {RUNS} | Lockkeeper | client-go |\n|---|--:|--:|");
-    for (index, figure) in figures.into_iter().enumerate() {
-        let [ours, theirs] = [&ours, &theirs].map(|runs| {
-            let mut values: Vec<f64> = runs.iter().map(|run| run[index]).collect();
-            values.sort_by(f64::total_cmp);
-            let decimals = if figure.starts_with("seconds") { 2 } else { 0 };
-            format!("{:.decimals$} ({:.decimals$})", values[RUNS / 2], values[RUNS - 1])
-        });
-        println!("| {figure} | {ours} | {theirs} |");
-    }
+    print_row("requests of the leader in a minute", |run| {
+        run.leader_requests_per_minute
+    });
+    print_row("requests of a standby in a minute", |run| {
+        run.standby_requests_per_minute
+    });
+    print_row("seconds to follow a resignation", |run| {
+        run.seconds_to_follow_resignation
+    });
+    print_row("seconds to follow a crash", |run| run.seconds_to_follow_crash);
 }

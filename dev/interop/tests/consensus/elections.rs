@@ -1,4 +1,6 @@
-//! Cases for the peers' elections. The numbers name the callers, and `enqueue` takes a caller's place in the queue.
+//! Cases for the peers' elections.
+//!
+//! Each candidate has a number: 0 leads first, and 1 and 2 wait in that order. `shared.caller(number)` is its name.
 
 use lockkeeper::Observation;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use lockkeeper::{Error, LossReason, ObjectKind, Unlocked};
+use lockkeeper::{Error, LossReason, Mutex, ObjectKind, Unlocked};
 use lockkeeper_interop::consensus::Library;
 use lockkeeper_testkit::wait_until;
 use tokio::task::yield_now;
@@ -40,52 +40,83 @@ pub(crate) async fn a_forced_unlock_wakes_the_next_peer(shared: SharedObject) {
     assert_served_in_order(next.wait_for_grant().await, vec![last]).await;
 }
 
+/// Our callers, which compete for one mutex without a pause. They share a keeper, so they hand the lock off locally.
+struct Crowd {
+    mutex: Mutex,
+    /// The tokens of the grants so far, in order.
+    tokens: RefCell<Vec<u64>>,
+    local_handoffs: Cell<u64>,
+    is_stopped: Cell<bool>,
+}
+
+impl Crowd {
+    /// Runs one caller.
+    async fn lock_until_stopped(&self) {
+        while !self.is_stopped.get() {
+            let guard = self.mutex.lock().await.unwrap();
+            self.tokens.borrow_mut().push(guard.token().get());
+            yield_now().await;
+
+            if guard.unlock().await.unwrap() == Unlocked::HandedOff {
+                self.local_handoffs.set(self.local_handoffs.get() + 1);
+            }
+        }
+    }
+
+    async fn wait_for_more_handoffs_than(&self, count: u64) {
+        let before = self.local_handoffs.get();
+        wait_until("local hand-offs", SOON, async || {
+            self.local_handoffs.get() > before + count
+        })
+        .await;
+    }
+}
+
 /// A keeper hands a lock off between its own callers only for a short time, the hand-off budget. Then it releases on
 /// the server, so a waiting peer gets its turn.
 pub(crate) async fn a_waiting_peer_follows_the_current_run_of_local_handoffs(shared: SharedObject) {
-    let mutex = shared.keeper().await.mutex(shared.name);
-    let tokens = RefCell::new(Vec::new());
-    let handoffs = Cell::new(0);
-    let is_over = Cell::new(false);
-
-    // Our eight callers share one keeper, so they hand the lock off locally.
-    let ours = async |_| {
-        while !is_over.get() {
-            let guard = mutex.lock().await.unwrap();
-            tokens.borrow_mut().push(guard.token().get());
-            yield_now().await;
-            let is_local = guard.unlock().await.unwrap() == Unlocked::HandedOff;
-            handoffs.set(handoffs.get() + u32::from(is_local));
-        }
+    let crowd = Crowd {
+        mutex: shared.keeper().await.mutex(shared.name),
+        tokens: RefCell::default(),
+        local_handoffs: Cell::new(0),
+        is_stopped: Cell::new(false),
     };
 
+    let ours = join_all((0..8).map(|_| crowd.lock_until_stopped()));
     let theirs = async {
-        // The peer gets the lock three times, each after many more local hand-offs, although our callers never pause.
-        for _ in 0..3 {
-            let before = handoffs.get();
-            wait_until("local hand-offs", SOON, async || handoffs.get() > before + 64).await;
-            let held = shared.acquire(Theirs, 0).await;
-            tokens.borrow_mut().extend(held.token);
-            held.release().await;
-        }
-
-        // The peer enqueues, and the check that it still waits outlasts the hand-off budget. None of our callers
-        // may overtake it then.
-        let guard = mutex.lock().await.unwrap();
-        let waiter = shared.enqueue(Theirs, 1).await;
-        let served = tokens.borrow().len();
-        assert_still_waiting([&waiter]).await;
-
-        assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
-        let held = waiter.wait_for_grant().await;
-        assert_eq!(tokens.borrow().len(), served);
-        held.release().await;
-        is_over.set(true);
+        assert_peer_gets_its_turns(shared, &crowd).await;
+        assert_peer_is_next_once_the_budget_is_spent(shared, &crowd).await;
+        crowd.is_stopped.set(true);
     };
+    tokio::join!(ours, theirs);
 
-    tokio::join!(join_all((0..8).map(ours)), theirs);
+    let tokens = crowd.tokens.into_inner();
+    assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
+}
 
-    assert!(tokens.borrow().is_sorted_by(|a, b| a < b), "{tokens:?}");
+/// The peer acquires three times, each after more local hand-offs than one grant of the store has tokens for.
+async fn assert_peer_gets_its_turns(shared: SharedObject, crowd: &Crowd) {
+    for _ in 0..3 {
+        crowd.wait_for_more_handoffs_than(TOKENS_PER_NUMBER).await;
+        let held = shared.acquire(Theirs, 0).await;
+        crowd.tokens.borrow_mut().extend(held.token);
+        held.release().await;
+    }
+}
+
+async fn assert_peer_is_next_once_the_budget_is_spent(shared: SharedObject, crowd: &Crowd) {
+    let guard = crowd.mutex.lock().await.unwrap();
+    let waiter = shared.enqueue(Theirs, 1).await;
+    let grants_before = crowd.tokens.borrow().len();
+
+    // This check also takes longer than the hand-off budget.
+    assert_still_waiting([&waiter]).await;
+
+    // So the unlock goes to the server, and no caller of the crowd overtakes the peer.
+    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
+    let held = waiter.wait_for_grant().await;
+    assert_eq!(crowd.tokens.borrow().len(), grants_before);
+    held.release().await;
 }
 
 pub(crate) async fn a_forced_unlock_passes_a_run_of_local_handoffs_to_the_peer(shared: SharedObject) {
@@ -93,12 +124,12 @@ pub(crate) async fn a_forced_unlock_passes_a_run_of_local_handoffs_to_the_peer(s
     let mutex = keeper.mutex(shared.name);
 
     // Two callers wait behind a holder of the same keeper, and the first of them takes over.
-    let direct = mutex.lock().await.unwrap();
+    let holder = mutex.lock().await.unwrap();
     let mut first = Box::pin(mutex.lock());
     let mut second = Box::pin(mutex.lock());
     assert!((&mut first).now_or_never().is_none());
     assert!((&mut second).now_or_never().is_none());
-    direct.unlock().await.unwrap();
+    holder.unlock().await.unwrap();
     let first = soon(first).await.unwrap();
 
     // The forced unlock serves the peer, whose token is above all that our local hand-offs could have used.
@@ -110,10 +141,10 @@ pub(crate) async fn a_forced_unlock_passes_a_run_of_local_handoffs_to_the_peer(s
     // The second caller does not get the lost lock, and waits behind the peer.
     lockkeeper_testkit::assert_lost!(first.unlock().await, LossReason::GoneOnServer);
     shared.wait_for_waiters(1).await;
-    let token = theirs.token;
+    let their_token = theirs.token;
     theirs.release().await;
     let second = soon(second).await.unwrap();
-    assert!(Some(second.token().get()) > token);
+    assert!(Some(second.token().get()) > their_token);
 }
 
 pub(crate) async fn other_mutexes_exclude_the_peer(shared: SharedObject) {

@@ -120,12 +120,14 @@ impl SharedObject {
 
     /// Acquires the object with Lockkeeper. A `wait` of zero makes one attempt.
     pub(crate) async fn acquire_with(self, keeper: Keeper, caller: usize, wait: Duration) -> Result<Held, Error> {
-        // A keeper has one session for each lease length. Odd callers get a longer lease than the default, with which
-        // a waiter on etcd moves its key to another session.
+        // Even callers have the default lease, and odd ones a longer one. A keeper has one session for each lease
+        // length, so the odd callers also cover the case in which a waiter on etcd moves its key to another session.
         let lease_secs = if caller.is_multiple_of(2) { 30 } else { 600 };
         let lease = lockkeeper::Lease::renewed(Duration::from_secs(lease_secs));
 
-        /// Acquires with the handle's method `$acquire`. `$token` names the guard's method for its token, if any.
+        /// Acquires with the handle's method `$acquire`, and wraps the guard in a [`Held`].
+        ///
+        /// Its token is `Some` only if `$token` is given, which names the guard's method that returns it.
         macro_rules! held {
             ($handle:expr, $acquire:ident $(, $token:ident)?) => {{
                 let guard = $handle.lease(lease).max_wait(wait).$acquire().await?;
@@ -179,7 +181,7 @@ impl SharedObject {
         self.start(side, caller).wait_for_grant().await
     }
 
-    /// Starts a caller, and returns once it is waiter number `position`, counted from one.
+    /// Starts the caller with the number `position`, and returns once that many callers wait.
     pub(crate) async fn enqueue(self, side: Side, position: usize) -> Waiter {
         let waiter = self.start(side, position);
         self.wait_for_waiters(position).await;

@@ -154,7 +154,7 @@ async fn a_java_head_that_gave_up_strands_nobody_of_ours() {
     guard.unlock().await.unwrap();
 }
 
-/// When our head gives up, the same step wakes the Java waiter behind it.
+/// Our head gives up while the lock is free. The request that removes its entry also wakes the Java waiter behind it.
 #[tokio::test]
 async fn a_head_of_ours_that_gives_up_on_a_free_lock_calls_javas() {
     let redis = shared_redis();
@@ -176,7 +176,7 @@ async fn a_head_of_ours_that_gives_up_on_a_free_lock_calls_javas() {
     behind.tell("fair unlock fair-4").await;
 }
 
-/// The queue keeps a silent waiter for a grace period: five seconds for ours, and five minutes for Redisson's.
+/// Our killed waiter delays the Java waiter behind it by our grace period of five seconds, not Redisson's five minutes.
 #[tokio::test]
 async fn a_dead_waiter_of_ours_costs_java_one_grace() {
     let redis = shared_redis();
@@ -219,9 +219,10 @@ async fn a_try_overtakes_no_waiter() {
     redis.wait_for_queue_length("fair-6", 1).await;
 }
 
-/// Each queue entry has a timeout, and each grant to a Java waiter subtracts five minutes from all of them.
+/// Java and Rust waiters are served in the order of their arrival, although most of ours do not poll.
 ///
-/// Our waiters share one keeper, so only the first of them polls. The others must not expire and lose their places.
+/// Our waiters share one keeper, so only the first of them polls. Each grant to a Java waiter subtracts five minutes,
+/// Redisson's grace period, from the timeout of every queue entry. That must not cost the others their places.
 #[tokio::test]
 async fn sleeping_waiters_of_one_process_keep_their_order_among_javas() {
     const SIDES: &str = "rrjjrrrjrjjjrr";

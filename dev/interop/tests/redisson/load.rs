@@ -1,13 +1,14 @@
 //! Two Java and two Rust processes run a random load on the same few names.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use lockkeeper::Keeper;
 use lockkeeper_interop::holding::Kind;
 use lockkeeper_interop::load::{Contended, Limit};
 use lockkeeper_interop::redisson::{self, Times};
+use lockkeeper_interop::{Peer, Pending};
 use lockkeeper_testkit::history::{Ending, History, Sharing};
 use lockkeeper_testkit::{Process, RedisServer, wait_until};
 use redis::cmd;
@@ -55,6 +56,60 @@ fn clock_offset() -> i64 {
     if offset < 1_000_000 { 0 } else { offset }
 }
 
+/// What all processes of the load have in common. Each process records its history in a file in `folder`.
+struct Load<'a> {
+    server: &'a RedisServer,
+    folder: &'a Path,
+    milliseconds: u64,
+    /// Each Java thread and each Rust process derives another seed from this one.
+    seed: u64,
+    history_files: Vec<PathBuf>,
+}
+
+impl Load<'_> {
+    fn add_history_file(&mut self, process: &str) -> String {
+        let file = self.folder.join(format!("{process}.jsonl"));
+        self.history_files.push(file.clone());
+        file.display().to_string()
+    }
+
+    /// Starts the threads of one Java process. Each answers with its number of grants.
+    fn start_java_threads(&mut self, java: &Peer, number: u64) -> Vec<Pending> {
+        let name = format!("java-{number}");
+        let file = self.add_history_file(&name);
+        let milliseconds = self.milliseconds;
+        let objects = OBJECTS.join(" ");
+
+        let mut threads = Vec::new();
+        for task in 0..TASKS {
+            let seed = self.seed + 100 * (number + 1) + task;
+            let offset = clock_offset();
+            let request = format!("load run {name} {file} {offset} {milliseconds} {seed} {objects}");
+            threads.push(java.thread(format!("load-{task}")).start(request));
+        }
+        threads
+    }
+
+    /// Starts one Rust process. It ends by printing its number of grants.
+    fn start_rust_process(&mut self, number: u64) -> Process {
+        let name = format!("rust-{number}");
+        let file = self.add_history_file(&name);
+        let seed = self.seed + 1000 * (number + 1);
+
+        let mut arguments = vec![
+            "load".to_owned(),
+            self.server.url(),
+            name,
+            file,
+            self.milliseconds.to_string(),
+            seed.to_string(),
+            TASKS.to_string(),
+        ];
+        arguments.extend(OBJECTS.map(str::to_owned));
+        Process::start(env!("CARGO_BIN_EXE_lockkeeper-interop-worker"), arguments).unwrap()
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_of_each() {
     let seconds = std::env::var(SECONDS).map_or(8, |text| text.parse().expect("a number of seconds"));
@@ -63,52 +118,31 @@ async fn two_of_each() {
 
     let server = RedisServer::start();
     let folder = tempfile::tempdir().unwrap();
-    let file = |name: &str| folder.path().join(format!("{name}.jsonl"));
-    let objects = OBJECTS.join(" ");
-    let milliseconds = (seconds * 1000).to_string();
 
     let keeper = Keeper::connect(&server.url()).await.unwrap();
     set_permits(&keeper).await;
 
-    // Java's lease is 10 seconds, like that of the Rust processes. That is a third of the longest wait.
+    // Java's lease is 10 seconds, like that of the Rust processes.
     let times = Times {
         watchdog: Duration::from_secs(10),
         ..Times::default()
     };
     let javas: Vec<_> = (0..PROCESSES).map(|_| redisson::start(&server, times)).collect();
 
-    // Start the Java load. Each thread gets its own seed, and each process records its history in a file.
-    let mut files: Vec<PathBuf> = Vec::new();
+    let mut load = Load {
+        server: &server,
+        folder: folder.path(),
+        milliseconds: seconds * 1000,
+        seed,
+        history_files: Vec::new(),
+    };
     let mut theirs = Vec::new();
-    for (number, java) in javas.iter().enumerate() {
-        let name = format!("java-{number}");
-        files.push(file(&name));
-        for task in 0..TASKS {
-            let seed = seed + 100 * (number as u64 + 1) + task;
-            theirs.push(java.thread(format!("load-{task}")).start(format!(
-                "load run {name} {} {} {milliseconds} {seed} {objects}",
-                file(&name).display(),
-                clock_offset(),
-            )));
-        }
+    for (number, java) in (0..).zip(&javas) {
+        theirs.extend(load.start_java_threads(java, number));
     }
-
-    // Start the Rust load, with other seeds.
     let mut ours = Vec::new();
     for number in 0..PROCESSES {
-        let name = format!("rust-{number}");
-        files.push(file(&name));
-        let mut arguments = vec![
-            "load".to_owned(),
-            server.url(),
-            name.clone(),
-            file(&name).display().to_string(),
-            milliseconds.clone(),
-            (seed + 1000 * (number + 1)).to_string(),
-            TASKS.to_string(),
-        ];
-        arguments.extend(OBJECTS.map(str::to_owned));
-        ours.push(Process::start(env!("CARGO_BIN_EXE_lockkeeper-interop-worker"), arguments).unwrap());
+        ours.push(load.start_rust_process(number));
     }
 
     // Each Rust process and each Java thread ends by reporting its number of grants.
@@ -127,8 +161,7 @@ async fn two_of_each() {
         grants.iter().all(|grants| *grants > 0),
         "somebody never had a turn: {grants:?}"
     );
-    assert_history_is_sound(&server, &files).await;
-
+    assert_history_is_sound(&server, &load.history_files).await;
     assert_all_permits_are_back(&keeper).await;
 
     drop(keeper);
@@ -174,16 +207,16 @@ async fn assert_all_permits_are_back(keeper: &Keeper) {
 async fn assert_history_is_sound(server: &RedisServer, files: &[PathBuf]) {
     let history = History::read(files).unwrap();
 
-    let mut counted: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut granted: BTreeMap<&str, u64> = BTreeMap::new();
     let mut not_granted: BTreeMap<&str, u64> = BTreeMap::new();
     for entry in history.entries() {
         match &entry.ending {
-            Some(Ending::Granted(_)) => *counted.entry(&entry.object).or_default() += 1,
+            Some(Ending::Granted(_)) => *granted.entry(&entry.object).or_default() += 1,
             Some(Ending::Refused(reason)) => *not_granted.entry(reason).or_default() += 1,
             _ => {}
         }
     }
-    println!("grants {counted:?}, refused {not_granted:?}");
+    println!("grants {granted:?}, refused {not_granted:?}");
 
     history.assert_sound();
     assert_eq!(

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::future::{join_all, poll_immediate};
-use lockkeeper::{Error, Keeper, Lease, MultiLock, Unlocked};
+use lockkeeper::{Error, Keeper, Lease, MultiLock, Mutex, MutexGuard, Unlocked};
 use lockkeeper_testkit::{RedisServer, wait_until};
 
 use super::redis_with_java::{LEFT_OF_LONG_MS, LONG, SOON, key, ms, owner_id_of, shared_redis, soon};
@@ -158,7 +158,7 @@ async fn a_name_that_java_frees_by_force_is_the_loss_of_all() {
     }
 }
 
-/// Both sides hold some names while they wait for the others.
+/// Both sides lock overlapping sets in different orders. They must exclude each other, and finish without a deadlock.
 #[tokio::test]
 async fn sets_in_different_orders_never_wait_in_a_ring() {
     const ROUNDS: usize = 15;
@@ -210,7 +210,26 @@ async fn on_two_servers(name: &str, far: &RedisServer) -> (MultiLock, String) {
     (ours, format!("{b}@{}+{a}", far.address()))
 }
 
-/// Each side holds one member and waits for the other. Java would do so for a minute, so we must give way.
+/// Locks `mutex` after a wait behind another holder. Such a guard's unlock hands the lock off without freeing it.
+async fn lock_after_waiting(mutex: &Mutex) -> MutexGuard {
+    let holder = mutex.lock().await.unwrap();
+    let mut waiter = Box::pin(mutex.lock());
+    assert!(poll_immediate(&mut waiter).await.is_none());
+
+    holder.unlock().await.unwrap();
+    waiter.await.unwrap()
+}
+
+async fn wait_for_our_queue_entry(observer: &Keeper, name: &str) {
+    wait_until(&format!("our queue entry for {name}"), SOON, async || {
+        !observer.inspect(name).await.unwrap().waiting.is_empty()
+    })
+    .await;
+}
+
+/// We lock `a` and then `b`, and Java locks `b` and then `a`. Each side gets its first member and waits for the other.
+///
+/// Java would wait for a minute, so our multi lock must give way.
 #[tokio::test]
 async fn we_resolve_a_deadlock_with_java_on_two_servers() {
     let redis = shared_redis();
@@ -219,41 +238,31 @@ async fn we_resolve_a_deadlock_with_java_on_two_servers() {
     let keeper = redis.keeper().await;
     let (ours, theirs) = on_two_servers("multi-6", &far).await;
 
-    // The deadlock needs our multi lock to get `a` ahead of Java. A holder that has had to wait hands the lock off
-    // without freeing it, so `blocker` first waits behind another holder.
+    // `blocker` holds `a` until both sides wait for it.
     let mutex = keeper.mutex("multi-6-a");
-    let first = mutex.lock().await.unwrap();
-    let mut blocker = Box::pin(mutex.lock());
-    assert!(poll_immediate(&mut blocker).await.is_none());
-    first.unlock().await.unwrap();
-    let blocker = blocker.await.unwrap();
+    let blocker = lock_after_waiting(&mutex).await;
+    let blockers_token = blocker.token();
 
     // Java holds `b` and waits for `a`. Then our multi lock enqueues for `a` too.
     let locking = java.start(format!("multi tryLock {theirs} 60000"));
     redis.wait_for_waiters("mutex", "multi-6-a", 1).await;
     let waiting = tokio::spawn(async move { ours.lock().await });
-    wait_until("our queue entry", SOON, async || {
-        !keeper.inspect("multi-6-a").await.unwrap().waiting.is_empty()
-    })
-    .await;
+    wait_for_our_queue_entry(&keeper, "multi-6-a").await;
 
-    // The unlock hands `a` off to our multi lock, past Java. Now each side holds one member.
-    let token = blocker.token();
+    // The unlock hands `a` off to our multi lock, past Java. That is the deadlock.
     blocker.unlock().await.unwrap();
 
-    // Our multi lock gives `a` up, so Java gets both members.
+    // Our multi lock gives `a` up, so Java gets both members. Ours waits for `b` meanwhile.
     assert!(soon("Java to get both", locking.value::<bool>()).await);
-    // Our multi lock waits for `b` meanwhile.
     let observer = Keeper::connect(&far.url()).await.unwrap();
-    wait_until("our queue entry on the other server", SOON, async || {
-        !observer.inspect("multi-6-b").await.unwrap().waiting.is_empty()
-    })
-    .await;
+    wait_for_our_queue_entry(&observer, "multi-6-b").await;
 
+    // After Java's unlock we get both.
     java.tell(format!("multi unlock {theirs}")).await;
     let guard = soon("both", waiting).await.unwrap().unwrap();
-    assert!(guard.token_of("multi-6-a") > Some(token));
+    assert!(guard.token_of("multi-6-a") > Some(blockers_token));
 
+    // Java is kept out until we unlock.
     assert!(!java.ask::<bool>(format!("multi tryLock {theirs}")).await);
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     assert!(java.ask::<bool>(format!("multi tryLock {theirs}")).await);

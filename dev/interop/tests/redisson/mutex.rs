@@ -127,8 +127,8 @@ async fn the_grant_record_does_not_disturb_java() {
     assert_eq!(fields().await, 1);
     java.tell("mutex unlock mutex-record").await;
 
-    // A Redisson reader enters any hash without a `mode` field, even our mutex. Its release loops up to each number in
-    // the hash, and must still return.
+    // A Redisson reader enters any hash without a `mode` field, even our mutex. Its release takes every numeric
+    // field for a count of holds, and loops that often. A grant record that was one huge number would hang it.
     let _guard = mutex.lock().await.unwrap();
     assert!(java.ask::<bool>("read tryLock mutex-record").await);
     java.tell("read unlock mutex-record").await;

@@ -260,49 +260,53 @@ async fn force_from_either_side() {
 /// A live reader of one side must not keep a dead one of the other alive.
 #[tokio::test]
 async fn a_dead_reader_is_forgotten_beside_a_live_one() {
+    let keeper = shared_redis().keeper().await;
+
+    assert_javas_dead_reader_expires(&keeper).await;
+    assert_our_dead_reader_expires(&keeper).await;
+}
+
+async fn assert_javas_dead_reader_expires(keeper: &Keeper) {
     let redis = shared_redis();
-    let keeper = redis.keeper().await;
+    let doomed_java = redis.another_java();
+    doomed_java.thread("dead").tell("read lock rwlock-9").await;
+    let renewed = Lease::renewed(seconds(3));
+    let live_reader = keeper.rwlock("rwlock-9").lease(renewed).read().await.unwrap();
 
-    // The dead reader is Java's.
-    let theirs = redis.another_java();
-    theirs.thread("dead").tell("read lock rwlock-9").await;
-    let ours = keeper
-        .rwlock("rwlock-9")
-        .lease(Lease::renewed(seconds(3)))
-        .read()
-        .await
-        .unwrap();
-
-    theirs.kill();
+    // Java's hold expires, although we keep renewing ours.
+    doomed_java.kill();
     wait_until("the end of Java's read hold", SOON, async || {
         let found = keeper.inspect("rwlock-9").await.unwrap();
-        let live = |holder: &lockkeeper::Holder| holder.time_left.is_none_or(|left| left > Duration::ZERO);
-        let live: Vec<_> = found.holders.into_iter().filter(live).collect();
+        let is_live = |holder: &lockkeeper::Holder| holder.time_left.is_none_or(|left| left > Duration::ZERO);
+        let live: Vec<_> = found.holders.into_iter().filter(is_live).collect();
         if live.len() == 1 { Ok(()) } else { Err(live) }
     })
     .await;
 
-    ours.unlock().await.unwrap();
+    live_reader.unlock().await.unwrap();
     let java = redis.thread("rwlock-9");
     assert!(
         java.ask::<bool>("write tryLock rwlock-9").await,
-        "only the dead one is left"
+        "the dead reader keeps no writer out"
     );
     java.tell("write unlock rwlock-9").await;
+}
 
-    // The dead reader is ours.
-    let live = redis.another_java();
-    live.thread("live").tell("read lock rwlock-9").await;
-    let mut dead = redis.another_rust(&["read:rwlock-9".to_owned()]).await;
-    dead.kill().unwrap();
+async fn assert_our_dead_reader_expires(keeper: &Keeper) {
+    let redis = shared_redis();
+    let live_java = redis.another_java();
+    live_java.thread("live").tell("read lock rwlock-9").await;
+    let mut doomed_rust = redis.another_rust(&["read:rwlock-9".to_owned()]).await;
+    doomed_rust.kill().unwrap();
 
-    // The live reader holds for two of the dead reader's leases. After its release a writer enters soon. Old Redisson
-    // versions keep the dead reader for one more watchdog timeout of three seconds.
-    let timed_out = handle(&keeper, "rwlock-9").max_wait(seconds(4)).write().await;
+    // Java's reader keeps our writer out for four seconds, which is twice the dead reader's lease.
+    let timed_out = handle(keeper, "rwlock-9").max_wait(seconds(4)).write().await;
     assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
 
-    live.thread("live").tell("read unlock rwlock-9").await;
-    let lock = handle(&keeper, "rwlock-9");
+    // The writer may still have to wait: old Redisson versions keep the dead reader for one more watchdog timeout
+    // of three seconds.
+    live_java.thread("live").tell("read unlock rwlock-9").await;
+    let lock = handle(keeper, "rwlock-9");
     let writer = soon("a writer past a dead reader", lock.write()).await.unwrap();
     writer.unlock().await.unwrap();
 }

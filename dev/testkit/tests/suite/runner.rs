@@ -264,12 +264,28 @@ enum Machine {
     Steady,
 }
 
+/// The next line of the program's output, or `None` at its end.
+async fn next_line(program: &mut Process) -> Option<String> {
+    match program.next_line(TIMEOUT).await {
+        Err(error) if error.kind() == ErrorKind::UnexpectedEof => None,
+        line => Some(line.unwrap()),
+    }
+}
+
+/// Stops the program for a while, as a stall of the machine would.
+async fn stall(program: &mut Process) {
+    program.freeze();
+    real_time::sleep(STALL).await;
+    program.thaw();
+}
+
 /// Runs the planted test `obeys`, and sends it one order for each attempt.
 ///
 /// The order `pass` lets the attempt pass, and `PLACE: MESSAGE` makes it panic in the test, a thread or a task. A
 /// message that begins with `timed out: ` counts as a timeout.
 ///
-/// In the lane `wire` a companion runs beside the first attempt, and must have ended before the second.
+/// Each attempt prints `attempt alone` or `attempt accompanied`, and then waits for its order. In the lane `wire`, the
+/// planted test `companion` runs beside the first attempt. It must have ended before the second attempt.
 async fn fate(lane: &str, machine: Machine, orders: [&str; 2]) -> Fate {
     let mut program = Process::from_command(planted(&format!("LOCKKEEPER_LANES={lane} obeys companion"))).unwrap();
     let mut attempts = 0;
@@ -277,30 +293,24 @@ async fn fate(lane: &str, machine: Machine, orders: [&str; 2]) -> Fate {
     let mut inconclusive = 0;
     let mut awaits_companion = lane == "wire";
 
-    loop {
-        let line = match program.next_line(TIMEOUT).await {
-            Err(error) if error.kind() == ErrorKind::UnexpectedEof => break,
-            line => line.unwrap(),
-        };
-
+    while let Some(line) = next_line(&mut program).await {
         if line == "companion started" {
             awaits_companion = false;
         }
-        inconclusive += usize::from(line.contains(&format!("inconclusive: obeys::{lane} failed during a stall of ")));
+        if line.contains(&format!("inconclusive: obeys::{lane} failed during a stall of ")) {
+            inconclusive += 1;
+        }
         if let Some(company) = line.strip_prefix("attempt ") {
             attempts += 1;
-            assert!(
-                attempts == 1 || attempts == 2 && company == "alone",
-                "attempt {attempts} ran {company}"
-            );
+            let is_allowed = attempts == 1 || (attempts == 2 && company == "alone");
+            assert!(is_allowed, "attempt {attempts} ran {company}");
         }
 
-        // An attempt waits for its order, so a freeze at this point falls within the attempt.
-        if orders_sent < attempts && !awaits_companion {
+        // The attempt cannot end without its order, so a stall before the order falls within the attempt.
+        let awaits_order = orders_sent < attempts;
+        if awaits_order && !awaits_companion {
             if machine == Machine::Stalling {
-                program.freeze();
-                real_time::sleep(STALL).await;
-                program.thaw();
+                stall(&mut program).await;
             }
             program.write_line(orders[orders_sent]).unwrap();
             orders_sent += 1;
@@ -340,7 +350,7 @@ async fn a_pass_during_a_stall_counts() {
 
 #[test]
 async fn a_failure_without_a_stall_is_red() {
-    // The machine may really stall in some of these runs.
+    // A real stall of the machine would make a run inconclusive, so one red run in ten is enough.
     for _ in 0..10 {
         if fate("wire", Machine::Steady, ["test: timed out: no reply", "pass"]).await == RED_AT_ONCE {
             return;
