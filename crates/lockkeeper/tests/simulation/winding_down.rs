@@ -1,4 +1,7 @@
 //! A hold that ends without an unlock stays on the server until its work has stopped, or its margin has passed.
+//!
+//! The *margin* is the time that work gets to stop after its hold is lost. The keeper takes the work for running as
+//! long as a guard or a view of the hold exists.
 
 use std::future::pending;
 use std::time::Duration;
@@ -60,12 +63,14 @@ async fn closing_releases_each_lock_when_its_work_has_stopped(store: Store) {
                 assert_just_after(began.elapsed(), MARGIN);
             }
             Closing::Cancelled => assert!(timeout(ms(100), keeper.close()).await.is_err()),
+            // Only the work of "d" has stopped within this time.
             Closing::TimedOut => assert_eq!(keeper.close_within(ms(100)).await.unconfirmed, ["a", "b", "c"]),
         }
 
         drop(keeper);
         for (waiter, expected) in waiters {
-            assert_just_after(waiter.await.unwrap().unwrap().1 - began, expected);
+            let (_, granted_at) = waiter.await.unwrap().unwrap();
+            assert_just_after(granted_at - began, expected);
         }
     }
 }
@@ -84,7 +89,10 @@ async fn closing_waits_for_a_guard_with_a_long_margin(store: Store) {
     assert_just_after(took, margin);
 }
 
-/// The local waiter makes the queue move on from the lost hold, whose session the keeper is about to end.
+/// `max_hold` ends the hold after 5 s, and the keeper closes 500 ms later. The other process must still wait for the
+/// whole margin, because the guard lives on.
+///
+/// The local waiter replaces the lost hold in the keeper's wait queue. `close` must wait for that hold even so.
 #[test(paused, model = STORES)]
 async fn closing_leaves_a_lost_hold_the_rest_of_its_margin(store: Store) {
     let fleet = Fleet::on(store);
@@ -98,7 +106,8 @@ async fn closing_leaves_a_lost_hold_the_rest_of_its_margin(store: Store) {
     sleep(ms(500)).await;
     keeper.close().await;
 
-    assert_just_after(remote.await.unwrap().unwrap().1 - lost, MARGIN);
+    let (_, granted_at) = remote.await.unwrap().unwrap();
+    assert_just_after(granted_at - lost, MARGIN);
 }
 
 #[test(paused, model = STORES)]

@@ -1,5 +1,11 @@
 //! Tests a supervised shell script that has started a service. A signal ends the script at once, but the service needs
 //! time to stop. The lock must stay held until the service has ended too.
+//!
+//! The supervisor starts its guardian, which starts the script, which starts the service. Two rules apply:
+//!
+//! - Unless the script has succeeded undisturbed, the supervisor waits for the processes that it has left.
+//! - Some signals, such as SIGTERM and SIGINT, are also a *request to stop*. The supervisor records that, because the
+//!   run of a job then does not count as done, even if the command exits with 0.
 
 use super::exit;
 use super::launcher::{LONG_LEASE, Launcher, MARGIN_MS, Running};
@@ -60,7 +66,7 @@ fn the_lock_is_held_until_the_service_has_ended() {
 
 /// A service manager signals all processes, so the script may have exited before the supervisor reads its own signal.
 #[test]
-fn a_signal_counts_even_if_the_script_has_exited_first() {
+fn the_service_is_awaited_even_if_the_script_has_exited_before_the_signal_is_read() {
     let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     let (running, script, _) = start(&launcher);
 
@@ -144,6 +150,7 @@ fn the_interrupt_key_is_not_repeated_and_sigterm_replaces_it_where_it_is_ignored
 
     screen.type_keys(INTERRUPT);
     wait_for("the leftover's end", || !is_running(leftover));
+    // The supervisor explains that it still waits for the service.
     screen.wait_for("holding the lock");
 
     launcher.touch("go");

@@ -151,8 +151,8 @@ async fn a_restored_backup_revives_no_released_entry(flavour: Flavour) {
     drop(waiter.await.unwrap().unwrap());
 }
 
-/// A *sweep* lists the names and removes what has expired. A keeper's first one comes 30 seconds after it has opened
-/// its session.
+/// A *sweep* lists the names and removes what has expired. Only a keeper that has stored a mark or a record sweeps. If
+/// its session stays in use, it first does so 30 seconds after it has opened that session.
 #[test(paused, model = Flavour::ALL)]
 async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(flavour: Flavour) {
     let store = SimulatedSessionStore::on(flavour);
@@ -164,7 +164,7 @@ async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(flavour: Flavour)
     assert!(runs(&hourly(&earlier, "recent")).await.unwrap());
     assert!(runs(&earlier.job("old").once_per(secs(1)).due(hour(0))).await.unwrap());
 
-    // The mark of the job "old" expires after these ten minutes.
+    // A mark lasts at least ten minutes, so that of the job "old" expires only now.
     sleep(secs(600)).await;
     for (semaphore, length) in [("lasting", LONG), ("expired", secs(2))] {
         let semaphore = earlier.semaphore(semaphore);
@@ -173,8 +173,8 @@ async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(flavour: Flavour)
     earlier.close().await;
 
     let later = store.process().await;
+    // This write makes the keeper sweep. The waiter keeps its session from closing, which would cause an early sweep.
     later.latch("latch").try_set_count(1).await.unwrap();
-    // This keeps the session open, so that the sweep is a regular one.
     let _waiter = store.enqueue(&later, "held").await;
 
     sleep(ms(29_900)).await;
@@ -189,6 +189,7 @@ async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(flavour: Flavour)
     );
     assert_eq!(store.roles("recent:lockkeeper_mark"), vec!["mark"]);
 
+    // A keeper that only holds locks never sweeps.
     assert_eq!(guard.state(), HoldState::Held);
     assert_eq!(holder.link.count(&Matcher::kind(CallKind::List)), 0);
 }

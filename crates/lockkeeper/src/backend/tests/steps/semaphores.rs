@@ -1,7 +1,8 @@
 //! Each rule of the latch's and the semaphores' steps.
 //!
-//! Times are milliseconds. A `SEMAPHORE` has permits with leases, and a `COUNTING_SEMAPHORE` is only a number. `set`
-//! and `add` reply 1 if they took effect. A semaphore publishes its available permits when they rise.
+//! Leases and TTLs are milliseconds, and the server's time is microseconds. A `SEMAPHORE` has permits with leases, and
+//! a `COUNTING_SEMAPHORE` is only a number. `set` and `add` reply 1 if they took effect. A semaphore publishes its
+//! available permits when they rise.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -121,7 +122,8 @@ fn add(permits: i64) -> Action {
     }
 }
 
-/// The layout's test vector.
+/// Shares three permits with a Redisson client. An expired permit returns with the next step, one without an expiry
+/// never does, and only the release of a held permit counts.
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn leased_permits_go_as_redissons_do(side: Side) {
     let counter = ClockedCounter::on(side, &SEMAPHORE);
@@ -147,6 +149,7 @@ fn leased_permits_go_as_redissons_do(side: Side) {
     counter.pass(199);
     assert_eq!(counter.busy(1), Some(1), "it ends at its moment, not before");
 
+    // This acquire first returns the expired permit, and publishes that.
     counter.pass(1);
     let next = counter.take(1, 30_000);
     assert_eq!(last_message(), Some(1));
@@ -215,7 +218,7 @@ fn renewal_is_for_those_who_hold_all_of_their_permits(side: Side) {
     assert_eq!(
         counter.inspect().holders[0].time_left.map(whole_milliseconds),
         Some(4_000),
-        "unless it is more than was ever asked for"
+        "unless it exceeds the longest lease that the renewal states"
     );
 
     counter.pass(4_000);
@@ -422,7 +425,8 @@ fn a_latch_publishes_zero_only_when_it_opens(side: Side) {
     assert_eq!(published(), (4, Some(1)));
 }
 
-/// The scripts do not need this rule, because time passes between two steps on a real server.
+/// A waiter says since when it waits, so that it learns how its own latch has ended. On Redis that is the server's
+/// time. The embedded engine's time can stand still, so it uses the latch's version instead.
 #[test]
 fn the_ends_of_a_latch_are_told_apart_while_the_time_stands_still() {
     let counter = ClockedCounter::on(Side::Embedded, &LATCH);
