@@ -195,15 +195,15 @@ async fn slow_script(connection: &mut MultiplexedConnection) -> Option<&'static 
 }
 
 /// A key at which a value is planted, and the object that uses it.
-struct Site {
+struct ObjectKey {
     kind: &'static ObjectSpec,
     target: Arc<Target>,
     key: String,
 }
 
-/// For each kind of object, those keys of `planted` that its scripts receive. Each site has a name of its own.
-fn sites(planted: &Planted) -> Vec<Site> {
-    let mut sites = Vec::new();
+/// For each kind of object, those keys of `planted` that its scripts receive. Each belongs to an object of its own.
+fn object_keys(planted: &Planted) -> Vec<ObjectKey> {
+    let mut keys = Vec::new();
     for (number, kind) in all_specs().enumerate() {
         let target_for = |index: usize| samples::target(kind, Name::new(&format!("{number}:{index}")).unwrap());
         let key_count = (planted.keys)(&target_for(0)).len();
@@ -212,14 +212,14 @@ fn sites(planted: &Planted) -> Vec<Site> {
             let target = target_for(index);
             let key = (planted.keys)(&target).swap_remove(index);
             if samples::keys(&target).contains(&key) {
-                sites.push(Site { kind, target, key });
+                keys.push(ObjectKey { kind, target, key });
             }
         }
     }
-    sites
+    keys
 }
 
-/// Plants the value at each of its sites, and runs each step of the object on it. Describes the steps that were slow.
+/// Plants the value under each of its keys, and runs each step of the object on it. Describes the steps that were slow.
 async fn slow_steps_on(
     planted: &Planted,
     redis: &EngineOnRedis,
@@ -228,7 +228,7 @@ async fn slow_steps_on(
     let mut slow = Vec::new();
     let mut previous_key: Option<String> = None;
 
-    for Site { kind, target, key } in sites(planted) {
+    for ObjectKey { kind, target, key } in object_keys(planted) {
         if let Some(previous_key) = &previous_key {
             // Renaming is faster than rebuilding the value, if it still exists.
             let mut rename = redis::cmd("RENAME");

@@ -241,7 +241,7 @@ impl Walk<'_> {
     fn observe(&mut self, index: usize, snapshot: &Snapshot) -> String {
         let session = self.session();
         let seen = &mut self.names[index];
-        seen.check_and_record(&snapshot);
+        seen.check_and_record(snapshot);
 
         let queue = seen.describe_queue(&*session);
         let record = snapshot
