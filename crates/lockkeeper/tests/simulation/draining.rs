@@ -1,5 +1,7 @@
-//! Tests the *drain*: a closing keeper lets running jobs and the work of `carry` finish, and starts only the work that
-//! they may need.
+//! Tests the *drain*: a closing keeper lets running jobs and the work of `carry` finish.
+//!
+//! During the drain, new work starts only if running work may be waiting for it. That is so if draining work starts it.
+//! It may also be so for any carried work, as long as work from before `close` still runs and holds its lock.
 
 use std::future::pending;
 use std::panic::{AssertUnwindSafe, resume_unwind};
@@ -141,6 +143,8 @@ async fn running_work_finishes_once_whichever_reply_is_lost(store: Store) {
     let log = Warnings::collect();
 
     let requests = assert_drains(store, None).await;
+
+    // The closing keeper logs for which work it waits.
     assert_eq!(log.count_info(r#"count=2 names=["job", "order"]"#), 1);
     assert_eq!(log.count_info("a run of a job has succeeded"), 1);
     assert_eq!(log.total(), 0);
@@ -169,7 +173,7 @@ async fn terms_end_at_once_and_no_job_starts_but_other_calls_are_served(store: S
         assert_just_after(duration_of(pair.other.election(name).campaign()).await, Duration::ZERO);
     }
 
-    // New terms and jobs are rejected, but new carried work is served.
+    // New terms and jobs are rejected. New carried work is served, because the payment is from before `close`.
     assert!(matches!(candidacy.next_error().await, Error::Closed));
     assert!(matches!(keeper.election("new").stand(), Err(Error::Closed)));
     assert!(matches!(keeper.election("new").campaign().await, Err(Error::Closed)));
@@ -365,7 +369,7 @@ async fn only_a_loop_that_is_called_after_close_fails_and_not_at_once() {
     for task in late {
         assert!(matches!(soon("the error", task).await.unwrap(), Err(Error::Closed)));
     }
-    assert_eq!(log.count_info("closing"), 0);
+    assert_eq!(log.count_info("closing"), 0, "the keeper has waited for a loop");
 }
 
 #[test(paused, model = STORES)]
@@ -406,6 +410,7 @@ async fn the_tasks_of_a_draining_job_may_carry(store: Store) {
     assert!(pair.is_marked().await);
 }
 
+/// Each consumer can start at most one more piece of work, while a piece from before `close` still runs.
 #[test(paused, model = STORES)]
 async fn consumers_whose_work_overlaps_do_not_keep_the_drain_going(store: Store) {
     let pair = Pair::on(store);
@@ -428,13 +433,15 @@ async fn consumers_whose_work_overlaps_do_not_keep_the_drain_going(store: Store)
     }
 }
 
-/// The job is no longer polled, so it stays registered after its loss.
+/// Only the job is from before `close`. It is no longer polled, so it stays registered after its loss.
 #[test(paused, model = STORES)]
 async fn work_that_has_lost_its_lock_lets_no_more_work_start(store: Store) {
     let pair = Pair::on(store);
     let job = job(&pair.closing).max_hold(secs(20));
     let mut repeating = pin!(job.repeat(|_| pending::<Result<(), Error>>()));
     timeout(secs(2), &mut repeating).await.unwrap_err();
+
+    // The payment may start during the drain, because the job still holds its lock.
     let closed = pair.close();
     sleep(secs(1)).await;
     pair.abandon_payment().await;

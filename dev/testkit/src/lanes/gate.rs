@@ -102,6 +102,7 @@ mod tests {
             }
         });
 
+        // This would hang if a test had not left the gate.
         let _two_at_once = (gate.enter(Lane::Wire, 2), gate.enter(Lane::Wire, 2));
     }
 }

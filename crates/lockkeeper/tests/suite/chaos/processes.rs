@@ -22,7 +22,7 @@ const WAIT: Duration = Duration::from_secs(3);
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     KillWorker,
-    /// One for longer than a lease, and another so briefly that it must keep its locks.
+    /// One for longer than a lease, and another for a quarter of a lease.
     FreezeWorkers,
     CrashServer,
 }

@@ -49,7 +49,7 @@ async fn a_standby_takes_over_when_the_leader_resigns(store: StoreUnderTest) {
     assert_eq!(reason, LossReason::Resigned);
     resigned.unwrap();
 
-    assert!(!leader.is_leader(), "two holders");
+    assert!(!leader.is_leader(), "it still leads after resigning");
     assert!(wait_for_term(&mut standby).await > term, "a token has fallen");
 
     // The candidacy reports first the end of its term, and then its own end.

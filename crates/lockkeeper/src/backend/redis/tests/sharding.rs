@@ -98,23 +98,28 @@ async fn a_renewal_finds_each_hold_without_a_probe(restriction: Restriction) {
     let mut expected = vec![Ok(Renewed::Held); holds.len()];
     expected[7] = Ok(Renewed::Gone);
 
-    // A new client, which has made no probe.
+    // A new client has made no probe. Its first renewal learns how the keys are spread, and its second uses that.
     let client = Client::of(redis.url());
     for _ in 0..2 {
         assert_eq!(client.ask(holds.clone()).await.unwrap(), expected);
     }
 
-    // The renewals alone have revealed a proxy, unless the server refuses keys of different slots.
+    // The engine now knows of the proxy. A server that checks slots is no such proxy: it refuses a mixed batch.
     let is_spread = client.engine.server.is_spread();
     assert_eq!(is_spread, restriction != Restriction::ChecksSlots);
 }
 
-/// A probe can miss this shard, and a lazy keeper's callers keep trying.
+/// Lockkeeper rejects `replicas` behind a sharding proxy. A probe uses random keys and can miss a small shard, so the
+/// engine must remember what one probe has found. Otherwise a caller that keeps trying would at last be served.
 #[test(wire)]
 async fn replicas_stay_rejected_once_a_small_shard_was_found() {
     let redis = ManagedRedis::start(Restriction::SmallShard).await;
     let client = Client::of(&format!("{}?replicas=1", redis.url()));
+
+    // This probe finds the shard.
     assert_eq!(client.sharding().await, Sharding::ByProxy);
+
+    // Many attempts follow, because each would be a chance to miss it if it probed anew.
     for _ in 0..40 {
         let refused = client.ask(asking(&target(Layout::Redisson, "a"), &owner())).await;
         let cause = refused.unwrap_err().cause;
@@ -130,6 +135,7 @@ async fn a_single_server_is_recognised_whatever_it_withholds(restriction: Restri
 
 #[test(wire = [true, false])]
 async fn a_probe_needs_only_its_own_keys(may_probe: bool) {
+    // The user has the keys that locking needs, and perhaps those of the probe.
     let keys = if may_probe { "~lockkeeper_probe:*" } else { "" };
     let rules = format!("on >secret ~*test:* ~*clock* &* +@all {keys}");
     let server = RedisServer::builder().user("u", rules.trim_end()).start();
