@@ -176,10 +176,11 @@ impl RecordWriter {
     }
 
     fn next_step(&self) -> WriterStep {
-        if self.queue.is_empty() && !self.has_clean_up() {
-            self.idle_step()
-        } else if self.needs_write() {
+        let has_changes = self.queue.actions().any(|action| !self.only_reads(action));
+        if has_changes || self.has_clean_up() {
             WriterStep::Write
+        } else if self.queue.is_empty() {
+            self.idle_step()
         } else {
             WriterStep::Query
         }
@@ -191,10 +192,6 @@ impl RecordWriter {
             return WriterStep::AwaitCallers;
         }
         self.check.due().map_or(WriterStep::Stop, WriterStep::AwaitCheck)
-    }
-
-    fn needs_write(&self) -> bool {
-        self.has_clean_up() || !self.queue.actions().all(|action| self.only_reads(action))
     }
 
     /// Whether an action needs no write. Awaiting a latch needs one if the caller will really wait, because it adds an

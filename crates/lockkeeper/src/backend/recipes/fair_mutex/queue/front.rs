@@ -104,8 +104,12 @@ impl FairQueue<'_, '_> {
     /// 2. That timeout does not allow for the length of the queue, so it passes while R is still waiting.
     /// 3. R becomes the head, and would be removed as dead.
     fn is_new_head_an_expired_peer(&mut self) -> bool {
+        if !self.has_new_head {
+            return false;
+        }
+
         let Some(head) = self.at(0) else { return false };
-        self.has_new_head && WaiterKind::of(&head) == WaiterKind::Redisson && self.is_expired(&head)
+        WaiterKind::of(&head) == WaiterKind::Redisson && self.is_expired(&head)
     }
 
     /// Wakes the head of a free lock, and cuts its timeout to at most one grace. Returns the time that the head has
