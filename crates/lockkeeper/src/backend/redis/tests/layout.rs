@@ -76,9 +76,7 @@ async fn the_plain_lock_is_a_string_that_peers_understand() {
 #[test(wire)]
 async fn only_a_release_publishes_zero_on_the_lock_channel() {
     let redis = EngineOnRedis::new().await;
-    let client = redis::Client::open(redis.server.url()).unwrap();
-    let mut subscriber = client.get_async_pubsub().await.unwrap();
-    subscriber.psubscribe("*").await.unwrap();
+    let mut subscriber = redis.subscribe_to_all().await;
     let mut messages = subscriber.on_message();
 
     for (layout, name, channel) in [

@@ -109,6 +109,14 @@ impl EngineOnRedis {
         self.server.query(&command).await
     }
 
+    /// Connects a separate client that receives the messages of every channel.
+    async fn subscribe_to_all(&self) -> redis::aio::PubSub {
+        let client = redis::Client::open(self.server.url()).unwrap();
+        let mut subscriber = client.get_async_pubsub().await.unwrap();
+        subscriber.psubscribe("*").await.unwrap();
+        subscriber
+    }
+
     /// Runs `steps`, and returns their result and the number of their requests. It is exact after [`stop_timers`].
     async fn counting<T>(&self, steps: impl Future<Output = T>) -> (T, u64) {
         let before = self.engine.round_trips();

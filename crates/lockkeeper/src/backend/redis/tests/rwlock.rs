@@ -142,10 +142,7 @@ async fn the_vectors_of_writing() {
 }
 
 async fn listening(redis: &EngineOnRedis) -> impl futures_util::Stream<Item = redis::Msg> + Unpin + use<> {
-    let client = redis::Client::open(redis.server.url()).unwrap();
-    let mut subscriber = client.get_async_pubsub().await.unwrap();
-    subscriber.psubscribe("*").await.unwrap();
-    Box::pin(subscriber.into_on_message())
+    Box::pin(redis.subscribe_to_all().await.into_on_message())
 }
 
 async fn next_of(messages: &mut (impl futures_util::Stream<Item = redis::Msg> + Unpin)) -> (String, String) {

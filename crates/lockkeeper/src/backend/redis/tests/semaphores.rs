@@ -21,10 +21,7 @@ struct Subscriber(PubSub);
 
 impl Subscriber {
     async fn new(redis: &EngineOnRedis) -> Self {
-        let client = redis::Client::open(redis.server.url()).unwrap();
-        let mut subscriber = client.get_async_pubsub().await.unwrap();
-        subscriber.psubscribe("*").await.unwrap();
-        Self(subscriber)
+        Self(redis.subscribe_to_all().await)
     }
 
     /// Returns the messages since the last call, in order. Publishes a marker to find their end.
