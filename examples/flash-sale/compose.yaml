@@ -14,7 +14,7 @@ x-sale: &sale
     dockerfile: examples/flash-sale/Dockerfile
   command: [flash-sale, --listen, "0.0.0.0:8080", --metrics-listen, "0.0.0.0:9464", --runs, "true"]
   environment:
-    FLASH_SALE_LOCKS: redis://redis:6379
+    LOCKKEEPER_URL: redis://redis:6379
     FLASH_SALE_DATABASE: sqlite:/data/stock.db
   volumes: ["stock:/data"]
   healthcheck:

@@ -1,6 +1,6 @@
 //! Three machines follow the same cron schedule, and each run happens on only one of them.
 //!
-//! Run `cargo run --example cron_job --features cron`. Set `REDIS_URL` to use a server.
+//! Run `cargo run --example cron_job --features cron`. Set `LOCKKEEPER_URL` to use a server.
 
 use std::time::Duration;
 
@@ -20,9 +20,12 @@ async fn machine(keeper: &Keeper, host: &str) -> Result<(), Error> {
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
-    let keeper = match std::env::var("REDIS_URL") {
+    let keeper = match std::env::var("LOCKKEEPER_URL") {
         Ok(url) => Keeper::connect(&url).await?,
-        Err(_) => Keeper::embedded(),
+        Err(_) => {
+            eprintln!("LOCKKEEPER_URL is not set, so these locks exclude no other process.");
+            Keeper::embedded()
+        }
     };
 
     let shutdown = async {

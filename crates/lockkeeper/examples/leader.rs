@@ -1,6 +1,6 @@
 //! Two instances of a service run side by side. One leads, and the other takes over when the leader stops.
 //!
-//! Run `cargo run --example leader`. Set `REDIS_URL` to use a server.
+//! Run `cargo run --example leader`. Set `LOCKKEEPER_URL` to use a server.
 
 use std::time::Duration;
 
@@ -30,9 +30,10 @@ async fn instance(keeper: Keeper, host: &str, uptime: Duration) -> Result<(), Er
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
-    let (first, second) = match std::env::var("REDIS_URL") {
+    let (first, second) = match std::env::var("LOCKKEEPER_URL") {
         Ok(url) => (Keeper::connect(&url).await?, Keeper::connect(&url).await?),
         Err(_) => {
+            eprintln!("LOCKKEEPER_URL is not set, so these locks exclude no other process.");
             let keeper = Keeper::embedded();
             (keeper.embedded_peer()?, keeper)
         }

@@ -1,6 +1,6 @@
 //! Several readers use a price list at once, and none sees it while a writer has changed only half of it.
 //!
-//! Run `cargo run --example read_write`. Set `REDIS_URL` to use a server.
+//! Run `cargo run --example read_write`. Set `LOCKKEEPER_URL` to use a server.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -37,9 +37,12 @@ async fn raise(prices: &RwLock) -> Result<(), Error> {
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
-    let keeper = match std::env::var("REDIS_URL") {
+    let keeper = match std::env::var("LOCKKEEPER_URL") {
         Ok(url) => Keeper::connect(&url).await?,
-        Err(_) => Keeper::embedded(),
+        Err(_) => {
+            eprintln!("LOCKKEEPER_URL is not set, so these locks exclude no other process.");
+            Keeper::embedded()
+        }
     };
     let prices = keeper.rwlock("lock:prices").max_wait(Duration::from_secs(30));
 

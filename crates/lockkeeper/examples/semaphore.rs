@@ -1,6 +1,6 @@
 //! Nine callers use a partner's API that allows three concurrent calls, counted across all processes.
 //!
-//! Run `cargo run --example semaphore`. Set `REDIS_URL` to use a server.
+//! Run `cargo run --example semaphore`. Set `LOCKKEEPER_URL` to use a server.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -22,9 +22,12 @@ async fn call_partner(caller: u32) -> Result<(), Error> {
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
-    let keeper = match std::env::var("REDIS_URL") {
+    let keeper = match std::env::var("LOCKKEEPER_URL") {
         Ok(url) => Keeper::connect(&url).await?,
-        Err(_) => Keeper::embedded(),
+        Err(_) => {
+            eprintln!("LOCKKEEPER_URL is not set, so these locks exclude no other process.");
+            Keeper::embedded()
+        }
     };
     // The first acquire sets the limit on the server, so a new release of the service can change it.
     let semaphore = keeper

@@ -1,6 +1,6 @@
 //! Thirty buyers want ten tickets. Without a lock the shop oversells, and with one it does not.
 //!
-//! Run `cargo run --example tickets`. Set `REDIS_URL` to use a server.
+//! Run `cargo run --example tickets`. Set `LOCKKEEPER_URL` to use a server.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -38,9 +38,12 @@ async fn main() -> Result<(), Error> {
     println!("without a lock: {sold} of {TICKETS} tickets sold");
     assert!(sold > TICKETS);
 
-    let keeper = match std::env::var("REDIS_URL") {
+    let keeper = match std::env::var("LOCKKEEPER_URL") {
         Ok(url) => Keeper::connect(&url).await?,
-        Err(_) => Keeper::embedded(),
+        Err(_) => {
+            eprintln!("LOCKKEEPER_URL is not set, so these locks exclude no other process.");
+            Keeper::embedded()
+        }
     };
     let mutex = keeper.mutex("lock:tickets").max_wait(Duration::from_secs(30));
 

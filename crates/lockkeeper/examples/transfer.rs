@@ -1,6 +1,6 @@
 //! Transfers in opposite directions lock both accounts with a multi lock, so they neither deadlock nor lose money.
 //!
-//! Run `cargo run --example transfer`. Set `REDIS_URL` to use a server.
+//! Run `cargo run --example transfer`. Set `LOCKKEEPER_URL` to use a server.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -30,9 +30,12 @@ async fn transfer(keeper: &Keeper, from: usize, to: usize, amount: i64) -> Resul
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
-    let keeper = match std::env::var("REDIS_URL") {
+    let keeper = match std::env::var("LOCKKEEPER_URL") {
         Ok(url) => Keeper::connect(&url).await?,
-        Err(_) => Keeper::embedded(),
+        Err(_) => {
+            eprintln!("LOCKKEEPER_URL is not set, so these locks exclude no other process.");
+            Keeper::embedded()
+        }
     };
 
     tokio::try_join!(transfer(&keeper, 0, 1, 30), transfer(&keeper, 1, 0, 5))?;

@@ -1,6 +1,6 @@
 //! Eight workers each get one of 1,024 ids, and use it to number orders without asking a server.
 //!
-//! Run `cargo run --example worker_id`. Set `REDIS_URL` to use a server.
+//! Run `cargo run --example worker_id`. Set `LOCKKEEPER_URL` to use a server.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -32,9 +32,12 @@ async fn number_orders(ids: AnyMutex) -> Result<Vec<u128>, Error> {
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
-    let keeper = match std::env::var("REDIS_URL") {
+    let keeper = match std::env::var("LOCKKEEPER_URL") {
         Ok(url) => Keeper::connect(&url).await?,
-        Err(_) => Keeper::embedded(),
+        Err(_) => {
+            eprintln!("LOCKKEEPER_URL is not set, so these locks exclude no other process.");
+            Keeper::embedded()
+        }
     };
     let names = (0..1 << ID_BITS).map(|id| format!("worker:{id}"));
     let ids = keeper.any_mutex(names).max_wait(Duration::from_secs(30));

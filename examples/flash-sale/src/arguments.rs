@@ -95,7 +95,7 @@ pub struct StoreArguments {
 
     /// The lock server: postgres://, redis://, redis+sentinel://, redis+cluster://, quorum:// or unix://; set its
     /// password in LOCKKEEPER_PASSWORD [default: the database if it is PostgreSQL, otherwise the embedded engine]
-    #[arg(long, env = "FLASH_SALE_LOCKS", hide_env_values = true, value_name = "URL")]
+    #[arg(long, env = "LOCKKEEPER_URL", hide_env_values = true, value_name = "URL")]
     pub locks: Option<String>,
 }
 

@@ -254,6 +254,10 @@ async fn connect(url: Option<&str>) -> Result<Keeper, lockkeeper::Error> {
 
 /// Serves until the process receives a shutdown signal.
 pub async fn run(arguments: ServeArguments) -> ExitCode {
+    if arguments.stores.lock_url().is_none() {
+        eprintln!("flash-sale: LOCKKEEPER_URL is not set, so these locks exclude no other process");
+    }
+
     let runs = arguments.allows_runs();
     let first_signal = shutdown_signal();
     let service = match Service::start(arguments).await {

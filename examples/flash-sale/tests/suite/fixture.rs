@@ -6,13 +6,14 @@ use flash_sale::service::{LISTENS, Service};
 use lockkeeper_testkit::{Process, wait_until};
 use serde_json::Value;
 use std::net::SocketAddr;
+use std::process::Command;
 use std::time::Duration;
 
 /// A generous timeout for events that must happen.
 pub(crate) const SOON: Duration = Duration::from_secs(30);
 
 /// The built program.
-pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_flash-sale");
+const PROGRAM: &str = env!("CARGO_BIN_EXE_flash-sale");
 
 /// A complete HTTP response.
 #[derive(Debug)]
@@ -111,11 +112,19 @@ pub(crate) async fn wait_for_run_state(address: SocketAddr, state: &str) -> Valu
     .await
 }
 
+/// The built program, without a lock server that the developer's shell may name.
+pub(crate) fn program() -> Command {
+    let mut command = Command::new(PROGRAM);
+    command.env_remove("LOCKKEEPER_URL");
+    command
+}
+
 /// Starts the built program on free ports, and waits until it serves.
 pub(crate) async fn start_process(arguments: &[&str]) -> (Process, SocketAddr) {
     let ports = ["--listen", "127.0.0.1:0", "--metrics-listen", "127.0.0.1:0"];
-    let arguments: Vec<&str> = ports.iter().chain(arguments).copied().collect();
-    let mut process = Process::start(PROGRAM, &arguments).expect("a process");
+    let mut command = program();
+    command.args(ports).args(arguments);
+    let mut process = Process::from_command(command).expect("a process");
 
     let line = process.line_starting_with(LISTENS, SOON).await.expect("it serves");
     let address = line.trim_start_matches("http://").trim_end_matches('/').parse();

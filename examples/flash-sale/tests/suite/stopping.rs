@@ -1,6 +1,6 @@
 //! Graceful shutdown and startup errors, with real processes.
 
-use crate::fixture::{SOON, buy, start_process};
+use crate::fixture::{SOON, buy, program, start_process};
 use lockkeeper::Keeper;
 use lockkeeper_testkit::{RedisServer, wait_until};
 
@@ -90,7 +90,7 @@ fn invalid_settings_fail_at_startup() {
         ("--database", database.as_str(), "refused"),
         ("--locks", "redis://127.0.0.1:1", "refused"),
     ] {
-        let output = std::process::Command::new(crate::fixture::PROGRAM)
+        let output = program()
             .args(["--listen", "127.0.0.1:0", "--metrics-listen", "127.0.0.1:0"])
             .args([option, value])
             .output()
@@ -103,14 +103,20 @@ fn invalid_settings_fail_at_startup() {
 }
 
 #[test(stores)]
+fn the_service_says_that_it_has_no_lock_server() {
+    // untimed: the lease is rejected, which ends the service
+    let output = program().args(["--lease", "1ms"]).output().expect("it runs");
+
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(stderr.contains("exclude no other process"), "{stderr}");
+}
+
+#[test(stores)]
 async fn the_error_for_a_busy_port_names_the_option() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = taken.local_addr().expect("an address").to_string();
 
-    let output = std::process::Command::new(crate::fixture::PROGRAM)
-        .args(["--listen", &address])
-        .output()
-        .expect("it runs");
+    let output = program().args(["--listen", &address]).output().expect("it runs");
 
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success(), "{stderr}");

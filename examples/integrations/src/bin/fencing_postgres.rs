@@ -1,7 +1,7 @@
 //! PostgreSQL rejects the transaction of a holder that has lost its lock, without a column in your tables.
 //!
 //! Run `DATABASE_URL=postgres://localhost/test cargo run -p integrations --bin fencing_postgres`. The locks are in the
-//! same database, unless `REDIS_URL` is set.
+//! same database, unless `LOCKKEEPER_URL` is set.
 
 use lockkeeper::postgres::{DEFAULT_SCHEMA, FENCE, is_stale, schema};
 use lockkeeper::{Keeper, Token};
@@ -78,6 +78,6 @@ async fn run(database_url: &str, lock_url: &str) -> Result<(), Error> {
 #[tokio::main]
 async fn main() -> Result<(), Error> {
     let database_url = std::env::var("DATABASE_URL").map_err(|_| "set DATABASE_URL to a postgres:// URL")?;
-    let lock_url = std::env::var("REDIS_URL").unwrap_or_else(|_| database_url.clone());
+    let lock_url = std::env::var("LOCKKEEPER_URL").unwrap_or_else(|_| database_url.clone());
     run(&database_url, &lock_url).await
 }

@@ -1,7 +1,7 @@
 //! A database checks fencing tokens, and so rejects the late write of a holder that has lost its lock.
 //!
-//! Run `cargo run -p integrations --bin fencing_sqlx`. Set `REDIS_URL` to use a server. The database is SQLite, in
-//! memory.
+//! Run `cargo run -p integrations --bin fencing_sqlx`. Set `LOCKKEEPER_URL` to use a server. The database is SQLite,
+//! in memory.
 
 use lockkeeper::{Keeper, Token};
 use sqlx::SqlitePool;
@@ -44,9 +44,12 @@ async fn sell(database: SqlitePool, token: Token) -> Result<Sale, Error> {
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
-    let keeper = match std::env::var("REDIS_URL") {
+    let keeper = match std::env::var("LOCKKEEPER_URL") {
         Ok(url) => Keeper::connect(&url).await?,
-        Err(_) => Keeper::embedded(),
+        Err(_) => {
+            eprintln!("LOCKKEEPER_URL is not set, so these locks exclude no other process.");
+            Keeper::embedded()
+        }
     };
     let database = SqlitePool::connect("sqlite::memory:").await?;
     let schema = "CREATE TABLE stock (id BIGINT PRIMARY KEY, remaining BIGINT NOT NULL, fence BIGINT NOT NULL);

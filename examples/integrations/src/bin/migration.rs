@@ -1,6 +1,7 @@
 //! Three instances start together. One migrates the database, and the others wait for it before they serve.
 //!
-//! Run `cargo run -p integrations --bin migration`. Set `REDIS_URL` to use a server. The database is SQLite, in memory.
+//! Run `cargo run -p integrations --bin migration`. Set `LOCKKEEPER_URL` to use a server. The database is SQLite, in
+//! memory.
 
 use std::time::Duration;
 
@@ -43,9 +44,12 @@ async fn start(keeper: &Keeper, database: SqlitePool, host: &'static str) -> Res
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
-    let keeper = match std::env::var("REDIS_URL") {
+    let keeper = match std::env::var("LOCKKEEPER_URL") {
         Ok(url) => Keeper::connect(&url).await?,
-        Err(_) => Keeper::embedded(),
+        Err(_) => {
+            eprintln!("LOCKKEEPER_URL is not set, so these locks exclude no other process.");
+            Keeper::embedded()
+        }
     };
     let database = SqlitePool::connect("sqlite::memory:").await?;
 

@@ -32,13 +32,16 @@ async fn on_each_store(test: impl AsyncFn(String, SocketAddr)) {
 async fn fencing_on_postgres_works_with_locks_there_and_on_redis() {
     let redis = RedisServer::start();
 
-    // Without `REDIS_URL`, the example keeps its locks in the database. It checks its own results.
+    // Without `LOCKKEEPER_URL`, the example keeps its locks in the database. It checks its own results.
     for lock_url in [None, Some(redis.url())] {
         let database = PostgresServer::start().await;
         let mut example = Command::new(env!("CARGO_BIN_EXE_fencing_postgres"));
-        example.env("DATABASE_URL", database.url()).env_remove("REDIS_URL");
+        example.env("DATABASE_URL", database.url()).env_remove("LOCKKEEPER_URL");
 
-        let output = example.envs(lock_url.map(|url| ("REDIS_URL", url))).output().unwrap();
+        let output = example
+            .envs(lock_url.map(|url| ("LOCKKEEPER_URL", url)))
+            .output()
+            .unwrap();
         assert!(output.status.success(), "{output:?}");
     }
 }

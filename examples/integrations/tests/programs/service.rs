@@ -252,6 +252,19 @@ async fn three_replicas_survive_a_deployment_a_crash_and_an_outage_on_each_store
     on_each_store(async |url, server| Deployment::on(&url, server).assert_survives_faults().await).await;
 }
 
+#[test(wire)]
+async fn the_service_does_not_start_without_a_server() {
+    let log = Log::new();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_service"));
+    command.env_remove("LOCKKEEPER_URL").env("LISTEN", "127.0.0.1:0");
+    command.stderr(log.writer());
+
+    let ended = Process::from_command(command).unwrap().wait(TIMEOUT).await.unwrap();
+
+    assert!(!ended.success());
+    assert!(log.read().contains("set LOCKKEEPER_URL"), "{}", log.read());
+}
+
 /// Starts a replica with a client that never finishes its request.
 async fn with_stalled_client(deployment: &Deployment) -> (Replica, TcpStream) {
     let replica = deployment.start().await;
