@@ -8,9 +8,11 @@ use clap::Args;
 pub const ELECT_NOTES: &str = "\
 Waits until this process is the leader, reports that unless --quiet is set, and runs COMMAND. As with run, signals are \
 forwarded to COMMAND, and it is stopped if the leadership is lost. When COMMAND exits, even with 0, the processes that \
-it leaves behind are stopped. Then lockkeeper resigns, and campaigns again one second later. If the server is down, at \
-startup or later, lockkeeper waits for it. COMMAND gets the same environment variables as with run; LOCKKEEPER_TOKEN \
-is the number of the term.
+it leaves behind are stopped. Then lockkeeper resigns, and campaigns again one second later. COMMAND gets the \
+same environment variables as with run; LOCKKEEPER_TOKEN is the number of the term.
+
+A mistake in the set-up, such as a missing permission, ends lockkeeper only until it has led or has found another \
+leader. Later errors are printed and retried. If the server is down, even at startup, lockkeeper waits for it.
 
 SIGTERM, SIGINT and SIGQUIT end lockkeeper once COMMAND has exited. SIGHUP, SIGUSR1 and SIGUSR2 are only forwarded, so \
 that a service can reload, and a standby ignores them. SIGHUP ends lockkeeper only after its terminal has closed.

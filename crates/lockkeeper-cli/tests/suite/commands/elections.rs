@@ -182,6 +182,46 @@ fn elect_exits_after_once_a_missing_command_or_bad_usage() {
     assert_eq!(code(&output), exit::USAGE, "{output:?}");
 }
 
+/// Why the server refuses every campaign for a while.
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Full,
+    WrongAcl,
+}
+
+#[test(stores = [Fault::Full, Fault::WrongAcl])]
+async fn a_later_refusal_ends_neither_the_leader_nor_a_standby(fault: Fault) {
+    let (begin, end, refusal) = match fault {
+        Fault::Full => ("CONFIG SET maxmemory 1", "CONFIG SET maxmemory 0", "memory"),
+        Fault::WrongAcl => (
+            "ACL SETUSER default resetkeys",
+            "ACL SETUSER default allkeys",
+            "permission",
+        ),
+    };
+    let server = RedisServer::start();
+    let send = async |line: &str| {
+        let words: Vec<_> = line.split(' ').collect();
+        server.query::<()>(redis::Cmd::new().arg(words)).await;
+    };
+    let leader = candidate(&server, &[], "one").wait_for_start();
+    let standby = candidate(&server, &[], "two");
+    wait_for("the wait", || standby.errors().contains("waiting for"));
+
+    // The term ends, and both campaign again: the standby because it has lost its subscription.
+    send(begin).await;
+    send("FLUSHALL").await;
+    send("CLIENT KILL TYPE pubsub").await;
+    leader.finish_command();
+    for candidate in [&leader, &standby] {
+        let is_retry = |line: &str| line.contains(refusal) && line.ends_with("retrying");
+        wait_for("a retry", || candidate.errors().lines().any(is_retry));
+    }
+
+    send(end).await;
+    standby.wait_for_start();
+}
+
 #[test(long)]
 fn a_killed_leader_is_replaced_after_its_lease() {
     let server = RedisServer::start();
