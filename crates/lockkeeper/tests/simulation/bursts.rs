@@ -294,6 +294,41 @@ async fn a_burst_of_operations_delays_no_renewal((family, count): (Family, usize
     assert!(join_all(calls).await.into_iter().all(Result::unwrap));
 }
 
+/// A call that begins by reading the state of its object.
+#[derive(Clone, Copy, Debug)]
+enum Reader {
+    Repeat,
+    Leader,
+    Observer,
+}
+
+#[test(paused, model = [Reader::Repeat, Reader::Leader, Reader::Observer])]
+async fn a_burst_of_reads_keeps_to_the_limit_on_requests_in_flight(reader: Reader) {
+    let client = SimulatedRedis::new(Layout::Redisson).client();
+    let reads = client.link.on(Matcher::requests().containing("row")).hold_replies();
+
+    for number in 0..BURST {
+        let name = format!("row{number}");
+        let job = client.job(&name).once_per(secs(86_400));
+        let election = client.election(&name);
+        spawn(async move {
+            match reader {
+                Reader::Repeat => job.repeat(async |_| Ok(())).await,
+                Reader::Leader => election.leader().await.map(drop),
+                Reader::Observer => election.observe().changed().await.map(drop),
+            }
+        });
+    }
+    sleep(ms(100)).await;
+
+    // The callers' own futures have 128 slots, and so has the keeper's thread.
+    assert_eq!(reads.times_fired(), 2 * 128);
+
+    reads.release();
+    sleep(ms(100)).await;
+    assert_eq!(client.link.count(&Matcher::requests().containing("row")), BURST);
+}
+
 /// A hold whose renewals are answered every second, so that the server never counts as silent.
 async fn chatty_hold(keeper: &Keeper) -> MutexGuard {
     let mutex = keeper.mutex("chatty").lease(Lease::renewed(secs(3)));
