@@ -11,6 +11,7 @@ mod examples;
 mod help;
 mod listing;
 mod lock;
+mod name;
 mod run;
 mod schedule;
 mod schema;

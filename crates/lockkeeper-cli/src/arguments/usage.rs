@@ -238,6 +238,18 @@ mod tests {
     }
 
     #[test]
+    fn a_name_may_resemble_the_url_of_a_server() {
+        for name in [
+            "https://example.org/page",
+            "backup:redis://cache",
+            "redis:backup",
+            "quorum:vote",
+        ] {
+            assert_eq!(run(&format!("run {name} -- true")).names, [name]);
+        }
+    }
+
+    #[test]
     fn elect_takes_an_optional_candidate() {
         let elect = |line: &str| match read(line).expect(line).command {
             Command::Elect(elect) => *elect,

@@ -126,6 +126,24 @@ fn a_misplaced_url_is_not_quoted() {
     }
 }
 
+#[test(model = ["run --wait 0 URL name", "run --wait 0 --name URL", "elect URL", "elect --name URL"])]
+fn a_url_is_rejected_as_a_name(line: &str) {
+    for url in [
+        "redis://:canary@host",
+        "Rediss+cluster://:canary@host:no-port",
+        "postgres://app:canary@host/shop",
+        "quorum:redis://:canary@one redis://two redis://three",
+    ] {
+        let words = line.split(' ').map(|word| if word == "URL" { url } else { word });
+        let output = lockkeeper(&words.chain(["--", "true"]).collect::<Vec<_>>());
+
+        let message = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(exit::USAGE), "{message}");
+        assert!(message.contains("--url URL"), "{message}");
+        assert!(!message.contains("canary"), "{message}");
+    }
+}
+
 /// Each row is a URL and a part of its error. The first three have the password among the hosts, which are printed.
 /// In the others, an empty parameter would replace a strict variable such as `PGSSLMODE` with the weak default.
 #[test(model = [

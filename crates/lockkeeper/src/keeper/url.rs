@@ -63,6 +63,15 @@ impl StoreUrl {
         })
     }
 
+    /// Whether `text` begins like the URL of a store, even if it is malformed or that store's feature is off.
+    ///
+    /// **Unstable:** public only for the CLI.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_known_scheme(text: &str) -> bool {
+        text.contains("://") && store_of(text).is_ok()
+    }
+
     /// Returns this URL with the parameter `client-name=name`, unless it has a `client-name` already. Inspections show
     /// that name as the program of this keeper's holds.
     ///
