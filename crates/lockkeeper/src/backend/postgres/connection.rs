@@ -24,7 +24,7 @@ use tokio_postgres::{AsyncMessage, Client, NoTls, SimpleQueryMessage};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::config::PostgresConfig;
-use super::error::{PRIMARY_ADVICE, malformed_reply, to_error};
+use super::error::{malformed_reply, primary_advice, to_error};
 use crate::base::task;
 use crate::connect::{Duplex, HostAddress, ServerStream};
 use crate::engine::{Cause, StepError};
@@ -195,7 +195,10 @@ impl PostgresConnection {
         } else if mode < needed {
             (
                 Refusal::ReadOnly,
-                format!("it is a standby, or read-only for this role; {PRIMARY_ADVICE}"),
+                format!(
+                    "it is a standby, or read-only for this role; {}",
+                    primary_advice(&self.config)
+                ),
             )
         } else {
             self.started = Some(started);

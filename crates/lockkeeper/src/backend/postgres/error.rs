@@ -130,7 +130,8 @@ fn of_server(config: &PostgresConfig, server: &str, error: &DbError) -> StepErro
         READ_ONLY_SQL_TRANSACTION => none(refused(
             Refusal::ReadOnly,
             &format!(
-                "turn default_transaction_read_only off for this role; if the server is a standby, {PRIMARY_ADVICE}"
+                "turn default_transaction_read_only off for this role; if the server is a standby, {}",
+                primary_advice(config)
             ),
         )),
         TOO_MANY_CONNECTIONS => none(refused(
@@ -170,8 +171,17 @@ fn of_server(config: &PostgresConfig, server: &str, error: &DbError) -> StepErro
 
 const REPAIR_ADVICE: &str = "if this persists, compare the schema with the SQL that `lockkeeper schema` prints";
 
-pub(super) const PRIMARY_ADVICE: &str =
-    "name the primary in the URL, or all servers, as in postgres://one,two/database";
+/// What to do if the keeper has reached only a standby.
+pub(super) fn primary_advice(config: &PostgresConfig) -> String {
+    if config.session.members.len() > 1 {
+        format!(
+            "check that the primary is reachable, and is one of {}",
+            config.session.servers()
+        )
+    } else {
+        "name the primary in the URL, or all servers, as in postgres://one,two/database".to_owned()
+    }
+}
 
 /// The `GRANT` statements that this login's role needs for locking.
 pub(crate) fn grants_for_role(config: &PostgresConfig) -> String {

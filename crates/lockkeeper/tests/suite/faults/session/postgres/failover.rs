@@ -39,6 +39,13 @@ async fn a_keeper_finds_the_primary_and_follows_a_failover() {
     let (primary, standby) = pair(Replication::Synchronous).await;
     assert_refused(try_connect(&standby.url()).await, Refusal::ReadOnly, "name the primary");
 
+    let primary_is_down = PostgresServer::url_of(&[free_address(), standby.address()]);
+    assert_refused(
+        try_connect(&primary_is_down).await,
+        Refusal::ReadOnly,
+        "check that the primary is reachable",
+    );
+
     let url = PostgresServer::url_of(&[free_address(), standby.address(), primary.address()]);
     let keeper = quiet(&url).await;
     let other = quiet(&format!("{url}?target_session_attrs=any")).await;
