@@ -362,6 +362,23 @@ async fn a_replica_that_finds_a_mark_in_the_future_logs_it_and_does_not_catch_up
 }
 
 #[test(paused, model = STORES)]
+async fn a_time_that_is_missed_for_a_mark_in_the_future_names_that_cause(store: Store) {
+    let service = Service::on(store);
+    assert!(runs(&service.replica(EVERY_FIVE_MINUTES).job).await.unwrap());
+    service.clock.step_to(utc("2027-01-09 09:04:00"));
+    let _replica = service.deploy("* * * * *");
+    assert_eq!(service.starts_within(110).await, "");
+
+    // The replica gives up the run of 09:05 at 09:06.
+    let warnings = Warnings::collect();
+    sleep(secs(20)).await;
+
+    assert_eq!(warnings.total(), 1);
+    assert_eq!(warnings.count("missed a scheduled time"), 1);
+    assert_eq!(warnings.count("is in the future"), 1);
+}
+
+#[test(paused, model = STORES)]
 async fn a_nightly_job_runs_once_when_the_clocks_change(store: Store) {
     // In March, Berlin's clocks skip 02:30, so the job runs when they change. In October it runs at the first 02:30.
     for (night, due) in [("2027-03-28 00:25:00", "01:00"), ("2027-10-31 00:25:00", "00:30")] {
