@@ -17,7 +17,12 @@ const MAX_KILL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Makes orphans the children of this process, which can then wait for them.
 pub(super) fn adopt_orphans() -> io::Result<()> {
-    Ok(set_child_subreaper(Some(rustix::process::getpid()))?)
+    set_child_subreaper(Some(rustix::process::getpid())).map_err(|error| {
+        io::Error::other(format!(
+            "cannot supervise a command, because prctl(PR_SET_CHILD_SUBREAPER) failed: {error}; under an emulator \
+             such as QEMU, use a lockkeeper that is built for this machine's processor"
+        ))
+    })
 }
 
 /// Reaps every child that has exited, except the `guardian`, whose status and id are still needed.

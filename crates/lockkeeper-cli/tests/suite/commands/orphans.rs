@@ -4,9 +4,10 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::Stdio;
 
-use lockkeeper_testkit::RedisServer;
+use lockkeeper_testkit::{Need, RedisServer, needs};
 
-use super::fixture::{Program, lockkeeper, stdout, wait_for};
+use super::fixture::{Program, code, lockkeeper, preloadable, stderr, stdout, wait_for};
+use crate::exit;
 
 #[test(wire)]
 fn orphans_are_reaped_and_the_command_keeps_its_exit_code() {
@@ -56,4 +57,17 @@ fn only_a_successful_run_leaves_a_daemon() {
         let daemon = format!("/proc/{}", stdout(&output).trim());
         assert_eq!(Path::new(&daemon).exists(), survives, "{words}, exit code {code}");
     }
+}
+
+#[test(stores)]
+fn a_system_that_cannot_adopt_orphans_is_explained() {
+    needs!(Need::CCompiler);
+    let server = RedisServer::start();
+    let mut command = lockkeeper(&server);
+    command.env("LD_PRELOAD", preloadable(&server, "no_subreaper"));
+
+    let output = command.args(["run", "job", "--", "true"]).output().unwrap();
+
+    assert_eq!(code(&output), exit::FAILURE, "{output:?}");
+    assert!(stderr(&output).contains("PR_SET_CHILD_SUBREAPER"), "{output:?}");
 }
