@@ -124,7 +124,8 @@ async fn other_sites_are_rejected() {
         assert_eq!(page.status, 200, "a link leads to the page");
     }
 
-    for origin in ["http://evil.example", "null", "http://localhost:1"] {
+    let starts_like_ours = format!("{}.evil.example", console.origin());
+    for origin in ["http://evil.example", "null", "http://localhost:1", &starts_like_ours] {
         let response = console.request("GET", "/api/locks", &[("origin", origin)], None);
         assert_eq!(response.status, 403, "{origin}");
     }

@@ -1,12 +1,18 @@
-//! Certificates as `openssl` makes them, on every store.
+//! Certificates as `openssl` makes them, on every store, and a server that has only a copy of one.
 
 use std::any::Any;
 use std::fs::read_to_string;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::process::Command;
+use std::sync::Arc;
 
 use lockkeeper::{Error, Keeper};
 use lockkeeper_testkit::{Authority, Ensemble, Identity, Need, PostgresServer, RedisServer, Store, needs};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::version::{TLS12, TLS13};
+use rustls::{ServerConfig, ServerConnection, SupportedProtocolVersion};
 
 /// Runs a script in the folder of `identity`, with its certificate in `$CERT` and its key in `$KEY`.
 fn run_script(identity: &Identity, script: &str) {
@@ -163,4 +169,41 @@ async fn the_advice_for_a_client_certificate_of_version_1_works() {
     }
 
     lock_at(&url).await.unwrap();
+}
+
+/// Starts a server that presents the certificate of `victim`, but signs its handshakes with another key.
+fn impostor_of(victim: &Identity, version: &'static SupportedProtocolVersion) -> SocketAddr {
+    #[allow(deprecated, reason = "ring has no post-quantum algorithms, but is quick to build")]
+    let provider = rustls::crypto::ring::default_provider();
+    let copied = CertificateDer::from_pem_file(victim.certificate()).unwrap();
+    let other_key = PrivateKeyDer::from_pem_file(Identity::self_signed(&[]).key()).unwrap();
+    let forged = CertifiedKey::new(vec![copied], provider.key_provider.load_private_key(other_key).unwrap());
+    let config = ServerConfig::builder_with_provider(Arc::new(provider))
+        .with_protocol_versions(&[version])
+        .unwrap()
+        .with_no_client_auth()
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(forged)));
+
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let mut connection = ServerConnection::new(Arc::new(config.clone())).unwrap();
+            drop(connection.complete_io(&mut stream));
+        }
+    });
+    address
+}
+
+/// A certificate is public. Only the signature of the handshake shows that the server has its key.
+#[test(wire = [&TLS12, &TLS13])]
+async fn a_copied_certificate_without_its_key_is_rejected(version: &'static SupportedProtocolVersion) {
+    let authority = Authority::new();
+    let impostor = impostor_of(&authority.issue(&["127.0.0.1"]), version);
+
+    let error = lock_at(&format!("rediss://{impostor}?{}", authority.parameter()))
+        .await
+        .unwrap_err();
+
+    assert!(error.to_string().contains("BadSignature"), "{error}");
 }

@@ -9,11 +9,11 @@ use tokio::time::Instant;
 
 use super::*;
 use crate::backend::recipes::calls::Window;
-use crate::backend::recipes::calls_of;
 use crate::backend::recipes::script::status;
+use crate::backend::recipes::{calls_of, samples};
 use crate::backend::redis::reply::ScriptReply;
 use crate::base::clock::Clock;
-use crate::engine::{Cause, ForceRelease, Inspect, Release};
+use crate::engine::{Cause, ForceRelease, Inspect, Release, all_specs};
 
 const HOUR_IN_NANOS: u64 = 3_600_000_000_000;
 
@@ -144,4 +144,30 @@ async fn every_answer_brings_its_times() {
 
     assert_eq!(acquire.requests.first_sent(), first_sent);
     assert_eq!(acquire.requests.open_until(), None);
+}
+
+/// The samples' use-by lies in the year 2023.
+#[test(wire)]
+async fn every_script_with_a_use_by_refuses_a_late_request() {
+    let redis = EngineOnRedis::new().await;
+    let until = Instant::now() + LIMIT;
+    let connection = redis.engine.background.connection(until).await.unwrap();
+    let declares_use_by = |line: &str| line.starts_with("-- ARGV") && line.contains(" use_by ");
+
+    let mut tried = 0;
+    for spec in all_specs() {
+        let target = samples::target(spec, Name::new("late").unwrap());
+        let steps = samples::steps(&target, &samples::owner(spec));
+        for (script, command) in steps.iter().filter_map(samples::call_of) {
+            let source = script.ordinary_source();
+            if source.lines().any(declares_use_by) {
+                let (reply, _) = connection.evaluate(script, &command, &Vec::new).await.unwrap();
+                assert_eq!(ScriptReply::parse(&reply).unwrap().status, status::LATE, "{source:.40}");
+                tried += 1;
+            }
+        }
+    }
+
+    assert!(tried > 20, "{tried}");
+    assert_eq!(redis.ask::<u64>(&["DBSIZE"]).await, 0);
 }

@@ -11,6 +11,7 @@ use lockkeeper_testkit::{Matcher, Proxy, wait_until};
 use super::*;
 use crate::backend::redis::pool::Pool;
 use crate::base::token::Token;
+use crate::engine::{Action, JOB, Operation};
 use crate::error::Effect;
 
 fn is_unreachable(outcome: &Result<Acquired, StepError>, effect: Effect) -> bool {
@@ -164,6 +165,20 @@ async fn a_server_that_is_down_is_reported_at_once_and_used_again() {
         redis.acquire(&asking(&target, &owner)).await
     })
     .await;
+}
+
+/// `WAIT` confirms only the writes of its own connection, so a retry must write too. The TTL shows that it has.
+#[test(wire)]
+async fn an_equal_mark_is_written_again() {
+    let redis = EngineOnRedis::new().await;
+    let job = Arc::new(Target::new(&JOB, Name::new("job").unwrap()));
+
+    for ttl_ms in [600_000, 6_000_000] {
+        let raise = Operation::new(&job, Action::RaiseMark { start_ms: 1, ttl_ms }, &owner());
+        redis.perform(raise).await.unwrap();
+    }
+
+    assert!(redis.ask::<i64>(&["PTTL", &job.mark_key()]).await > 600_000);
 }
 
 #[test(wire)]
