@@ -119,19 +119,19 @@ impl TlsSettings {
     }
 }
 
-/// Returns the provider that the application has installed, or else that of the cargo feature `tls-ring` or `tls`.
+/// Returns the provider that the application has installed, or else that of the cargo feature `tls` or `tls-ring`.
 ///
 /// It never installs a provider as the process's default, because that would affect all other users of rustls.
 fn provider() -> Result<Arc<CryptoProvider>, Error> {
     let built_in: &[fn() -> CryptoProvider] = &[
+        #[cfg(feature = "tls")]
+        rustls::crypto::aws_lc_rs::default_provider,
         #[cfg(feature = "tls-ring")]
         #[allow(
             deprecated,
             reason = "ring has no post-quantum algorithms, but the feature asks for it"
         )]
         rustls::crypto::ring::default_provider,
-        #[cfg(feature = "tls")]
-        rustls::crypto::aws_lc_rs::default_provider,
     ];
 
     let installed = CryptoProvider::get_default().cloned();
@@ -198,5 +198,18 @@ fn classify(error: &rustls::Error) -> TlsFault {
             | AlertDescription::AccessDenied,
         ) => TlsFault::ClientCertificate,
         _ => TlsFault::Other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::NamedGroup;
+
+    /// The tests always have `tls-ring`. Only aws-lc-rs has a post-quantum key exchange.
+    #[test]
+    fn aws_lc_is_preferred_to_ring() {
+        let provider = super::provider().unwrap();
+        let groups: Vec<_> = provider.kx_groups.iter().map(|group| group.name()).collect();
+        assert_eq!(groups.contains(&NamedGroup::X25519MLKEM768), cfg!(feature = "tls"));
     }
 }
