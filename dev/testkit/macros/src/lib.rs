@@ -14,7 +14,9 @@ pub fn test(arguments: proc_macro::TokenStream, function: proc_macro::TokenStrea
     let arguments = parse_macro_input!(arguments with Punctuated::<Meta, Token![,]>::parse_terminated);
     let function = parse_macro_input!(function as ItemFn);
     let registration = register(&arguments, &function).unwrap_or_else(Error::into_compile_error);
-    quote!(#function #registration).into()
+
+    // rust-analyzer offers to run a function only if it has the standard attribute.
+    quote!(#[cfg_attr(rust_analyzer, ::core::prelude::v1::test)] #function #registration).into()
 }
 
 fn register(arguments: &Punctuated<Meta, Token![,]>, function: &ItemFn) -> syn::Result<TokenStream> {

@@ -40,7 +40,10 @@ pub fn main() -> ExitCode {
 }
 
 fn run_tests() -> Result<ExitCode, String> {
+    let table = table();
     let mut selection = Selection::read()?;
+    selection.follow_exact_name(&table);
+
     if !selection.arguments.nocapture {
         notes::capture();
     }
@@ -53,7 +56,7 @@ fn run_tests() -> Result<ExitCode, String> {
     let mut trials = Vec::new();
     let mut left_out = BTreeMap::<Lane, usize>::new();
     let mut widest = 1;
-    for (index, (name, row)) in table().into_iter().enumerate() {
+    for (index, (name, row)) in table.into_iter().enumerate() {
         let lane = row.lane;
         let (slice, slices) = selection.slice;
         if !selection.matches(&name, &row) {

@@ -84,6 +84,23 @@ impl Selection {
         (self.filters.is_empty() || self.filters.iter().any(matches)) && !self.arguments.skip.iter().any(matches)
     }
 
+    /// Switches to the first lane of a test that `--exact` names, if the chosen lanes have none of its rows.
+    ///
+    /// An editor runs a test that way, and knows nothing of lanes.
+    pub(super) fn follow_exact_name(&mut self, table: &[(String, Row)]) {
+        if !self.arguments.exact || self.filters.is_empty() {
+            return;
+        }
+
+        let named = table.iter().filter(|(name, row)| self.matches(name, row));
+        let lanes: Vec<_> = named.map(|(_, row)| row.lane).collect();
+        if !lanes.iter().any(|lane| self.lanes.contains(lane))
+            && let Some(first) = Lane::ALL.into_iter().find(|lane| lanes.contains(lane))
+        {
+            self.lanes = vec![first];
+        }
+    }
+
     /// Rejects a run that would pass without running the test that it names, or that nextest cannot run.
     ///
     /// Cargo gives a filter to every test program, so a name that this program lacks is an error only under nextest.
@@ -98,7 +115,7 @@ impl Selection {
         }
         match left_out {
             Some(Lane::Packets) => Err("this test is in another lane: use .ci/packets".to_owned()),
-            Some(lane) => Err(format!("this test is in another lane: use ./test --lanes {lane}")),
+            Some(_) => Err("this test is in another slice: unset LOCKKEEPER_SLICE".to_owned()),
             None if is_nextest => Err(format!("there is no test {:?}", self.filters)),
             None => Ok(()),
         }

@@ -118,12 +118,23 @@ fn each_listed_name_runs_its_row_and_the_name_of_a_case_runs_all() {
 }
 
 #[test]
+fn an_exact_name_outside_the_chosen_lanes_runs_in_its_first_lane() {
+    assert_eq!(rows("--exact numbered::3"), [3]);
+    assert_eq!(rows("--exact numbered --skip numbered::1 --skip numbered::2"), [3, 4]);
+
+    // The lanes stay if they have a row of the test, or if the filter is not exact.
+    assert_eq!(rows("LOCKKEEPER_LANES=stores --exact numbered"), [5]);
+    assert_eq!(rows("numbered::3"), [0; 0]);
+}
+
+#[test]
 fn a_run_that_cannot_run_its_test_is_rejected() {
-    // The row is in a lane that is not selected.
-    run_expecting(REJECTED, "--exact numbered::3");
+    // The row is in the lane `packets`, which needs its own script.
+    run_expecting(REJECTED, "--exact numbered::14");
 
     // Under nextest: the name is unknown, or the row is in a lane that nextest cannot run.
     run_expecting(REJECTED, "NEXTEST=1 --exact nonsense");
+    run_expecting(REJECTED, "NEXTEST=1 --exact numbered::3");
     run_expecting(REJECTED, "NEXTEST=1 LOCKKEEPER_LANES=wire --exact numbered::3");
 }
 
