@@ -38,6 +38,7 @@ jobs:
       CARGO_TARGET_DIR: target/cargo
     steps:
       - uses: actions/checkout@v5
+        with: { persist-credentials: false }
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
@@ -68,6 +69,7 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v5
+        with: { persist-credentials: false }
       - run: .ci/static
       - run: docker build -t lockkeeper .
       - run: docker run --rm lockkeeper --version
@@ -81,6 +83,7 @@ jobs:
       LOCKKEEPER_FORBID_SKIPS: 1
     steps:
       - uses: actions/checkout@v5
+        with: { persist-credentials: false }
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
@@ -93,6 +96,7 @@ jobs:
     timeout-minutes: 20
     steps:
       - uses: actions/checkout@v5
+        with: { persist-credentials: false }
       - run: |
           version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
           rustup toolchain install "$version" --profile minimal
@@ -108,6 +112,7 @@ jobs:
       options: --init --shm-size 1g
     steps:
       - uses: actions/checkout@v5
+        with: { persist-credentials: false }
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
@@ -120,6 +125,7 @@ jobs:
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v5
+        with: { persist-credentials: false }
       - run: .ci/minimums
 
   # CONTRIBUTING.md says how to update the listing after an intended change.
@@ -130,6 +136,7 @@ jobs:
       RUSTUP_TOOLCHAIN: nightly-2026-05-20
     steps:
       - uses: actions/checkout@v5
+        with: { persist-credentials: false }
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: cargo install --locked cargo-public-api --version 0.52.0
       - run: .ci/api | diff -u docs/api.txt -
@@ -139,6 +146,7 @@ jobs:
     timeout-minutes: 10
     steps:
       - uses: actions/checkout@v5
+        with: { persist-credentials: false }
       - uses: EmbarkStudios/cargo-deny-action@v2
         with:
           command: check licenses sources
@@ -150,6 +158,7 @@ jobs:
     timeout-minutes: 10
     steps:
       - uses: actions/checkout@v5
+        with: { persist-credentials: false }
       - uses: EmbarkStudios/cargo-deny-action@v2
         with:
           command: check advisories
@@ -159,6 +168,7 @@ jobs:
     timeout-minutes: 10
     steps:
       - uses: actions/checkout@v5
+        with: { persist-credentials: false }
       - uses: docker://rhysd/actionlint:1.7.12
 
   # The tests with servers need Linux. The packaged library does not, so its doctests and examples run on every system.
@@ -171,6 +181,7 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v5
+        with: { persist-credentials: false }
       - uses: Swatinem/rust-cache@v2
       - run: .ci/package
       - if: runner.os == 'macOS'

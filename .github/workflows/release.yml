@@ -28,6 +28,7 @@ jobs:
       CLI: target/${{ matrix.target }}/release/lockkeeper
     steps:
       - uses: actions/checkout@v5
+        with: { persist-credentials: false }
       - if: runner.os == 'Linux'
         run: .ci/static
       - if: runner.os == 'macOS'
