@@ -224,9 +224,11 @@ async fn a_renewal_pauses_for_only_a_second() {
     // The server throttles the writes, with a `Retry-After` that is longer than the lease.
     cluster.model.reply_with(CallKind::Commit, 429, Some(32), "");
     sleep(secs(27)).await;
+    let throttled = link.count(&writes());
     cluster.model.reply_normally();
     sleep(LEASE).await;
 
+    assert!(throttled >= 10, "{throttled} renewals");
     assert_eq!(leader.term(), term);
     let sent: Vec<_> = link.log().iter().map(|call| call.at).collect();
     assert!(sent.is_sorted_by(|one, next| *one + secs(1) <= *next), "{sent:?}");

@@ -10,7 +10,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::capability::Capability;
-use super::multi::{NAMES, is_free};
+use super::multi::{NAMES, is_free, wait_until_free};
 use super::timing::{assert_just_expired, assert_times_out, cancel, let_others_run};
 use super::{StoreSet, StoreUnderTest};
 use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, succeeding, wait_for};
@@ -52,12 +52,18 @@ async fn spawn_quiet_waiter(keeper: &Keeper, names: &[impl AsRef<str>]) -> JoinH
     waiting
 }
 
-async fn wait_until_no_waiter_is_left(keeper: &Keeper) {
+/// Waits until no name has a waiter. Then releases `held`, and waits until all are free, so none went to a waiter.
+async fn wait_until_nothing_is_left(keeper: &Keeper, held: MultiLockGuard) {
     for name in NAMES {
         wait_for("no waiter", async || {
             keeper.inspect(name).await.unwrap().waiting.is_empty()
         })
         .await;
+    }
+
+    held.unlock().await.unwrap();
+    for name in NAMES {
+        wait_until_free(keeper, name).await;
     }
 }
 
@@ -305,30 +311,32 @@ async fn a_standing_queue_starves_no_waiter(store: StoreUnderTest) {
 async fn a_call_that_fails_leaves_nothing(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let other = store.keeper().await;
-    let _held = other.multi_lock(NAMES).lock().await.unwrap();
+    let held = other.multi_lock(NAMES).lock().await.unwrap();
 
     let busy = keeper.any_mutex(NAMES).try_lock().await.unwrap_err();
     assert_eq!(busy.to_string(), "\"a or 2 others\" is busy");
 
     // A call that is cancelled.
     cancel(spawn_quiet_waiter(&keeper, &NAMES).await).await;
-    wait_until_no_waiter_is_left(&other).await;
+    wait_until_nothing_is_left(&other, held).await;
 
     // A call whose keeper closes.
+    let held = other.multi_lock(NAMES).lock().await.unwrap();
     let waiting = spawn_quiet_waiter(&keeper, &NAMES).await;
     keeper.close().await;
     let error = soon("the end", waiting).await.unwrap().unwrap_err();
     assert!(matches!(error, Error::Closed));
+    wait_until_nothing_is_left(&other, held).await;
 }
 
 #[test(on = STORES.in_virtual_time())]
 async fn a_wait_that_times_out_leaves_nothing(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let other = store.keeper().await;
-    let _held = other.multi_lock(NAMES).lock().await.unwrap();
+    let held = other.multi_lock(NAMES).lock().await.unwrap();
 
     assert_times_out(ms(200), keeper.any_mutex(NAMES).max_wait(ms(200)).lock()).await;
-    wait_until_no_waiter_is_left(&other).await;
+    wait_until_nothing_is_left(&other, held).await;
 }
 
 #[test(on = STORES.shared_layer())]

@@ -1,5 +1,6 @@
 //! Every kind of hold can be extended. On Redis, that is also the request that renews it.
 
+use std::ops::Bound::{Excluded, Included};
 use std::time::Duration;
 
 use lockkeeper::{Keeper, Lease, Unlocked};
@@ -19,7 +20,7 @@ const LONGER: Duration = Duration::from_secs(100);
 async fn assert_extended(store: &StoreUnderTest, keeper: &Keeper, name: &str, remaining: Duration) {
     store.assert_extended(remaining, LEASE);
     let found = keeper.inspect(name).await.unwrap();
-    store.assert_ttl(found.holders[0].time_left, LEASE..=LONGER);
+    store.assert_ttl(found.holders[0].time_left, (Excluded(LEASE), Included(LONGER)));
 }
 
 #[test(on = STORES.core())]

@@ -162,6 +162,11 @@ async fn the_earliest_deadline_counts_and_all_are_extended(store: StoreUnderTest
 
     guard.extend(Duration::from_secs(60)).await.unwrap();
     assert!(guard.remaining() > Duration::from_secs(12));
+
+    sleep(Duration::from_secs(30)).await;
+    for name in ["a", "b"] {
+        assert!(!is_free(&first, name).await, "the store has not extended {name}");
+    }
     guard.unlock().await.unwrap();
 
     // A lease of the multi lock replaces those of its members.
