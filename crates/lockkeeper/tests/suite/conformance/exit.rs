@@ -1,7 +1,6 @@
 //! Tests that a process which returns from `main` leaves no lock and no queue entry behind, with the default settings.
 //!
-//! Each case starts [`program`] as a second process. That process cannot reach a model, which has no URL, so the cases
-//! return at once there.
+//! Each case starts [`program`] as a second process, which can reach only a real server.
 
 use std::fmt::Debug;
 use std::future::pending;
@@ -14,9 +13,12 @@ use lockkeeper_testkit::lanes::{self, Runtime};
 
 use super::capability::Capability;
 use super::{StoreSet, StoreUnderTest};
+use crate::fixture::deployment::Topology;
 use crate::fixture::{SOON, ms, spawn, succeeding, wait_for};
 
-const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
+const STORES: StoreSet = StoreSet::ONE_LAYOUT
+    .needing(&[Capability::OtherObjects])
+    .only_on(Topology::is_real);
 
 const URL: &str = "LOCKKEEPER_TEST_URL";
 const SHAPE: &str = "LOCKKEEPER_TEST_SHAPE";
@@ -137,7 +139,7 @@ async fn wait_for_return(mut program: Process) {
 
 #[test(on = STORES.timed())]
 async fn returning_from_main_frees_the_lock(store: StoreUnderTest) {
-    let Some(url) = store.url() else { return };
+    let url = store.url().unwrap();
     let keeper = store.keeper().await;
 
     let mut still_held = Vec::new();
@@ -166,7 +168,7 @@ async fn returning_from_main_frees_the_lock(store: StoreUnderTest) {
 
 #[test(on = STORES.timed())]
 async fn returning_from_main_keeps_a_lock_that_is_left_to_expire(store: StoreUnderTest) {
-    let Some(url) = store.url() else { return };
+    let url = store.url().unwrap();
     let name = object_name(Shape::LeftToExpire, MultiThread);
     let mutex = store.keeper().await.mutex(&name);
 
@@ -174,13 +176,10 @@ async fn returning_from_main_keeps_a_lock_that_is_left_to_expire(store: StoreUnd
     assert!(mutex.is_locked().await.unwrap());
 }
 
-#[test(on = STORES.timed())]
+/// On Redis the entry may stay, because the server skips a waiter whose connection has closed.
+#[test(on = STORES.timed().only_on(|topology| topology.is_real() && topology.has_sessions()))]
 async fn returning_from_main_leaves_the_queue(store: StoreUnderTest) {
-    // On Redis the entry may stay, because the server skips a waiter whose connection has closed.
-    let Some(url) = store.url().filter(|_| store.has_sessions()) else {
-        return;
-    };
-
+    let url = store.url().unwrap();
     let keeper = store.keeper().await;
     for (shape, runtime) in [
         (Shape::Waiter, MultiThread),
@@ -204,7 +203,7 @@ async fn returning_from_main_leaves_the_queue(store: StoreUnderTest) {
 
 #[test(on = STORES.timed())]
 async fn returning_from_main_leaves_a_barrier(store: StoreUnderTest) {
-    let Some(url) = store.url() else { return };
+    let url = store.url().unwrap();
     let name = object_name(Shape::Participant, MultiThread);
     let program = start(url, Shape::Participant, MultiThread);
     let barrier = store.keeper().await.barrier(&name, 2);

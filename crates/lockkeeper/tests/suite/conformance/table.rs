@@ -30,6 +30,8 @@ pub(crate) struct StoreSet {
     layouts: &'static [Layout],
     reach: Reach,
     on_kubernetes: bool,
+    /// See [`Self::only_on`]. `None` allows every store.
+    filter: Option<fn(Topology) -> bool>,
 }
 
 impl StoreSet {
@@ -39,6 +41,7 @@ impl StoreSet {
         layouts: &[Layout::Redisson],
         reach: Reach::Usual,
         on_kubernetes: false,
+        filter: None,
     };
 
     pub(crate) const BOTH_LAYOUTS: Self = Self {
@@ -58,6 +61,12 @@ impl StoreSet {
     /// A case that needs no mutex, so that it also runs on Kubernetes and its model.
     pub(crate) const fn and_kubernetes(mut self) -> Self {
         self.on_kubernetes = true;
+        self
+    }
+
+    /// The case has rows only for the topologies that `filter` accepts, and none for the embedded engine.
+    pub(crate) const fn only_on(mut self, filter: fn(Topology) -> bool) -> Self {
+        self.filter = Some(filter);
         self
     }
 
@@ -145,6 +154,10 @@ impl StoreSet {
             if let Some(lane) = self.lane(topology, layout) {
                 places.push((Some(topology), lane));
             }
+        }
+
+        if let Some(filter) = self.filter {
+            places.retain(|(topology, _)| topology.is_some_and(filter));
         }
         places
     }

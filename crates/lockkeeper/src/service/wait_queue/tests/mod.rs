@@ -270,15 +270,13 @@ fn an_outage_counts_from_the_arrival_of_each_waiter() {
     queue.time_out(&old);
     queue.now += 7_500;
 
-    let new = queue.queued(&waiting());
+    queue.queued(&waiting());
     queue.time_out(&old);
 
     // After 2 + 7.5 + 2 s, the old waiter has had no reply for more than 10 s. The new one has waited only 2 s.
     assert!(
         matches!(&queue.state.commands.fail[..], [(waiter, Error::Unreachable { .. })] if Arc::ptr_eq(waiter, &old))
     );
-    assert!(Arc::ptr_eq(&queue.state.commands.fail[0].0, &old));
-    assert!(!Arc::ptr_eq(&old, &new));
     assert!(queue.state.has_waiters());
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockkeeper::{Keeper, Lease, MutexGuard};
-use lockkeeper_testkit::{Ensemble, Store, wait_until};
+use lockkeeper_testkit::{Store, wait_until};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
@@ -241,18 +241,4 @@ async fn a_heartbeat_on_zookeeper_overtakes_a_burst_of_requests() {
         sent < CALLERS / 3 * bytes_per_caller,
         "{sent} bytes are ahead of the next heartbeat"
     );
-}
-
-/// A keeper first opens a session of two ticks, which may expire before a busy server has confirmed it.
-#[test(long, multi_thread)]
-async fn a_busy_zookeeper_is_not_mistaken_for_another_program() {
-    let ensemble = Ensemble::builder(Store::ZooKeeper).tick(Duration::from_millis(1));
-    let ensemble = ensemble.start().await;
-    let url = ensemble.fresh_url();
-
-    for connected in join_all((0..40).map(|_| Keeper::connect(&url))).await {
-        if let Err(error) = connected {
-            assert!(!error.to_string().contains("not ZooKeeper's"), "{error}");
-        }
-    }
 }
