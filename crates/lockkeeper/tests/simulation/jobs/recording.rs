@@ -173,7 +173,8 @@ async fn at_most_once_does_not_start_after_its_lock_was_lost(store: Store) {
     assert!(runs(&other.job.at_most_once()).await.unwrap());
 
     write.release();
-    assert!(first.await.unwrap().is_err());
+    let ended = first.await.unwrap();
+    assert!(ended.as_ref().is_err_and(Error::is_lost), "{ended:?}");
 }
 
 #[test(paused, model = STORES)]

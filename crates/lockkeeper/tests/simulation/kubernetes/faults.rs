@@ -295,7 +295,7 @@ async fn a_call_ends_on_time_although_it_needs_several_requests() {
     cluster.network.set_latency(ms(400));
 
     let (result, took) = timed(election.max_wait(secs(2)).campaign()).await;
-    assert!(result.is_err(), "{result:?}");
+    assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
     assert_eq!(took, secs(2), "{took:?}");
 
     sleep(secs(10)).await;

@@ -85,7 +85,8 @@ async fn a_reply_that_is_no_lease_is_not_taken_for_a_free_one() {
 
         assert!(error.to_string().contains(message), "{error}");
         assert_eq!(error.effect(), Effect::None, "{error}");
-        assert!(election.leader().await.is_err());
+        let error = election.leader().await.unwrap_err();
+        assert!(error.to_string().contains(message), "{error}");
         assert_eq!(link.count(&writes()), 0);
     }
 }

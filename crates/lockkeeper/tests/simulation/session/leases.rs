@@ -4,7 +4,7 @@
 
 use futures_util::future::join_all;
 use lockkeeper::simulation::{CallKind, Matcher};
-use lockkeeper::{HoldState, Lease, LossReason};
+use lockkeeper::{Error, HoldState, Lease, LossReason};
 use tokio::time::sleep;
 
 use super::*;
@@ -59,7 +59,7 @@ async fn a_crashed_participant_breaks_the_barrier_after_its_own_lease(flavour: F
 
     // The shorter of the two leases decides.
     let (result, took) = timed(other.barrier("a", 4).wait()).await;
-    assert!(result.is_err(), "{result:?}");
+    assert!(matches!(result, Err(Error::BarrierBroken { .. })), "{result:?}");
     assert!(secs(2) <= took && took < ms(3_050), "{took:?}");
 }
 

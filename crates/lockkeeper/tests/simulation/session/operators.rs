@@ -54,7 +54,7 @@ async fn a_forced_unlock_reaches_the_holder_without_a_renewal(flavour: Flavour) 
 
     // The multi lock has lost "m2", but keeps "m1" until its guard is unlocked.
     assert!(operator.mutex("m1").try_lock().await.unwrap_err().is_busy());
-    assert!(multi.unlock().await.is_err());
+    assert_lost!(multi.unlock().await, LossReason::GoneOnServer);
     assert_eq!(duration_of(operator.mutex("m1").lock()).await, ROUND_TRIP);
 
     // The remaining hold is untouched. If its own keeper unlocks it by force, it learns that at once, without a watch.

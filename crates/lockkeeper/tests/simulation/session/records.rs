@@ -113,7 +113,8 @@ async fn a_participant_that_times_out_before_its_arrival_breaks_the_barrier(flav
     let barrier = keeper.barrier("b", 2);
 
     let requests = keeper.link.on(Matcher::any()).hold_requests();
-    assert!(barrier.clone().max_wait(ms(200)).wait().await.is_err());
+    let waited = barrier.clone().max_wait(ms(200)).wait().await;
+    assert!(matches!(waited, Err(Error::Unreachable { .. })), "{waited:?}");
     assert_eq!(store.model.record("b"), None);
 
     requests.release();

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use lockkeeper::{Error, HoldState, HoldView, Keeper, Lease, Token};
+use lockkeeper::{Error, HoldState, HoldView, Keeper, Lease, Refusal, Token};
 use lockkeeper_testkit::boot_time_ns;
 use lockkeeper_testkit::history::{Attempt, RecordedHold, Recorder};
 use lockkeeper_testkit::register::RegisterClient;
@@ -145,8 +145,15 @@ impl Caller {
 
         while !self.shared.is_stopping.load(Ordering::SeqCst) {
             if let Err(error) = self.acquire_hold_and_release(&job).await {
-                // A job with a wait timeout may fail in any way.
-                let is_expected = job.wait.is_some() || error.is_retryable() || error.is_lost();
+                // Only the jobs with a wait timeout meet a server that is out of memory.
+                let is_full = matches!(
+                    error,
+                    Error::Refused {
+                        refusal: Refusal::OutOfMemory,
+                        ..
+                    }
+                );
+                let is_expected = error.is_retryable() || error.is_lost() || is_full && job.wait.is_some();
                 assert!(is_expected, "{job:?}: {error:?}");
                 sleep(ms(20)).await;
             }

@@ -154,7 +154,8 @@ async fn a_broken_barrier_stays_so_until_it_is_reset(store: StoreUnderTest) {
     let barriers = barrier_handles(&store, 2, "broken", 2).await;
 
     // A wait that times out breaks the barrier. With a zero timeout, its arrival is sure to reach the server first.
-    assert!(barriers[0].clone().max_wait(Duration::ZERO).wait().await.is_err());
+    let waited = barriers[0].clone().max_wait(Duration::ZERO).wait().await;
+    assert!(matches!(waited, Err(Error::TimedOut { .. })), "{waited:?}");
     wait_for("a broken barrier", async || barriers[1].is_broken().await.unwrap()).await;
     for _ in 0..3 {
         assert_broken(&soon("an error", barriers[1].wait()).await, "broken");

@@ -35,7 +35,8 @@ async fn each_hold_has_its_own_lease_and_all_count_together(store: StoreUnderTes
     let [short, long] = leases.map(|lease| keeper.rwlock("rwlock").lease(lease));
     let first = short.read().await.unwrap();
     let second = long.read().await.unwrap();
-    assert!(first.try_upgrade().await.is_err(), "two holders");
+    let error = Error::from(first.try_upgrade().await.expect_err("two holders"));
+    assert!(error.is_busy(), "{error:?}");
     drop(second);
 
     // A writer excludes a reader with the other lease, until it downgrades. It keeps its own lease then.

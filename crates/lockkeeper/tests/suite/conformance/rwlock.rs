@@ -43,7 +43,6 @@ async fn readers_are_together_and_writers_alone(store: StoreUnderTest) {
         assert!(is_busy(&lock.try_write().await));
         assert!(is_busy(&lock.try_read().await));
     }
-    assert!(first.try_read().await.is_err());
 
     assert_eq!(writer.unlock().await.unwrap(), Unlocked::Freed);
     first.try_read().await.unwrap().unlock().await.unwrap();

@@ -53,7 +53,8 @@ async fn the_pause_of_an_exhausted_caller_is_not_inherited() {
     let behind = spawn(async move { mutex.lock().await });
 
     // The first times out, and the second uses up its attempt.
-    assert!(soon("the first", in_front).await.unwrap().is_err());
+    let timed_out = soon("the first", in_front).await.unwrap();
+    assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
     let used_up = soon("the polling one", polling).await.unwrap();
     assert!(matches!(used_up, Err(Error::AttemptsExhausted { .. })), "{used_up:?}");
 

@@ -22,7 +22,7 @@ async fn a_try_ends_although_an_unlock_is_not_polled() {
     assert!(poll!(&mut unlocking).is_pending());
 
     let (tried, took) = timed(mutex.try_lock()).await;
-    assert!(tried.is_err(), "{tried:?}");
+    assert!(tried.as_ref().is_err_and(Error::is_unreachable), "{tried:?}");
     assert_eq!(took, RESPONSE_TIMEOUT);
 
     // The release has timed out by now, so the unlock retries it. The first request frees the lock and the retry

@@ -76,7 +76,12 @@ async fn waits_end_on_time((outage, layout): (Outage, Layout)) {
     };
     let ((waited, took), ()) = tokio::join!(timed(busy.lock()), outage_during_the_wait);
 
-    assert!(waited.is_err(), "{waited:?}");
+    // In Redisson's layout, the waiter relies on its subscription, and so does not notice a silent server in time.
+    let is_expected = match (outage, layout) {
+        (Outage::Frozen | Outage::Isolated, Layout::Redisson) => Error::is_busy,
+        _ => Error::is_unreachable,
+    };
+    assert!(waited.as_ref().is_err_and(is_expected), "{waited:?}");
     assert_eq!(took, WAIT_TIMEOUT);
 
     redis.network.heal_all();

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
-use lockkeeper::Keeper;
 use lockkeeper::doctor::{Diagnosis, Severity, Verdict};
+use lockkeeper::{Error, Keeper, Refusal};
 use lockkeeper_testkit::managed::WITHHELD_COMMANDS;
 use lockkeeper_testkit::{ManagedRedis, RedisFeature, RedisServer, Restriction, independent_masters, with_parameters};
 
@@ -189,13 +189,13 @@ async fn observers_and_repeated_jobs_need_the_guides_row_for_inspecting(may_insp
     let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
     let repeating = job.repeat(async move |_run| {
         let _ = started.send(());
-        Ok::<_, lockkeeper::Error>(())
+        Ok::<_, Error>(())
     });
 
     // The loop runs the job if it may inspect, and otherwise ends with an error.
     tokio::select! {
         ended = repeating => {
-            assert!(ended.is_err(), "{ended:?}");
+            assert!(matches!(ended, Err(Error::Refused { refusal: Refusal::Permission, .. })), "{ended:?}");
             assert!(!may_inspect, "{ended:?}");
         }
         Some(()) = starts.recv() => assert!(may_inspect),

@@ -276,5 +276,6 @@ async fn a_quorum_is_listed_while_a_minority_is_away() {
     );
 
     nodes[1].kill();
-    assert!(listed(&keeper, "order:*").await.is_err());
+    let listing = listed(&keeper, "order:*").await;
+    assert!(listing.as_ref().is_err_and(Error::is_unreachable), "{listing:?}");
 }

@@ -90,7 +90,8 @@ async fn a_lost_reply_of_a_conversion_costs_nothing() {
     let reader = soon("the downgrade", writer.downgrade()).await.unwrap();
     lost.fired().await;
 
-    assert!(redis.direct().await.rwlock("lost").try_write().await.is_err());
+    let tried = redis.direct().await.rwlock("lost").try_write().await;
+    assert!(matches!(tried, Err(Error::Busy { .. })), "{tried:?}");
     assert_eq!(reader.unlock().await.unwrap(), Unlocked::Freed);
     wait_until_free(&redis, "lost").await;
 }

@@ -126,7 +126,10 @@ async fn a_key_that_turns_into_another_kind_ends_the_wait(layout: Layout) {
     assert!(matches!(ended, Err(Error::WrongKind { .. })), "{ended:?}");
 
     let unlocked = guard.unlock().await;
-    assert!(unlocked.is_err(), "{unlocked:?}");
+    assert!(
+        matches!(unlocked, Err(Error::ReleaseUnconfirmed { .. })),
+        "{unlocked:?}"
+    );
     let list: Vec<String> = redis.ask(cmd("LRANGE").arg("K").arg("0").arg("-1")).await;
     assert_eq!(list, ["a"]);
 }

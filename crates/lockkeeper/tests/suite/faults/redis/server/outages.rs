@@ -57,7 +57,7 @@ impl Fault {
 }
 
 /// New calls report an unreachable server on time: a wait, a try, a zero wait and a polling wait. A call that was
-/// already waiting fails too, with any error. Afterwards the keeper works again.
+/// already waiting reports that too, or times out. Afterwards the keeper works again.
 ///
 /// From redisson/redisson#2790 and etcd-io/etcd#10111.
 #[test(
@@ -105,7 +105,10 @@ async fn waits_end_on_time((layout, fault): (Layout, Fault)) {
 
     let waited = soon("the wait that was under way", waiting).await.unwrap().map(|_| ());
     let generous_slack = Duration::from_millis(1500);
-    assert!(waited.is_err(), "{waited:?}");
+    assert!(
+        matches!(waited, Err(Error::Unreachable { .. } | Error::TimedOut { .. })),
+        "{waited:?}"
+    );
     assert!(
         started.elapsed() < wait_timeout + generous_slack,
         "{waited:?} after {:?}",

@@ -112,7 +112,11 @@ async fn a_policy_that_hides_the_holder_grants_nothing() {
     let _other_guard = lock(&other, "b").await;
 
     database.admin.sql(&hide).await;
-    assert!(other.mutex("a").try_lock().await.is_err(), "two holders");
+    assert_refused(
+        other.mutex("a").try_lock().await,
+        Refusal::Permission,
+        "row level security",
+    );
 }
 
 #[test(stores, multi_thread)]
