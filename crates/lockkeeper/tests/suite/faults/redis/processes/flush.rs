@@ -90,7 +90,7 @@ async fn nothing_waits_without_a_release_or_after_closing() {
     // The guard is still alive, so no release is pending.
     let (redis, keeper, guard) = hold_on_frozen_server(LONG_TIMEOUT).await;
     let waited = drop_in_thread(keeper);
-    assert!(waited < SOON);
+    assert_in_time!(waited < SOON, "{waited:?}");
     redis.server().thaw();
     guard.unlock().await.unwrap();
 
@@ -98,7 +98,7 @@ async fn nothing_waits_without_a_release_or_after_closing() {
     let (_redis, keeper, guard) = hold_on_frozen_server(LONG_TIMEOUT).await;
     assert!(keeper.close_within(ms(1)).await.timed_out);
     let waited = drop_in_thread((guard, keeper));
-    assert!(waited < SOON);
+    assert_in_time!(waited < SOON, "{waited:?}");
 }
 
 #[test(timed = [true, false], multi_thread)]

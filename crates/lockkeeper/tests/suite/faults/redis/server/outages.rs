@@ -109,7 +109,7 @@ async fn waits_end_on_time((layout, fault): (Layout, Fault)) {
         matches!(waited, Err(Error::Unreachable { .. } | Error::TimedOut { .. })),
         "{waited:?}"
     );
-    assert!(
+    assert_in_time!(
         started.elapsed() < wait_timeout + generous_slack,
         "{waited:?} after {:?}",
         started.elapsed()
@@ -151,10 +151,8 @@ fn a_blocking_wait_ends_on_time_on_a_frozen_server() {
     server.thaw();
 
     assert_unreachable(&error);
-    assert!(
-        took >= wait_timeout && took < wait_timeout + Duration::from_millis(500),
-        "{took:?}"
-    );
+    assert!(took >= wait_timeout, "{took:?}");
+    assert_in_time!(took < wait_timeout + Duration::from_millis(500), "{took:?}");
 
     let again = keeper.mutex("frozen").max_wait(SOON).blocking_lock();
     drop(again.expect("the same keeper works on"));
