@@ -21,6 +21,7 @@ mod recovery;
 mod redis;
 mod session;
 mod slow;
+mod turns;
 mod winding_down;
 mod world;
 

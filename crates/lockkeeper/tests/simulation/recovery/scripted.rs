@@ -7,7 +7,7 @@ use lockkeeper::{Error, Keeper, Layout, Polling};
 use tokio::time::{Instant, sleep};
 
 use super::load::{Comparison, Demand, Disturbance, Waiting, Workload};
-use crate::fixture::fleet::{Fleet, STORES, Store};
+use crate::fixture::fleet::{Fleet, SESSION_STORES, STORES, Store};
 use crate::fixture::{ROUND_TRIP, SimulatedRedis, ms, secs, spawn, timed};
 use crate::world::{self, Object};
 
@@ -74,7 +74,7 @@ async fn calls_for_many_permits_that_time_out_and_come_back_let_single_ones_in(s
     assert_newcomers_are_served(async || modest.acquire().await).await;
 }
 
-#[test(paused, model = [Store::Etcd, Store::ZooKeeper, Store::Postgres])]
+#[test(paused, model = SESSION_STORES)]
 async fn a_writer_that_was_already_waiting_inherits_the_place_of_one_that_times_out(store: Store) {
     let fleet = Fleet::on(store);
     let holding = fleet.keeper().rwlock("a");

@@ -1,0 +1,36 @@
+//! Serves a *cohort* together: the callers that are waiting when their process gets the object.
+//!
+//! `ARCHITECTURE.md` has the principle. Waiters with signals on Redis need no rule here, because the next writer's
+//! ticket counts from its arrival, and so precedes later readers.
+
+use std::sync::Arc;
+
+use super::QueueState;
+use crate::base::clock::Moment;
+use crate::engine::WRITER;
+use crate::service::wait_queue::waiter::LocalWaiter;
+
+/// Keeps the server's queue short, however many writers a process has.
+const MAX_DETACHED_PER_GRANT: usize = 16;
+
+impl QueueState {
+    /// After a grant, *detaches* the writers that need entries of their own. Each goes on in a private queue.
+    ///
+    /// On a store with sessions, a new entry goes last. If the writers took theirs one by one, each would wait for a
+    /// new group of readers.
+    pub(crate) fn detach_writers(&mut self) -> Vec<Arc<LocalWaiter>> {
+        if !self.target.is_in_session() || self.target.spec != &WRITER {
+            return Vec::new();
+        }
+
+        let count = self.waiters.len().min(MAX_DETACHED_PER_GRANT);
+        self.waiters.drain(..count).collect()
+    }
+
+    /// Continues the wait of a detached writer in this private queue.
+    pub(crate) fn adopt(&mut self, writer: &LocalWaiter, now: Moment) -> Arc<LocalWaiter> {
+        // Another writer has just got the lock. So a timeout before the first reply must not blame the server.
+        self.last_busy = now;
+        self.enqueue_first(&writer.request, writer.since)
+    }
+}
