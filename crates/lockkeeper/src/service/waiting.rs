@@ -21,8 +21,8 @@ const MIN_PAUSE: Duration = Duration::from_millis(1);
 /// Use it on deployments without pub/sub, or to match the behaviour of other clients. The first pause is `pause`. Each
 /// later pause is `growth` times as long, up to `longest`. Up to 10% of random jitter is added to spread waiters out.
 ///
-/// Choose a pause that is shorter than the time between the process's calls, because it may get only one grant, or one
-/// set of permits, for each pause.
+/// On PostgreSQL, etcd and ZooKeeper, a release always wakes the next waiter. There the schedule only limits the wait,
+/// through [`attempts`](Self::attempts).
 ///
 /// On Redis, a caller that has joined an object's ticket queue must notice its turn. So its pauses are at most 200 ms.
 /// It joins once its process has found the object busy for a second, or at once if it is a writer behind readers.

@@ -196,3 +196,17 @@ async fn closing_fails_the_detached_writers(store: Store) {
     assert_all_fail(cohort.writers, |error| matches!(error, Error::Closed)).await;
     assert_eq!(settled_queue_length(&fleet).await, 0);
 }
+
+#[test(paused, model = SESSION_STORES)]
+async fn a_release_wakes_a_poller_on_a_store_with_sessions(store: Store) {
+    let fleet = Fleet::on(store);
+    let guard = fleet.keeper().mutex("a").lock().await.unwrap();
+    let polling = fleet.keeper().mutex("a").polling(Polling::every(secs(10)));
+    let call = spawn_call(async move { polling.lock().await }, WORK);
+    sleep(secs(1)).await;
+
+    drop(guard);
+
+    let waited = soon("the poller", call).await.unwrap().unwrap();
+    assert!((secs(1)..secs(1) + SETTLE).contains(&waited), "{waited:?}");
+}
