@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockkeeper::simulation::{Link, Matcher};
-use lockkeeper::{Error, Keeper, Polling, RwLock, RwLockWriteGuard};
+use lockkeeper::simulation::{CallKind, Link, Matcher};
+use lockkeeper::{Error, Keeper, Polling, Refusal, RwLock, RwLockWriteGuard};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use crate::fixture::fleet::{Fleet, SESSION_STORES, STORES, Store};
-use crate::fixture::{ms, secs, soon, spawn, within_an_hour};
+use crate::fixture::{duration_of, ms, secs, soon, spawn, wait_until, within_an_hour};
 
 const WORK: Duration = ms(5);
 
@@ -209,4 +209,35 @@ async fn a_release_wakes_a_poller_on_a_store_with_sessions(store: Store) {
 
     let waited = soon("the poller", call).await.unwrap().unwrap();
     assert!((secs(1)..secs(1) + SETTLE).contains(&waited), "{waited:?}");
+}
+
+/// Why a process on Redis gets no signals. In both cases, it pauses for a second between its attempts.
+#[derive(Clone, Copy, Debug)]
+enum NoSignals {
+    Polls,
+    LacksChannels,
+}
+
+#[test(paused, model = [NoSignals::Polls, NoSignals::LacksChannels])]
+async fn a_process_without_signals_skips_its_pause_only_for_the_cohort(reason: NoSignals) {
+    let fleet = Fleet::on(Store::Redis);
+    let earlier = fleet.keeper().rwlock("a").write().await.unwrap();
+    let (link, keeper) = fleet.process(Keeper::builder());
+    link.on(Matcher::kind(CallKind::Subscribe)).refuse(Refusal::Permission);
+    let lock = match reason {
+        NoSignals::Polls => keeper.rwlock("a").polling(Polling::every(secs(1))),
+        NoSignals::LacksChannels => keeper.rwlock("a"),
+    };
+
+    // Four writers wait when the first gets the lock, and a fifth arrives just after that.
+    let cohort = spawn_writes(&lock, 4, WORK).await;
+    drop(earlier);
+    wait_until("the first grant", || keeper.stats().acquired == 1).await;
+    let latecomer = spawn_write(&lock);
+
+    let took = duration_of(waits_of(cohort)).await;
+    assert!(took < SETTLE, "{took:?}");
+
+    let waited = soon("the latecomer", latecomer).await.unwrap().unwrap();
+    assert!(waited >= secs(1), "{waited:?}");
 }

@@ -1,11 +1,8 @@
 //! Draws workloads from seeds, and checks that each recovers from a disturbance.
 //!
-//! The draw leaves out three kinds of workload that are known not to recover:
+//! The draw leaves out two kinds of workload that are known not to recover:
 //!
-//! - **Pollers in a queue with a strict order**, which are those of a fair mutex and all outside Redis. All waiters
-//!   wait for each poll of the first, so a backlog may never end.
-//! - **Pollers whose turns together take a second or more.** Each then waits long enough to join the ticket queue
-//!   again, so every grant keeps waiting for a poll.
+//! - **Pollers of a fair mutex on Redis.** All waiters wait for each poll of the first, so a backlog may never end.
 //! - **Writers whose waits are shorter than two reads**, among overlapping readers. Once one has timed out, the next
 //!   takes a new place with only the rest of its wait, and so on.
 
@@ -20,9 +17,6 @@ use crate::world::{Object, Store};
 
 /// About how much longer than its work a hold keeps the object busy.
 const HOLD_OVERHEAD: Duration = ms(5);
-
-/// The longest time that one pause and one hold of every process take together.
-const MAX_ROUND: Duration = ms(800);
 
 const DISTURBANCES: [Disturbance; 4] = [
     Disturbance::LongHold,
@@ -47,10 +41,9 @@ fn draw_workload(random: &mut Rng) -> Workload {
     let busy_share = pick(random, [0.2, 0.4, 0.4]);
     let interval = (work + HOLD_OVERHEAD).div_f64(busy_share);
 
-    // A poller's pause must be shorter than the time between its calls.
+    // A poller's pause is a multiple of the time between its calls.
     let count = random.u32(2..=6);
-    let pause = (interval * count).mul_f64(pick(random, [0.3, 0.6, 0.9]));
-    let pause = pause.min(MAX_ROUND / count - work);
+    let pause = (interval * count).mul_f64(pick(random, [0.3, 0.6, 0.9, 2.0]));
     let some = random.u32(1..count);
     let pollers = if may_poll(store, object) {
         pick(random, [0, some, count, count])
@@ -77,9 +70,9 @@ fn draw_workload(random: &mut Rng) -> Workload {
 }
 
 fn may_poll(store: Store, object: Object) -> bool {
-    let has_strict_order = object == Object::FairMutex || !matches!(store, Store::Redis | Store::Quorum);
+    let waits_for_each_poll = object == Object::FairMutex && store == Store::Redis;
     let has_polling_option = object != Object::AnyOf;
-    has_polling_option && !has_strict_order
+    has_polling_option && !waits_for_each_poll
 }
 
 /// Returns whether the workload was healthy without the disturbance, so that there was something to compare.

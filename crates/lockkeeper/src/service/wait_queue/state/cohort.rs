@@ -14,6 +14,27 @@ use crate::service::wait_queue::waiter::LocalWaiter;
 const MAX_DETACHED_PER_GRANT: usize = 16;
 
 impl QueueState {
+    fn is_in_cohort(&self, waiter: &LocalWaiter) -> bool {
+        self.dispatcher
+            .cohort_formed
+            .is_some_and(|formed| waiter.since < formed)
+    }
+
+    /// Forms a new cohort if `waiter`, which gets a guard now, has arrived too late for the last one.
+    pub(super) fn note_served(&mut self, waiter: &LocalWaiter, now: Moment) {
+        if !self.is_in_cohort(waiter) {
+            self.dispatcher.cohort_formed = Some(now);
+        }
+    }
+
+    /// After a release by this process, lets the cohort's next caller ask at once if no signal will wake it.
+    pub(super) fn continue_cohort(&mut self) {
+        let gets_signals = self.dispatcher.live_channel().is_some();
+        if !gets_signals && self.waiters.front().is_some_and(|head| self.is_in_cohort(head)) {
+            self.dispatcher.pause = None;
+        }
+    }
+
     /// After a grant, *detaches* the writers that need entries of their own. Each goes on in a private queue.
     ///
     /// On a store with sessions, a new entry goes last. If the writers took theirs one by one, each would wait for a

@@ -29,6 +29,8 @@ pub(super) struct DispatcherState {
     pub(super) entry: Option<Arc<Attempt>>,
     /// Set from the first attempt until the dispatcher gets a grant.
     pub(super) place: Option<Place>,
+    /// The waiters that have arrived before this time are the current cohort (`cohort.rs`).
+    pub(super) cohort_formed: Option<Moment>,
     pub(super) subscription: Option<(Topic, Arc<Channel>)>,
 }
 
