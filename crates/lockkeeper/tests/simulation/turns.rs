@@ -43,18 +43,17 @@ async fn spawn_writes(lock: &RwLock, count: usize, interval: Duration) -> Vec<Ca
     calls
 }
 
-/// Starts four tasks that read again and again, so that the lock is never free by chance.
+/// Starts a steady stream of reads, of which four overlap, so that the lock is never free by chance.
 async fn start_overlapping_reads(lock: &RwLock, length: Duration) {
-    for _ in 0..4 {
-        let lock = lock.clone();
-        spawn(async move {
-            for _ in 0..200 {
-                let _guard = lock.read().await.unwrap();
-                sleep(length).await;
-            }
-        });
-        sleep(length / 4).await;
-    }
+    let lock = lock.clone();
+    spawn(async move {
+        for _ in 0..1_000 {
+            let lock = lock.clone();
+            spawn_call(async move { lock.read().await }, length);
+            sleep(length / 4).await;
+        }
+    });
+    sleep(length).await;
 }
 
 /// The wait of each call. All must succeed.
@@ -240,4 +239,21 @@ async fn a_process_without_signals_skips_its_pause_only_for_the_cohort(reason: N
 
     let waited = soon("the latecomer", latecomer).await.unwrap().unwrap();
     assert!(waited >= secs(1), "{waited:?}");
+}
+
+#[test(paused, model = STORES)]
+async fn timed_writers_among_overlapping_reads_recover_from_a_timeout(store: Store) {
+    let fleet = Fleet::on(store);
+    let reading = fleet.keeper().rwlock("a");
+    start_overlapping_reads(&reading, ms(800)).await;
+
+    // One long read makes the first writers time out. Each leaves the next only 600 ms, which is less than a read.
+    spawn_call(async move { reading.read().await }, secs(2));
+    sleep(SETTLE).await;
+    let writing = fleet.keeper().rwlock("a").max_wait(secs(1));
+    let writes = spawn_writes(&writing, 40, ms(600)).await;
+
+    let ended = within_an_hour(join_all(writes)).await;
+    let served = ended.iter().filter(|call| matches!(call, Ok(Ok(_)))).count();
+    assert!(served >= 15, "{served} of 40");
 }

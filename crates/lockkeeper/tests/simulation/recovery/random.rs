@@ -3,8 +3,8 @@
 //! The draw leaves out two kinds of workload that are known not to recover:
 //!
 //! - **Pollers of a fair mutex on Redis.** All waiters wait for each poll of the first, so a backlog may never end.
-//! - **Writers whose waits are shorter than two reads**, among overlapping readers. Once one has timed out, the next
-//!   takes a new place with only the rest of its wait, and so on.
+//! - **Writers whose waits are shorter than two reads**, among overlapping readers. A writer can have to wait for
+//!   one group of readers behind another writer of its process, and then for a second group.
 
 use std::time::Duration;
 

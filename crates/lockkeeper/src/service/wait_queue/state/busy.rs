@@ -79,8 +79,10 @@ impl QueueState {
         self.attempt_answered(now);
         self.mode.found_busy();
 
-        // A direct attempt has claimed no place before its request.
-        self.dispatcher.place.get_or_insert(Place::taken_for(waiter, now));
+        // A direct attempt has claimed no place before its request. Its caller spends its whole wait in this one.
+        self.dispatcher
+            .place
+            .get_or_insert(Place::taken_for(waiter, waiter.since));
 
         let expires = busy.time_left_ms.map(|left| now.plus(Duration::from_millis(left)));
         let recheck = now.plus(settings.recheck_plain);

@@ -15,26 +15,35 @@ use crate::service::wait_queue::waiter::LocalWaiter;
 pub(super) struct Place {
     permits: u32,
     taken: Moment,
+    /// Whether a caller has spent its whole wait in this place, and has given up.
+    has_outlasted_a_wait: bool,
 }
 
 impl Place {
-    pub(super) const fn taken_for(waiter: &LocalWaiter, now: Moment) -> Self {
+    pub(super) const fn taken_for(waiter: &LocalWaiter, taken: Moment) -> Self {
         Self {
             permits: waiter.request.spec.permits,
-            taken: now,
+            taken,
+            has_outlasted_a_wait: false,
         }
+    }
+
+    pub(super) fn head_gave_up(&mut self, head: &LocalWaiter) {
+        self.has_outlasted_a_wait |= head.since >= self.taken;
     }
 
     /// Whether `waiter` may use this place. There are two conditions:
     ///
     /// - It wants the same number of permits, which the server has stored with the place.
-    /// - If the place blocks others, the waiter was already waiting when it was taken. A series of calls could
-    ///   otherwise keep it forever, although each of them times out.
+    /// - If the place blocks others and has outlasted a wait, the waiter was already waiting when it was taken. A
+    ///   series of calls could otherwise keep it forever, although each of them times out. If it closed any sooner,
+    ///   each caller might get a new place for only the rest of its wait, and none would succeed.
     fn passes_to(self, waiter: &LocalWaiter, target: &Target) -> bool {
         // A writer blocks new readers, and a call for several permits blocks those for fewer.
         let blocks_others = target.spec == &WRITER || self.permits > 1;
+        let is_closed = blocks_others && self.has_outlasted_a_wait;
 
-        waiter.request.spec.permits == self.permits && (!blocks_others || waiter.since <= self.taken)
+        waiter.request.spec.permits == self.permits && (!is_closed || waiter.since <= self.taken)
     }
 }
 
