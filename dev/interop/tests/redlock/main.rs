@@ -50,6 +50,13 @@ impl QuorumWithPeer {
         mutex.lease(Lease::fixed(LONG))
     }
 
+    /// Waits until a node has run more scripts than one attempt and its clean-up need, which shows a waiter.
+    async fn wait_for_retries(&self) {
+        let scripts = async || self.servers[0].calls("evalsha").await;
+        let before = scripts().await;
+        wait_until("further attempts", SOON, async || scripts().await > before + 4).await;
+    }
+
     /// Waits until exactly `wanted` running nodes store the lock.
     async fn wait_for_records(&self, name: &str, wanted: usize) {
         wait_until("a number of records", SOON, async || {
@@ -116,11 +123,14 @@ async fn each_waits_for_the_other() {
 
     let guard = mutex.lock().await.unwrap();
     let waiting = peer.start("lock acquire a 60000 30000");
+    quorum.wait_for_retries().await;
     assert!(waiting.is_under_way());
     guard.unlock().await.unwrap();
     assert!(soon("their turn", waiting.value::<bool>()).await);
 
     let ours = tokio::spawn(async move { mutex.lock().await });
+    quorum.wait_for_retries().await;
+    assert!(!ours.is_finished());
     peer.tell("lock release a").await;
     let guard = soon("our turn", ours).await.unwrap().unwrap();
     guard.unlock().await.unwrap();

@@ -86,6 +86,7 @@ fn a_waiting_command_starts_when_the_lock_is_freed() {
     let server = RedisServer::start();
     let holder = Background::start(&server, &[], "job").wait_for_start();
     let waiting = Background::start(&server, &[], "job");
+    wait_for_subscriber(&server);
 
     holder.assert_finishes();
 

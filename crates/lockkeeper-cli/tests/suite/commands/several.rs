@@ -85,6 +85,7 @@ fn of_every_kind_all_are_held_or_none(kind: &[&str]) {
     }
 
     let waiting = Background::start_as(&server, "run", against(kind), &["z", "x"]);
+    wait_for("the wait", || is_awaited(&server, "x") || is_awaited(&server, "z"));
     holder.assert_finishes();
 
     let waiting = waiting.wait_for_start();

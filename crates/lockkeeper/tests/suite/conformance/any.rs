@@ -11,9 +11,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::capability::Capability;
 use super::multi::{NAMES, is_free, wait_until_free};
-use super::timing::{assert_just_expired, assert_times_out, cancel, let_others_run};
+use super::timing::{assert_just_expired, assert_times_out, assert_woken, cancel, let_others_run};
 use super::{StoreSet, StoreUnderTest};
-use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, succeeding, wait_for};
+use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, succeeding, wait_for, wait_for_silence};
 
 const STORES: StoreSet = StoreSet::ONE_LAYOUT;
 
@@ -31,15 +31,8 @@ async fn hold_all(keeper: &Keeper, names: &[String]) -> Vec<MultiLockGuard> {
 
 /// Waits until the keeper has sent more than `least` requests, and then none for a while.
 async fn wait_until_quiet(keeper: &Keeper, least: u64) {
-    let is_quiet = async || {
-        let before = keeper.round_trips();
-        // untimed: the pause between two looks at a state.
-        sleep(ms(100)).await;
-        before > least && keeper.round_trips() == before
-    };
-
-    let quiet = timeout(ALL_ROUNDS, async { while !is_quiet().await {} });
-    quiet.await.expect("a quiet keeper");
+    wait_for("the requests", async || keeper.round_trips() > least).await;
+    wait_for_silence(keeper, ms(100)).await;
 }
 
 /// Starts a waiter for `names`, and returns when its keeper has fallen quiet.
@@ -153,7 +146,7 @@ async fn the_only_free_one_of_1024_is_found_at_once(store: StoreUnderTest) {
 
 #[test(on = STORES.core())]
 async fn a_release_of_any_name_wakes_a_waiter(store: StoreUnderTest) {
-    let keeper = store.keeper().await;
+    let keeper = store.keeper_without_polls().await;
     let other = store.keeper().await;
     let names = numbered(6);
     let locks = names.iter().map(async |name| other.mutex(name).lock().await);
@@ -170,7 +163,7 @@ async fn a_release_of_any_name_wakes_a_waiter(store: StoreUnderTest) {
         let token = released.token();
         released.unlock().await.unwrap();
 
-        let guard = soon("the released name", waiting).await.unwrap().unwrap();
+        let guard = assert_woken(&store, waiting).await;
         assert_eq!(guard.name(), name);
         assert!(guard.token() > token, "{guard:?}");
         held.push(guard);
@@ -224,14 +217,14 @@ async fn waiters_share_their_reads_and_are_quiet(store: StoreUnderTest) {
 async fn a_waiter_for_many_names_is_woken(store: StoreUnderTest) {
     // On sessions each name has a watch, which is slow in a build without optimization.
     let names = numbered(if store.has_sessions() { 128 } else { 1_024 });
-    let keeper = store.keeper().await;
+    let keeper = store.keeper_without_polls().await;
     let other = store.keeper().await;
     let _held = hold_all(&other, &names[1..]).await;
     let last = other.mutex("id:0").lock().await.unwrap();
     let waiting = spawn_quiet_waiter(&keeper, &names).await;
 
     last.unlock().await.unwrap();
-    let guard = timeout(ALL_ROUNDS, waiting).await.unwrap().unwrap().unwrap();
+    let guard = assert_woken(&store, waiting).await;
     assert_eq!(guard.name(), "id:0");
 }
 

@@ -10,9 +10,9 @@ use lockkeeper_testkit::assert_invalid;
 use tokio::time::sleep;
 
 use super::capability::Capability;
-use super::timing::assert_times_out;
+use super::timing::{assert_times_out, assert_woken, spawn_waiter};
 use super::{StoreSet, StoreUnderTest, assert_invalid_input};
-use crate::fixture::{ALL_ROUNDS, HOUR, SOON, ms, soon, spawn, wait_for};
+use crate::fixture::{ALL_ROUNDS, HOUR, SOON, ms, soon, spawn, wait_for, wait_for_quiet_waiters};
 
 const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::CountingSemaphore]);
 
@@ -116,16 +116,18 @@ async fn several_releases_satisfy_a_waiter_for_several_permits(store: StoreUnder
     let second = store.keeper().await;
 
     // The waiter is first in the releasing process, and then in another. It needs four permits, and two are there.
-    for other in [first.counting_semaphore("many"), second.counting_semaphore("many")] {
+    for keeper in [&first, &second] {
+        let other = keeper.counting_semaphore("many");
         let here = first.counting_semaphore("many");
         here.add_permits(2).await.unwrap();
-        let waiting = spawn(async move { other.acquire_many(4).await });
-        tokio::task::yield_now().await;
+        let waiting = spawn_waiter(keeper, async move { other.acquire_many(4).await }).await;
 
         here.release(1).await.unwrap();
+        wait_for_quiet_waiters(keeper, 1).await;
         assert!(!waiting.is_finished());
+
         here.release(1).await.unwrap();
-        soon("four of four", waiting).await.unwrap().unwrap();
+        assert_woken(&store, waiting).await;
         assert_eq!(available(&here).await, 0);
     }
 }
@@ -139,12 +141,15 @@ async fn adding_permits_satisfies_a_waiter_for_several(store: StoreUnderTest) {
     here.try_set_permits(2).await.unwrap();
     here.acquire().await.unwrap();
     here.acquire().await.unwrap();
-    let waiting = spawn(async move { second.counting_semaphore("addition").acquire_many(2).await });
+    let other = second.counting_semaphore("addition");
+    let waiting = spawn_waiter(&second, async move { other.acquire_many(2).await }).await;
 
     here.release(1).await.unwrap();
+    wait_for_quiet_waiters(&second, 1).await;
     assert!(!waiting.is_finished());
+
     here.add_permits(1).await.unwrap();
-    soon("the two", waiting).await.unwrap().unwrap();
+    assert_woken(&store, waiting).await;
     assert_eq!(available(&here).await, 0);
 }
 

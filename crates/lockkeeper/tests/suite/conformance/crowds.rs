@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 const CROWD: usize = 1000;
 
 /// Queues a crowd behind the guard `held`, cancels every second caller and releases. All others must be served.
-async fn assert_crowd_is_served<G, F>(what: &str, keeper: &Keeper, held: G, take: impl Fn(Keeper) -> F)
+async fn assert_crowd_is_served<G, F>(what: &str, keeper: &Keeper, held: impl Sized, take: impl Fn(Keeper) -> F)
 where
     F: Future<Output = Result<G, Error>> + Send + 'static,
     G: Send + 'static,
@@ -26,6 +26,8 @@ where
     }
 
     tokio::time::sleep(Duration::from_millis(300)).await;
+    assert!(staying.try_join_next().is_none(), "a caller of {what} has not waited");
+
     leaving.abort_all();
     drop(held);
 
@@ -60,9 +62,8 @@ async fn assert_every_object_serves_a_crowd(keeper: Keeper) {
         "election": |keeper| keeper.election("election").campaign();
     }
 
-    // For a crowd of readers, the first guard is a downgraded one.
+    // Readers wait only for a writer.
     let held = keeper.rwlock("rwlock").write().await.unwrap();
-    let held = held.downgrade().await.unwrap();
     assert_crowd_is_served("readers", &keeper, held, |keeper| async move {
         keeper.rwlock("rwlock").read().await
     })

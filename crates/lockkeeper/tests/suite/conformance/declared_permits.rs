@@ -6,7 +6,7 @@ use lockkeeper::{Error, ObjectKind};
 use lockkeeper_testkit::assert_invalid;
 
 use super::capability::Capability;
-use super::timing::{assert_times_out, spawn_waiter};
+use super::timing::{assert_times_out, assert_woken, spawn_waiter};
 use super::{StoreSet, StoreUnderTest};
 use crate::fixture::soon;
 
@@ -68,14 +68,14 @@ async fn a_lower_total_takes_no_permit_from_its_holder(store: StoreUnderTest) {
 #[test(on = STORES)]
 async fn a_higher_total_wakes_the_waiters(store: StoreUnderTest) {
     let keeper = store.keeper().await;
-    let other = store.keeper().await;
+    let other = store.keeper_without_polls().await;
     let _first = keeper.semaphore("grows").permits(1).acquire().await.unwrap();
 
     let undeclared = other.semaphore("grows");
     let waiter = spawn_waiter(&other, async move { undeclared.acquire().await }).await;
 
     let _second = keeper.semaphore("grows").permits(3).try_acquire().await.unwrap();
-    drop(soon("the waiter", waiter).await.unwrap().unwrap());
+    drop(assert_woken(&store, waiter).await);
 }
 
 #[test(on = STORES.in_virtual_time())]

@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::capability::Capability;
-use super::timing::{assert_just_expired, assert_times_out};
+use super::timing::{assert_just_expired, assert_times_out, assert_woken, spawn_waiter};
 use super::{StoreSet, StoreUnderTest};
 use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, wait_for};
 
@@ -276,6 +276,8 @@ async fn waiters_are_served_in_order_when_leases_expire(store: StoreUnderTest) {
         .await;
     }
 
+    assert_eq!(*served.lock().unwrap(), [0], "the others wait for the first lease");
+
     for caller in callers {
         soon("a turn", caller).await.unwrap();
     }
@@ -316,13 +318,14 @@ async fn a_counter_under_a_fair_lock_loses_no_update(store: StoreUnderTest) {
 #[test(on = STORES)]
 async fn a_forced_unlock_wakes_the_next(store: StoreUnderTest) {
     let first = store.keeper().await;
-    let second = store.keeper().await;
+    let second = store.keeper_without_polls().await;
     let _guard = first.fair_mutex("forced").lock().await.unwrap();
-    let waiting = spawn_lock(&second, "forced");
+    let mutex = second.fair_mutex("forced");
+    let waiting = spawn_waiter(&second, async move { mutex.lock().await }).await;
     wait_for_queue_length(&first, "forced", 1).await;
 
     assert!(first.force_unlock("forced").await.unwrap());
-    let next = soon("the next", waiting).await.unwrap().unwrap();
+    let next = assert_woken(&store, waiting).await;
     assert_eq!(first.inspect("forced").await.unwrap().holders[0].owner, next.owner());
 
     next.unlock().await.unwrap();

@@ -8,9 +8,9 @@ use lockkeeper::{Error, HoldState, Keeper, Lease, ObjectKind, Token, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 use tokio::task::JoinSet;
 
-use super::timing::{assert_times_out, cancel};
+use super::timing::{assert_times_out, assert_woken, cancel, spawn_waiter};
 use super::{StoreSet, StoreUnderTest};
-use crate::fixture::{ALL_ROUNDS, ms, soon, spawn, wait_for};
+use crate::fixture::{ALL_ROUNDS, ms, soon, wait_for, wait_for_quiet_waiters};
 
 const STORES: StoreSet = StoreSet::ONE_LAYOUT;
 
@@ -24,16 +24,13 @@ pub(super) async fn wait_until_free(keeper: &Keeper, name: &str) {
     wait_for(&format!("{name} to be free"), async || is_free(keeper, name).await).await;
 }
 
-/// Spawns a call for a multi lock of which a name is busy. Returns after two requests, when it has begun to wait.
+/// Spawns a call for a multi lock of which a name is busy. Returns once it waits.
 pub(super) async fn start_waiter(
     keeper: &Keeper,
     names: &'static [&'static str],
 ) -> tokio::task::JoinHandle<Result<lockkeeper::MultiLockGuard, Error>> {
     let mutex = keeper.multi_lock(names);
-    let before = keeper.round_trips();
-    let waiting = spawn(async move { mutex.lock().await });
-    wait_for("the attempts", async || keeper.round_trips() >= before + 2).await;
-    waiting
+    spawn_waiter(keeper, async move { mutex.lock().await }).await
 }
 
 #[test(on = STORES.core())]
@@ -123,9 +120,9 @@ async fn a_busy_name_keeps_the_others_free_and_is_reported(store: StoreUnderTest
 #[test(on = STORES)]
 async fn a_waiter_is_woken_by_whichever_name_frees_last(store: StoreUnderTest) {
     let first = store.keeper().await;
+    let second = store.keeper_without_polls().await;
+
     for order in [["a", "b", "c"], ["c", "b", "a"], ["b", "c", "a"]] {
-        // The keeper of the last round may still be subscribed, and would then send only one attempt.
-        let second = store.keeper().await;
         let mut held = Vec::new();
         for name in order {
             held.push(first.mutex(name).lock().await.unwrap());
@@ -133,12 +130,12 @@ async fn a_waiter_is_woken_by_whichever_name_frees_last(store: StoreUnderTest) {
 
         let waiter = start_waiter(&second, &NAMES).await;
         for guard in held {
+            wait_for_quiet_waiters(&second, 1).await;
             assert!(!waiter.is_finished());
             guard.unlock().await.unwrap();
         }
 
-        // `soon` gives up before the waiter's re-check after 30 s, so a signal must have woken it.
-        let guard = soon("the woken waiter", waiter).await.unwrap().unwrap();
+        let guard = assert_woken(&store, waiter).await;
         guard.unlock().await.unwrap();
     }
 }

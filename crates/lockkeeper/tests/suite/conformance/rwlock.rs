@@ -7,7 +7,7 @@ use lockkeeper::{Error, HoldState, Keeper, Lease, ObjectKind, RwLock, Unlocked};
 use tokio::time::Instant;
 
 use super::capability::Capability;
-use super::timing::{assert_just_expired, assert_times_out};
+use super::timing::{assert_just_expired, assert_times_out, assert_woken, spawn_waiter};
 use super::{GONE, StoreSet, StoreUnderTest};
 use crate::fixture::{ALL_ROUNDS, SOON, ms, soon, spawn, wait_for};
 
@@ -46,6 +46,23 @@ async fn readers_are_together_and_writers_alone(store: StoreUnderTest) {
 
     assert_eq!(writer.unlock().await.unwrap(), Unlocked::Freed);
     first.try_read().await.unwrap().unlock().await.unwrap();
+}
+
+#[test(on = STORES)]
+async fn readers_and_writers_wake_each_other(store: StoreUnderTest) {
+    let reading = store.keeper_without_polls().await;
+    let writing = store.keeper_without_polls().await;
+    let writer = writing.rwlock("woken").write().await.unwrap();
+
+    let lock = reading.rwlock("woken");
+    let waiting = spawn_waiter(&reading, async move { lock.read().await }).await;
+    writer.unlock().await.unwrap();
+    let reader = assert_woken(&store, waiting).await;
+
+    let lock = writing.rwlock("woken");
+    let waiting = spawn_waiter(&writing, async move { lock.write().await }).await;
+    reader.unlock().await.unwrap();
+    assert_woken(&store, waiting).await.unlock().await.unwrap();
 }
 
 #[test(on = STORES.in_virtual_time())]

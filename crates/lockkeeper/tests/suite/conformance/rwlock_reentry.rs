@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Lease, Scope, Unlocked};
 use lockkeeper_testkit::assert_invalid;
+use lockkeeper_testkit::lanes::Runtime;
 
 use super::blocking::Pair;
 use super::capability::Capability;
 use super::rwlock::is_busy;
 use super::{StoreSet, StoreUnderTest};
-use crate::fixture::{SOON, soon, spawn, wait_for};
+use crate::fixture::{SOON, soon, spawn, wait_for, wait_for_quiet_waiters};
 
 const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
@@ -208,24 +209,23 @@ fn a_thread_converts(pair: &Pair) {
 }
 
 #[test(on = STORES.shared_layer())]
-fn a_thread_waits_and_is_woken(pair: &Pair) {
-    let first = pair.first.rwlock("woken");
-    let second = pair.second.rwlock("woken");
-    for _ in 0..3 {
+fn a_thread_waits_until_the_release(pair: &Pair) {
+    let first = pair.first.rwlock("awaited");
+    let second = pair.second.rwlock("awaited").max_wait(SOON);
+    let runtime = Runtime::CurrentThread.build();
+    let wait_for_waiter = || runtime.block_on(wait_for_quiet_waiters(&pair.second, 1));
+
+    thread::scope(|scope| {
         let writer = first.blocking_write().unwrap();
-        let waiting = {
-            let second = second.clone();
-            thread::spawn(move || second.max_wait(SOON).blocking_read().map(|guard| guard.unlock()))
-        };
+        let waiting = scope.spawn(|| second.blocking_read().map(|guard| guard.unlock()));
+        wait_for_waiter();
         writer.unlock().unwrap();
         assert!(matches!(waiting.join().unwrap(), Ok(Ok(Unlocked::Freed))));
 
-        let reader = second.blocking_read().unwrap();
-        let waiting = {
-            let first = first.clone();
-            thread::spawn(move || first.max_wait(SOON).blocking_write().map(|guard| guard.unlock()))
-        };
+        let reader = first.blocking_read().unwrap();
+        let waiting = scope.spawn(|| second.blocking_write().map(|guard| guard.unlock()));
+        wait_for_waiter();
         reader.unlock().unwrap();
         assert!(matches!(waiting.join().unwrap(), Ok(Ok(Unlocked::Freed))));
-    }
+    });
 }

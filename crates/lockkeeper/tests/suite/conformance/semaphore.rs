@@ -9,7 +9,7 @@ use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, Semaphore, Unlocke
 use tokio::time::Instant;
 
 use super::capability::Capability;
-use super::timing::{assert_just_expired, spawn_waiter};
+use super::timing::{assert_just_expired, assert_woken, spawn_waiter};
 use super::{StoreSet, StoreUnderTest};
 use crate::fixture::{ALL_ROUNDS, SOON, ms, soon, spawn, wait_for};
 
@@ -72,8 +72,8 @@ async fn the_error_says_if_the_permits_were_never_set(store: StoreUnderTest) {
 
 #[test(on = STORES.core())]
 async fn a_release_wakes_a_waiter(store: StoreUnderTest) {
-    let first = store.keeper().await;
-    let second = store.keeper().await;
+    let first = store.keeper_without_polls().await;
+    let second = store.keeper_without_polls().await;
     let here = with_permits(&first, "woken", 1).await;
 
     for keeper in [&first, &second] {
@@ -86,48 +86,29 @@ async fn a_release_wakes_a_waiter(store: StoreUnderTest) {
 
         let waiting = spawn_waiter(keeper, async move { other.acquire().await }).await;
         assert_eq!(permit.unlock().await.unwrap(), Unlocked::Freed);
-        let permit = soon("the released permit", waiting).await.unwrap().unwrap();
+        let permit = assert_woken(&store, waiting).await;
         permit.unlock().await.unwrap();
     }
 }
 
 #[test(on = STORES)]
 async fn one_release_wakes_every_waiter_that_can_go(store: StoreUnderTest) {
-    let first = store.keeper().await;
-    let second = store.keeper().await;
+    let first = store.keeper_without_polls().await;
+    let second = store.keeper_without_polls().await;
     let here = with_permits(&first, "herd", 6).await;
     let all = here.acquire_many(6).await.unwrap();
 
-    let before = [&first, &second].map(Keeper::round_trips);
-    let begun = Arc::new(AtomicI64::new(0));
     let mut waits = Vec::new();
     for number in 0..6 {
         let keeper = if number % 2 == 0 { &first } else { &second };
         let semaphore = keeper.semaphore("herd");
-        let begun = Arc::clone(&begun);
-        waits.push(spawn(async move {
-            begun.fetch_add(1, Ordering::SeqCst);
-            semaphore.acquire().await
-        }));
+        waits.push(spawn_waiter(keeper, async move { semaphore.acquire().await }).await);
     }
-
-    // Each keeper got a busy reply, and retried after subscribing.
-    wait_for("all to wait", async || {
-        let requests = [&first, &second].map(Keeper::round_trips);
-        let all_have_begun = begun.load(Ordering::SeqCst) == 6;
-        let both_have_retried = (0..2).all(|keeper| requests[keeper] >= before[keeper] + 2);
-        if all_have_begun && both_have_retried {
-            Ok(())
-        } else {
-            Err(requests)
-        }
-    })
-    .await;
 
     assert_eq!(all.unlock().await.unwrap(), Unlocked::Freed);
     let mut permits = Vec::new();
     for wait in waits {
-        permits.push(soon("a waiter", wait).await.unwrap().unwrap());
+        permits.push(assert_woken(&store, wait).await);
     }
     assert_eq!(available_held_total(&here).await, (0, 6, 6));
 }

@@ -8,7 +8,7 @@ use lockkeeper_testkit::assert_invalid;
 
 use super::capability::Capability;
 use super::semaphore::{available_held_total, with_permits};
-use super::timing::{assert_times_out, spawn_waiter};
+use super::timing::{assert_times_out, assert_woken, spawn_waiter};
 use super::{GONE, StoreSet, StoreUnderTest, assert_invalid_input};
 use crate::fixture::{HOUR, ms, soon};
 
@@ -28,7 +28,7 @@ async fn without_permits_there_are_none(store: StoreUnderTest) {
     // A waiter continues once permits are set.
     let waiting = spawn_waiter(&keeper, async move { semaphore.acquire().await }).await;
     other.semaphore("unset").try_set_permits(1).await.unwrap();
-    drop(soon("the first permit", waiting).await.unwrap().unwrap());
+    drop(assert_woken(&store, waiting).await);
 }
 
 #[test(on = STORES.in_virtual_time())]

@@ -7,7 +7,8 @@ use lockkeeper::{Error, Keeper};
 use tokio::task::{JoinHandle, yield_now};
 use tokio::time::Instant;
 
-use crate::fixture::{ms, soon, spawn, wait_for};
+use super::StoreUnderTest;
+use crate::fixture::{ms, soon, spawn, wait_for_quiet_waiters};
 
 /// A waiter retries this long after a key's TTL, because Redis keeps a key through its last millisecond.
 const EXPIRY_DELAY: Duration = ms(1);
@@ -38,7 +39,7 @@ pub(super) async fn assert_times_out<T: Debug>(
     }
 }
 
-/// Spawns a call for a guard of `keeper`, and returns once that call waits.
+/// Spawns a call for a guard of `keeper`, and returns once that call sleeps until a signal or its next poll.
 pub(super) async fn spawn_waiter<T: Send + 'static>(
     keeper: &Keeper,
     call: impl Future<Output = T> + Send + 'static,
@@ -46,12 +47,23 @@ pub(super) async fn spawn_waiter<T: Send + 'static>(
     let before = keeper.stats().waiting;
     let task = spawn(call);
 
-    wait_for("a caller that waits", async || {
-        task.is_finished() || keeper.stats().waiting > before
-    })
-    .await;
+    wait_for_quiet_waiters(keeper, before + 1).await;
     assert!(!task.is_finished(), "two holders, or an error");
     task
+}
+
+/// Returns the guard of a waiter that a signal has just woken. In virtual time, this allows no time for a poll.
+///
+/// To rule a poll out on Redis too, give the waiter a [`StoreUnderTest::keeper_without_polls`].
+pub(super) async fn assert_woken<T>(store: &StoreUnderTest, waiter: JoinHandle<Result<T, Error>>) -> T {
+    let released = Instant::now();
+    let guard = soon("the woken waiter", waiter).await.unwrap().unwrap();
+
+    if store.url().is_none() {
+        // untimed: a model runs in virtual time.
+        assert_eq!(released.elapsed(), Duration::ZERO, "a timer has woken the waiter");
+    }
+    guard
 }
 
 /// Cancels a task that has not finished.

@@ -7,7 +7,7 @@ use futures_util::future::poll_immediate;
 use lockkeeper::{Error, Keeper, Layout, Lease, Mutex, Polling};
 use tokio::time::Instant;
 
-use super::timing::{assert_just_expired, assert_times_out, cancel, let_others_run, spawn_waiter};
+use super::timing::{assert_just_expired, assert_times_out, assert_woken, cancel, let_others_run, spawn_waiter};
 use super::{StoreSet, StoreUnderTest};
 use crate::fixture::{ms, soon, spawn};
 
@@ -16,36 +16,17 @@ const STORES: StoreSet = StoreSet::BOTH_LAYOUTS;
 #[test(on = STORES.core())]
 async fn a_waiter_is_woken_by_the_release(store: StoreUnderTest) {
     let keeper = store.keeper().await;
-    let other = store.keeper().await;
+    let other = store.keeper_without_polls().await;
 
-    for _ in 0..5 {
+    // A waiter in the plain layout also counts as a poller, so a later release would start a yield, which takes time.
+    let rounds = if store.layout() == Layout::Plain { 1 } else { 3 };
+    for _ in 0..rounds {
         let guard = store.mutex(&keeper, "woken").lock().await.unwrap();
         let second = store.mutex(&other, "woken");
         let waiting = spawn_waiter(&other, async move { second.lock().await }).await;
-        let_others_run(&other).await;
 
         guard.unlock().await.unwrap();
-        let guard = soon("the woken waiter", waiting).await.unwrap().unwrap();
-        guard.unlock().await.unwrap();
-    }
-}
-
-#[test(on = STORES.in_virtual_time())]
-async fn a_waiter_follows_a_release_without_delay(store: StoreUnderTest) {
-    let (first, second) = store.two("woken").await;
-
-    // The plain layout has no signals. Its waiters retry after 100 ms, plus a tenth of jitter.
-    let latest = ms(if store.layout() == Layout::Plain { 110 } else { 0 });
-    for _ in 0..5 {
-        let guard = first.lock().await.unwrap();
-        let second = second.clone();
-        let waiting = spawn(async move { second.lock().await });
-        tokio::time::sleep(ms(50)).await;
-
-        let released = Instant::now();
-        guard.unlock().await.unwrap();
-        let guard = soon("the woken waiter", waiting).await.unwrap().unwrap();
-        assert_in_time!(released.elapsed() <= latest, "{:?}", released.elapsed());
+        let guard = assert_woken(&store, waiting).await;
         guard.unlock().await.unwrap();
     }
 }
@@ -127,7 +108,6 @@ async fn a_dropped_wait_leaves_the_queue(store: StoreUnderTest) {
     for keeper in &keepers {
         let mutex = store.mutex(keeper, "left");
         let waiting = spawn_waiter(keeper, async move { mutex.lock().await }).await;
-        let_others_run(keeper).await;
         cancel(waiting).await;
     }
 

@@ -242,6 +242,7 @@ async fn a_release_of_many_permits_wakes_as_many_processes() {
         waiters.spawn(async move { semaphore.acquire().await.unwrap() });
     }
     sleep(ms(100)).await;
+    assert!(waiters.try_join_next().is_none(), "a caller has not waited");
 
     drop(all);
     let waited = duration_of(waiters.join_all()).await;

@@ -6,7 +6,8 @@ use lockkeeper::{Error, Keeper, Layout, MultiLock, Unlocked};
 use lockkeeper_testkit::{Matcher, wait_until};
 use redis::cmd;
 
-use crate::fixture::{ProxiedRedis, SOON, soon, spawn};
+use crate::fixture::clock::SteeredClock;
+use crate::fixture::{ProxiedRedis, SOON, soon, spawn, wait_for_quiet_waiters};
 
 const NAMES: [&str; 3] = ["several:a", "several:b", "several:c"];
 
@@ -76,7 +77,9 @@ async fn ten_free_names_take_one_round_trip() {
 #[test(stores, multi_thread)]
 async fn a_lock_of_redissons_keeps_all_out_and_wakes_when_it_is_freed() {
     let redis = ProxiedRedis::new(Layout::Redisson);
-    let keeper = redis.direct().await;
+    let keeper = redis
+        .behind_proxy_with(Keeper::builder().clock(SteeredClock::too_slow_for_polls()), "")
+        .await;
 
     let () = redis
         .ask(cmd("HSET").arg(NAMES[1]).arg("a-java-service:17").arg(2))
@@ -96,6 +99,7 @@ async fn a_lock_of_redissons_keeps_all_out_and_wakes_when_it_is_freed() {
     }
     let count: u32 = redis.ask(cmd("HGET").arg(NAMES[1]).arg("a-java-service:17")).await;
     assert_eq!(count, 2);
+    wait_for_quiet_waiters(&keeper, 1).await;
 
     // Redisson releases its lock.
     let () = redis.ask(cmd("DEL").arg(NAMES[1])).await;
