@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
@@ -76,12 +77,24 @@ impl Authority {
         })
     }
 
+    /// Issues a certificate with an RSA key of 2,048 bits, whose handshakes cost a server most. Needs `openssl`.
+    #[must_use]
+    pub fn issue_rsa(&self, names: &[&str]) -> Identity {
+        let arguments = ["genpkey", "-algorithm", "RSA", "-pkeyopt", "rsa_keygen_bits:2048"];
+        let output = Command::new("openssl").args(arguments).output().expect("openssl runs");
+        let key = KeyPair::from_pem(&String::from_utf8_lossy(&output.stdout)).expect("a key");
+        self.certify(&params(names), &key)
+    }
+
     fn sign(&self, names: &[&str], change: impl FnOnce(&mut CertificateParams)) -> Identity {
         let mut params = params(names);
         change(&mut params);
-        let key = KeyPair::generate().expect("a key");
-        let certificate = params.signed_by(&key, &self.issuer).expect("a certificate");
-        Identity::write(Arc::clone(&self.folder), &certificate.pem(), &key)
+        self.certify(&params, &KeyPair::generate().expect("a key"))
+    }
+
+    fn certify(&self, params: &CertificateParams, key: &KeyPair) -> Identity {
+        let certificate = params.signed_by(key, &self.issuer).expect("a certificate");
+        Identity::write(Arc::clone(&self.folder), &certificate.pem(), key)
     }
 }
 

@@ -72,7 +72,9 @@ impl Relay {
         Self::between(free_address(), server)
     }
 
-    pub(crate) fn between(address: SocketAddr, server: SocketAddr) -> Self {
+    /// Starts a relay to `server` on `address`, such as that of a server that was killed.
+    #[must_use]
+    pub fn between(address: SocketAddr, server: SocketAddr) -> Self {
         let listener = std::net::TcpListener::bind(address).expect("the relay's port is free");
         listener.set_nonblocking(true).expect("a socket option");
         let state = Arc::<State>::default();

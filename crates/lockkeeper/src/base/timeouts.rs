@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::clock::Moment;
-use super::lease::whole_milliseconds;
+use super::lease::{DEFAULT_LEASE, whole_milliseconds};
 
 /// The default and the maximum of the URL's `response-timeout`: how long a request waits for its reply at first.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -28,6 +28,9 @@ pub(crate) const NO_REPLY_AFTER: Duration = Duration::from_millis(250);
 
 /// The shortest pause between two rounds of a background task whose requests keep failing.
 pub(crate) const MIN_POLL_PAUSE: Duration = Duration::from_millis(100);
+
+/// The longest pause before a request or a connection is retried after a transient failure.
+pub(crate) const MAX_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// How often a connection that waits for signals is checked while it is silent.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(1);
@@ -59,6 +62,15 @@ const TIMEOUTS_PER_LEASE: u32 = 8;
 
 /// How many round trips it may take to connect and to log in.
 const ROUND_TRIPS_PER_CONNECT: u32 = 4;
+
+/// How many attempts to connect to a silent server may begin within a lease.
+const CONNECTS_PER_LEASE: u32 = 6;
+
+/// The time between two attempts to connect to a silent or slow server, unless a short lease is at stake.
+///
+/// An attempt can hang although the server is back or has moved, so another must follow. But each TLS handshake stops
+/// the server for milliseconds, and hundreds of keepers that tried more often would keep it silent.
+pub(crate) const CONNECT_INTERVAL: Duration = DEFAULT_LEASE.checked_div(CONNECTS_PER_LEASE).unwrap();
 
 /// When a call stops retrying: at its `deadline`, or once the server has been silent for `silence`.
 ///
@@ -198,6 +210,11 @@ pub(crate) fn hedge_delay(timeout: Duration) -> Duration {
     (timeout / 4).clamp(MIN_HEDGE_DELAY, NO_REPLY_AFTER)
 }
 
+/// The [`CONNECT_INTERVAL`] for a request that keeps this lease alive.
+pub(crate) fn connect_interval(lease: Duration) -> Duration {
+    (lease / CONNECTS_PER_LEASE).clamp(MIN_HEDGE_DELAY, CONNECT_INTERVAL)
+}
+
 /// Exponential backoff with a cap. Jitter keeps clients from retrying at the same moment.
 #[derive(Debug)]
 pub(crate) struct Backoff {
@@ -213,7 +230,7 @@ impl Backoff {
 
     /// The pauses after any failed request or connection.
     pub(crate) const fn new() -> Self {
-        Self::between(Duration::from_millis(10), Duration::from_secs(1))
+        Self::between(Duration::from_millis(10), MAX_RETRY_PAUSE)
     }
 
     /// The pauses after another client has won a race. The server is healthy, so they are short.

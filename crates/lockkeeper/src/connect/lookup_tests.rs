@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use lockkeeper_testkit::replicated::MASTER_NAME;
-use lockkeeper_testkit::{RedisFeature, RedisServer, ReplicatedGroup};
+use lockkeeper_testkit::{RedisCluster, RedisFeature, RedisServer, ReplicatedGroup};
 use redis::cmd;
 use tokio::time::Instant;
 
@@ -108,6 +108,43 @@ async fn locking_resumes_if_the_sentinels_announce_a_name_too() {
     let master = group.wait_for_master_other_than(0).await;
 
     assert_locking_resumes(&keeper, &group, master).await;
+}
+
+#[derive(Clone, Copy, Debug)]
+enum ClusterChange {
+    Failover,
+    Rebuild,
+}
+
+/// Only the seed can name the new master, and each lookup of the seed outlasts the timeout for reading a slot map.
+#[test(stores = [ClusterChange::Failover, ClusterChange::Rebuild], multi_thread)]
+async fn a_cluster_is_followed_while_lookups_are_slow(change: ClusterChange) {
+    let (old, rebuilt) = tokio::join!(RedisCluster::start(1, true), RedisCluster::start(1, false));
+    let seed = format!("{change:?}.cluster.test").to_lowercase();
+    publish_addresses(&seed, vec![old.master(0).address()]);
+    let keeper = Keeper::connect(&format!("redis+cluster://{seed}")).await.unwrap();
+
+    let master = match change {
+        ClusterChange::Failover => {
+            old.fail_over(0).await;
+            old.replica(0)
+        }
+        ClusterChange::Rebuild => {
+            old.replica(0).kill();
+            rebuilt.master(0)
+        }
+    };
+    old.master(0).kill();
+    publish_addresses(&seed, vec![master.address()]);
+    delay_lookups(&seed, DEAD_NAME_SERVER / 2);
+
+    let _guard = keeper
+        .mutex("a")
+        .max_wait(Duration::from_secs(20))
+        .lock()
+        .await
+        .unwrap();
+    assert!(master.query::<bool>(cmd("EXISTS").arg("a")).await);
 }
 
 #[derive(Clone, Copy, Debug)]

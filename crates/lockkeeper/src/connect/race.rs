@@ -15,7 +15,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::time::{self, Instant};
 
-use crate::base::timeouts::MIN_POLL_PAUSE;
+use crate::base::timeouts::{MAX_RETRY_PAUSE, MIN_POLL_PAUSE};
 use crate::engine::{Cause, StepError};
 
 /// The timing of a race between numbered candidates.
@@ -44,6 +44,14 @@ impl Race {
             retry_after: None,
             timeout: None,
         }
+    }
+
+    /// When a candidate is retried that has failed at `failed`. Both times count from the start of the race.
+    ///
+    /// The pause grows with the race, because each failure may cost a healthy standby a TLS handshake and a login.
+    fn retry_time(self, failed: Duration) -> Duration {
+        let longest = self.retry_after.unwrap_or(Duration::MAX).min(MAX_RETRY_PAUSE);
+        failed + failed.min(longest).max(self.stagger).max(MIN_POLL_PAUSE)
     }
 
     /// Runs the race. `attempt` starts an attempt for a candidate's number. The first success cancels all other
@@ -93,7 +101,7 @@ impl Race {
                 Some((_, Ok(found))) => return Ok(found),
                 Some((failed, Err(error))) => {
                     if error.is_transient() {
-                        due.insert(failed, began.elapsed() + self.stagger.max(MIN_POLL_PAUSE));
+                        due.insert(failed, self.retry_time(began.elapsed()));
                     } else {
                         due.remove(&failed);
                     }
@@ -165,8 +173,16 @@ mod tests {
     async fn a_failed_candidate_is_retried_only_while_another_is_silent() {
         let down = || Some(StepError::not_sent("down"));
         assert_eq!(attempts(&[down(), down()]).await, [(0, 0), (1, 0)]);
-        let expected = [(0, 0), (1, 0), (0, 200), (0, 400), (1, 500), (0, 600)];
+        let expected = [(0, 0), (1, 0), (0, 200), (0, 400), (1, 500)];
         assert_eq!(attempts(&[down(), None]).await, expected);
+    }
+
+    #[test]
+    fn the_pauses_of_a_failed_candidate_double_up_to_a_second() {
+        let race = Race::staggered(Duration::from_millis(250));
+        let times = std::iter::successors(Some(Duration::ZERO), |failed| Some(race.retry_time(*failed)));
+        let times: Vec<_> = times.take(7).map(|time| time.as_millis()).collect();
+        assert_eq!(times, [0, 250, 500, 1_000, 2_000, 3_000, 4_000]);
     }
 
     #[test(paused)]

@@ -206,6 +206,19 @@ pub(crate) struct Renew {
     pub(crate) requests: Arc<InFlightRequests>,
 }
 
+impl Renew {
+    /// A renewal never shortens a lease, so this `lease_ms` confirms a fixed lease without changing it.
+    pub(crate) const CONFIRMING_LEASE_MS: u64 = 1;
+
+    /// The lease that this step renews or confirms.
+    pub(crate) const fn lease(&self) -> Duration {
+        Duration::from_millis(match self.lease_ms {
+            Self::CONFIRMING_LEASE_MS => self.longest_ms,
+            lease_ms => lease_ms,
+        })
+    }
+}
+
 /// Why a hold is renewed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RenewalKind {

@@ -41,9 +41,6 @@ const BATCH_WINDOW: Duration = Duration::from_millis(20);
 /// Without it, a proxy that closes every connection would cause renewals without a pause.
 const DISCONNECTION_PAUSE: Duration = Duration::from_secs(1);
 
-/// A renewal never shortens a lease, so this one confirms a fixed lease without changing it.
-const CONFIRMING_LEASE_MS: u64 = 1;
-
 /// Orders the schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct RenewalKey {
@@ -433,7 +430,7 @@ fn steps(batch: &[Arc<Hold>], now: Moment) -> Vec<Renew> {
         let lease_ms = if hold.is_renewed() {
             hold.spec().terms.milliseconds
         } else {
-            CONFIRMING_LEASE_MS
+            Renew::CONFIRMING_LEASE_MS
         };
         steps.push(hold.renew_step(lease_ms, RenewalKind::Scheduled));
     }

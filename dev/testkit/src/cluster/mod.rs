@@ -56,10 +56,7 @@ impl RedisCluster {
             replicas: (0..replicas).map(|_| start()).collect(),
         };
 
-        cluster.share_slots().await;
-        cluster.introduce().await;
-        cluster.follow().await;
-        cluster.wait_until_whole().await;
+        cluster.form().await;
         cluster
     }
 
@@ -67,6 +64,12 @@ impl RedisCluster {
     #[must_use]
     pub fn master(&self, index: usize) -> &RedisServer {
         &self.masters[index]
+    }
+
+    /// The node of a cluster that has only one.
+    #[must_use]
+    pub fn into_only_node(mut self) -> RedisServer {
+        self.masters.remove(0)
     }
 
     /// The initial replica of shard `index`.
@@ -132,7 +135,11 @@ impl RedisCluster {
 
     /// Waits until every live node sees the replica of shard `index` as a master.
     pub async fn wait_for_takeover(&self, index: usize) {
-        let id = id(&self.replicas[index]).await;
+        self.wait_until_master(&self.replicas[index]).await;
+    }
+
+    async fn wait_until_master(&self, promoted: &RedisServer) {
+        let id = id(promoted).await;
         for node in self.nodes().filter(|node| node.is_running()) {
             wait_until("a new master", LONG_TIMEOUT, async || {
                 let nodes: String = node.query(cmd("CLUSTER").arg("NODES")).await;
@@ -204,6 +211,48 @@ impl RedisCluster {
         }
         let () = removed.query(cmd("CLUSTER").arg("RESET")).await;
         let () = heir.query(cmd("CLUSTER").arg("ADDSLOTS").arg(empty_slots)).await;
+    }
+
+    /// Replaces the master of a shard without replicas by a new node, which has another address and id.
+    pub async fn replace_master(&mut self, index: usize) {
+        self.replicas.push(node().start());
+        self.introduce().await;
+        let old_id = id(self.master(index)).await;
+        let () = self
+            .replica(0)
+            .query(cmd("CLUSTER").arg("REPLICATE").arg(&old_id))
+            .await;
+        self.wait_until_whole().await;
+
+        let new = self.replicas.remove(0);
+        self.master(index).kill();
+        let () = new.query(cmd("CLUSTER").arg("FAILOVER").arg("TAKEOVER")).await;
+        self.wait_until_master(&new).await;
+
+        self.masters[index] = new;
+        for node in self.nodes() {
+            let () = node.query(cmd("CLUSTER").arg("FORGET").arg(&old_id)).await;
+        }
+        self.wait_until_whole().await;
+    }
+
+    /// Restarts all nodes without their data and ids, and forms a new cluster at the same addresses.
+    pub async fn rebuild(&self) {
+        for node in self.nodes() {
+            node.kill();
+        }
+        for node in self.nodes() {
+            std::fs::remove_file(node.folder().join("nodes.conf")).expect("the node has saved its id");
+            node.restart_empty();
+        }
+        self.form().await;
+    }
+
+    async fn form(&self) {
+        self.share_slots().await;
+        self.introduce().await;
+        self.follow().await;
+        self.wait_until_whole().await;
     }
 
     fn living(&self) -> &RedisServer {

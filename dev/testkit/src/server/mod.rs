@@ -212,6 +212,25 @@ impl RedisServer {
         signal::freeze(&self.running().as_ref().expect("the server is not running").child);
     }
 
+    /// How many connections the kernel has accepted for a frozen server, including those that were closed since.
+    ///
+    /// # Panics
+    ///
+    /// If the server is not running, or the system is not Linux.
+    #[must_use]
+    pub fn backlog(&self) -> usize {
+        // The line of a listening socket continues with its two queues, as in `00000000:0000002A`.
+        let listener = format!("0100007F:{:04X} 00000000:0000 0A ", self.address.port());
+        let read = || {
+            let table = fs::read_to_string("/proc/net/tcp").expect("Linux lists its sockets");
+            let (_, queues) = table.split_once(&listener)?;
+            usize::from_str_radix(queues.split([':', ' ']).nth(1)?, 16).ok()
+        };
+
+        // The kernel can skip a line while the table changes.
+        (0..5).find_map(|_| read()).expect("the server listens")
+    }
+
     /// Resumes a frozen process (`SIGCONT`), which then serves its backlog.
     ///
     /// # Panics

@@ -7,6 +7,9 @@
 //! 2. If the probe fails or is slow too, the client also opens new connections.
 //! 3. It switches only if one of those responds before the probe does.
 //!
+//! Step 2 waits if the last search has failed, or if the member was only slow. Otherwise the handshakes of a fleet
+//! would keep the cluster slow.
+//!
 //! A connection that the client gives up is *retired*, which fails all its requests and watches.
 //!
 //! All sessions of a keeper share one client.
@@ -16,8 +19,9 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures_util::{FutureExt, TryFutureExt};
+use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::connection::{AuthToken, MemberConnection};
 use super::feed_table::Feeds;
@@ -25,13 +29,14 @@ use super::keys::KeyRoot;
 use super::messages::{RequestOp, Rpc, TxnResponse};
 use super::slots::SlotTable;
 use super::status::is_member_fault;
+use crate::backend::request_on;
 use crate::backend::session::ReplySender;
 use crate::backend::session::config::SessionConfig;
 use crate::backend::session::grouping::Grouping;
 use crate::backend::session::store::SessionFuture;
 use crate::base::lease::DEFAULT_LEASE;
 use crate::base::lock;
-use crate::base::timeouts::{NO_REPLY_AFTER, ReplyPace, hedge_delay};
+use crate::base::timeouts::{Backoff, NO_REPLY_AFTER, ReplyPace, connect_interval, hedge_delay};
 use crate::connect::{HostSearch, Race};
 use crate::engine::{Cause, StepError};
 use crate::error::Effect;
@@ -61,8 +66,16 @@ pub(super) struct EtcdClient {
     connect_pace: ReplyPace,
     in_flight: Semaphore,
     current: Mutex<Option<Arc<MemberConnection>>>,
-    /// The result of the last search for a member, and when it ended. Locked during a search.
-    last_search: tokio::sync::Mutex<Option<(MemberSearch, Instant)>>,
+    /// Locked during a search.
+    searches: Arc<tokio::sync::Mutex<PastSearches>>,
+}
+
+#[derive(Debug)]
+struct PastSearches {
+    /// The result of the last search for a member, and when it ended.
+    last: Option<(MemberSearch, Instant)>,
+    /// The pauses between searches that fail.
+    backoff: Backoff,
 }
 
 /// The range of the default lease and of the timeouts of all sessions so far.
@@ -111,7 +124,10 @@ impl EtcdClient {
             connect_pace: ReplyPace::new(),
             in_flight: Semaphore::new(MAX_IN_FLIGHT),
             current: Mutex::default(),
-            last_search: tokio::sync::Mutex::default(),
+            searches: Arc::new(tokio::sync::Mutex::new(PastSearches {
+                last: None,
+                backoff: Backoff::new(),
+            })),
         })
     }
 
@@ -250,39 +266,73 @@ impl EtcdClient {
     pub(super) fn search(&self) -> SessionFuture<'_, Arc<MemberConnection>> {
         Box::pin(async move {
             let asked = Instant::now();
-            let mut last_search = self.last_search.lock().await;
+            let mut searches = Arc::clone(&self.searches).lock_owned().await;
 
             // If another search has ended while this caller waited for the lock, use its result.
-            if let Some((result, ended)) = &*last_search
+            if let Some((result, ended)) = &searches.last
                 && *ended > asked
             {
                 return result.clone();
             }
 
-            let current = lock(&self.current).clone();
-
-            // A new connection can skip its login by reusing the auth token. Do that only if the last search succeeded.
-            // A failed search may mean that the cluster was rebuilt, and such a cluster may never respond to a request
-            // with an old token.
-            let token = last_search.as_ref().and_then(|(last, _)| last.as_ref().ok()?.token());
-
-            // Two candidates race, and the first `Ok` wins. Candidate 0 probes the current connection. Candidate 1
-            // opens a new one, and starts only if the probe has failed or is slow.
-            let attempt = |candidate| match candidate {
-                0 => check_member(current.clone()).map_ok(Ok).boxed(),
-                // A failure to connect must end the race too, or the search would keep waiting for the probe. So
-                // `map(Ok)` wraps the result in an outer `Ok`. The probe's success above is wrapped to match.
-                _ => self.connect(current.as_deref(), token.clone()).map(Ok).boxed(),
-            };
-            let race = Race::staggered(self.hedge_delay()).run(2, attempt);
-            let result = race.await.expect("the second candidate always has a result");
-
-            if let Ok(connection) = &result {
-                *lock(&self.current) = Some(Arc::clone(connection));
-            }
-            *last_search = Some((result.clone(), Instant::now()));
-            result
+            // The search has its own task. If it ended with a caller that times out, the next one would begin anew.
+            let this = self.this.upgrade().expect("the client is in use");
+            request_on(&Handle::current(), async move { this.run_search(&mut searches).await }).await
         })
+    }
+
+    async fn run_search(&self, searches: &mut PastSearches) -> MemberSearch {
+        let current = lock(&self.current).clone();
+        let began = Instant::now();
+        let backoff_end = match &searches.last {
+            Some((Err(_), ended)) => Some(*ended + searches.backoff.next().min(self.connect_interval() / 4)),
+            _ => None,
+        };
+
+        // A new connection can skip its login by reusing the auth token. Do that only if the last search succeeded. A
+        // failed search may mean that the cluster was rebuilt, and such a cluster may never respond to a request with
+        // an old token.
+        let token = searches.last.as_ref().and_then(|(last, _)| last.as_ref().ok()?.token());
+
+        // Two candidates race, and the first `Ok` wins. Candidate 0 probes the current connection. Candidate 1 opens a
+        // new one, and starts only if the probe has failed or is slow.
+        let attempt = |candidate| match candidate {
+            0 => check_member(current.clone()).map_ok(Ok).boxed(),
+            // A failure to connect must end the race too, or the search would keep waiting for the probe. So the result
+            // is wrapped in an outer `Ok`. The probe's success above is wrapped to match.
+            _ => Box::pin(async {
+                self.pause_before_connecting(current.as_deref(), backoff_end).await;
+                Ok(self.connect(current.as_deref(), token.clone()).await)
+            }),
+        };
+        let race = Race::staggered(self.hedge_delay()).run(2, attempt);
+        let result = race.await.expect("the second candidate always has a result");
+
+        if let Ok(connection) = &result {
+            let is_kept = current.is_some_and(|current| Arc::ptr_eq(&current, connection));
+            if is_kept && began.elapsed() > self.hedge_delay() {
+                *lock(&connection.last_late_probe) = Some(Instant::now());
+            }
+            *lock(&self.current) = Some(Arc::clone(connection));
+            searches.backoff.reset();
+        }
+        searches.last = Some((result.clone(), Instant::now()));
+        result
+    }
+
+    /// Waits until the backoff has ended, and until `old` is retired or its last late probe is a connect interval ago.
+    async fn pause_before_connecting(&self, old: Option<&MemberConnection>, backoff_end: Option<Instant>) {
+        let last_late_probe = old.and_then(|old| *lock(&old.last_late_probe));
+        if let Some((old, replied)) = old.zip(last_late_probe) {
+            drop(timeout_at(replied + self.connect_interval(), old.retired()).await);
+        }
+        if let Some(end) = backoff_end {
+            sleep_until(end).await;
+        }
+    }
+
+    fn connect_interval(&self) -> Duration {
+        connect_interval(lock(&self.timeouts).shortest)
     }
 
     /// Opens a new connection. It tries all addresses of all members, and the address of `old` last. A success retires

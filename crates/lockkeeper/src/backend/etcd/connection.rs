@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::stream::poll_fn;
 use tokio::sync::{Mutex, SetOnce, mpsc};
+use tokio::time::Instant;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::metadata::AsciiMetadataValue;
@@ -45,6 +46,8 @@ pub(super) struct MemberConnection {
     token: Mutex<AuthToken>,
     /// The Raft term that the latest `probe` has seen, or 0 before the first. The term rises with each leader election.
     term: AtomicU64,
+    /// When the member last replied to a search, but so late that the client had begun to doubt it.
+    pub(super) last_late_probe: std::sync::Mutex<Option<Instant>>,
     /// Is set when the connection is retired, with the reason.
     retirement: SetOnce<Cause>,
 }
@@ -67,6 +70,7 @@ impl MemberConnection {
             grpc: Grpc::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES),
             token: Mutex::new(token),
             term: AtomicU64::new(0),
+            last_late_probe: std::sync::Mutex::default(),
             retirement: SetOnce::new(),
         };
 

@@ -65,9 +65,9 @@ pub(super) async fn open(address: &HostAddress, tls: Option<&TlsSettings>) -> Re
     let stream = address.open(tls).await.map_err(|error| {
         // These two errors can come only from a TLS handshake, and suggest that the port has no TLS. But a proxy may
         // also close the stream during an outage, so they still count as transient.
-        let advice = match error.kind() {
-            io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => " (if this port has no TLS, use etcd://)",
-            _ => "",
+        let advice = match (error.kind(), tls) {
+            (io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset, Some(tls)) => tls.unanswered_note(),
+            _ => String::new(),
         };
         let cause = tls.and_then(|tls| tls.cause(&member, &error));
         StepError::none(cause.unwrap_or_else(|| Cause::Unreachable(format!("{member}: {error}{advice}"))))

@@ -5,7 +5,7 @@
 
 use std::error::Error as _;
 use std::future::ready;
-use std::sync::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io, slice};
 
@@ -22,8 +22,9 @@ use tokio::sync::Semaphore;
 use super::api::MAX_REPLY_BYTES;
 use super::config::KubernetesConfig;
 use super::transport::{ApiReply, ApiRequest, ApiTraffic, ApiTransport};
-use crate::base::{lock, task};
-use crate::connect::{HostAddress, HostSearch};
+use crate::base::task;
+use crate::base::timeouts::{CONNECT_INTERVAL, MAX_REQUEST_TIMEOUT, MIN_POLL_PAUSE};
+use crate::connect::{ConnectGate, HostAddress, HostSearch, IdleConnections, Reusable};
 use crate::engine::{Cause, StepError};
 use crate::error::Effect;
 
@@ -38,10 +39,18 @@ const MAX_REQUESTS: usize = 16;
 /// that opens it, and later requests depend on that task.
 #[derive(Debug)]
 pub(crate) struct HttpTransport {
-    config: KubernetesConfig,
-    idle: Mutex<Vec<SendRequest<String>>>,
+    config: Arc<KubernetesConfig>,
+    idle: Arc<IdleConnections<SendRequest<String>>>,
     /// Limits the requests in flight. There is one semaphore for each [`ApiTraffic`].
     slots: [Semaphore; 3],
+    /// There is one gate for each [`ApiTraffic`] too.
+    gates: [Arc<ConnectGate>; 3],
+}
+
+impl Reusable for SendRequest<String> {
+    fn is_closed(&self) -> bool {
+        self.is_closed()
+    }
 }
 
 impl ApiTransport for HttpTransport {
@@ -53,7 +62,7 @@ impl ApiTransport for HttpTransport {
     ) -> BoxFuture<'_, Result<ApiReply, StepError>> {
         Box::pin(async move {
             let mut effect = Effect::None;
-            let reply = tokio::time::timeout(timeout, self.exchange(request, traffic, &mut effect)).await;
+            let reply = tokio::time::timeout(timeout, self.exchange(request, traffic, timeout, &mut effect)).await;
             let reply = reply.unwrap_or_else(|_| Err(Cause::no_reply("reply", self.config.address(), timeout)));
 
             // After a failure, close the idle connections. The address may lead to several servers, as with a load
@@ -63,7 +72,7 @@ impl ApiTransport for HttpTransport {
                 .as_ref()
                 .is_ok_and(|reply| matches!(reply.status, 200 | 201 | 404 | 409))
             {
-                lock(&self.idle).clear();
+                self.idle.clear();
             }
             reply.map_err(|cause| StepError { cause, effect })
         })
@@ -71,11 +80,12 @@ impl ApiTransport for HttpTransport {
 }
 
 impl HttpTransport {
-    pub(crate) const fn new(config: KubernetesConfig) -> Self {
+    pub(crate) fn new(config: KubernetesConfig) -> Self {
         Self {
-            config,
-            idle: Mutex::new(Vec::new()),
+            config: Arc::new(config),
+            idle: IdleConnections::new(3 * MAX_REQUESTS),
             slots: [const { Semaphore::const_new(MAX_REQUESTS) }; 3],
+            gates: Default::default(),
         }
     }
 
@@ -83,15 +93,21 @@ impl HttpTransport {
     ///
     /// Sets `effect` to `Possible` just before sending. It is a parameter because a timeout drops this future, and the
     /// caller must still learn whether the request may have reached the server.
-    async fn exchange(&self, request: ApiRequest, traffic: ApiTraffic, effect: &mut Effect) -> Result<ApiReply, Cause> {
+    async fn exchange(
+        &self,
+        request: ApiRequest,
+        traffic: ApiTraffic,
+        timeout: Duration,
+        effect: &mut Effect,
+    ) -> Result<ApiReply, Cause> {
         let is_watch = matches!(request, ApiRequest::Watch(_));
         let request = self.with_headers(request).await?;
         let _slot = self.slots[traffic as usize].acquire().await;
-        let mut connection = self.connection().await?;
+        let mut connection = self.connection(traffic, timeout).await?;
 
         *effect = Effect::Possible;
         let response = connection.send_request(request).await;
-        let (head, body) = response.map_err(|error| self.http_error(&error))?.into_parts();
+        let (head, body) = response.map_err(|error| http_error(&self.config, &error))?.into_parts();
 
         let mut reply = ApiReply {
             status: head.status.as_u16(),
@@ -104,8 +120,13 @@ impl HttpTransport {
             reply.chunks = Some(chunks.map(Vec::from).boxed());
         } else {
             let body = Limited::new(body, MAX_REPLY_BYTES).collect().await;
-            reply.body = body.map_err(|error| self.unreachable(&error))?.to_bytes().into();
-            lock(&self.idle).push(connection);
+            reply.body = body
+                .map_err(|error| unreachable(&self.config, &error))?
+                .to_bytes()
+                .into();
+            if connection.ready().await.is_ok() {
+                self.idle.put(connection);
+            }
         }
         Ok(reply)
     }
@@ -124,56 +145,67 @@ impl HttpTransport {
             .header(ACCEPT, "application/json")
             .header(USER_AGENT, concat!("lockkeeper/", env!("CARGO_PKG_VERSION")))
             .body(body);
-        request.map_err(|_| self.unreachable(&"the token or the host has a character that HTTP does not allow"))
+        request.map_err(|_| {
+            unreachable(
+                &self.config,
+                &"the token or the host has a character that HTTP does not allow",
+            )
+        })
     }
 
     /// Takes an idle connection that is still open, or opens a new one.
-    async fn connection(&self) -> Result<SendRequest<String>, Cause> {
-        loop {
-            let Some(mut connection) = lock(&self.idle).pop() else {
-                break;
-            };
-            if connection.ready().await.is_ok() {
-                return Ok(connection);
-            }
-        }
+    async fn connection(&self, traffic: ApiTraffic, timeout: Duration) -> Result<SendRequest<String>, Cause> {
+        let interval = match traffic {
+            // Behind a load balancer, the next attempt may reach a healthy server in time to save the term.
+            ApiTraffic::Leader => (timeout / 2).clamp(MIN_POLL_PAUSE, CONNECT_INTERVAL),
+            ApiTraffic::Watch | ApiTraffic::Other => CONNECT_INTERVAL,
+        };
+        let gate = &self.gates[traffic as usize];
+        let open = || connect(Arc::clone(&self.config)).boxed();
 
-        // The host's name may resolve to several addresses. The search takes the first one that connects.
-        let search = HostSearch::of(slice::from_ref(&self.config.server));
-        let opened = search.run(|address| self.open(address).boxed()).await;
-        opened.map_err(|error| error.cause)
+        let taken = self.idle.take_or_open(gate, interval, &Handle::current(), open).await;
+        taken.map_err(|error| error.cause)
     }
+}
 
-    async fn open(&self, address: HostAddress) -> Result<SendRequest<String>, StepError> {
-        let stream = address.open(self.config.options.tls.as_ref()).await;
-        let stream = stream.map_err(|error| StepError::none(self.io_error(&error)))?;
-        let opened = handshake(TokioIo::new(stream)).await;
-        let (connection, driver) = opened.map_err(|error| StepError::none(self.http_error(&error)))?;
+/// Connects to the first of the host's addresses that responds.
+async fn connect(config: Arc<KubernetesConfig>) -> Result<SendRequest<String>, StepError> {
+    let search = HostSearch {
+        timeout: Some(MAX_REQUEST_TIMEOUT.max(config.options.connect_timeout)),
+        ..HostSearch::of(slice::from_ref(&config.server))
+    };
+    search.run(|address| open(&config, address).boxed()).await
+}
 
-        // `driver` is hyper's future that does the connection's I/O. It ends once `connection` is dropped and no reply
-        // is left to deliver.
-        task::spawn(&Handle::current(), driver.map(drop));
-        Ok(connection)
+async fn open(config: &KubernetesConfig, address: HostAddress) -> Result<SendRequest<String>, StepError> {
+    let stream = address.open(config.options.tls.as_ref()).await;
+    let stream = stream.map_err(|error| StepError::none(io_error(config, &error)))?;
+    let opened = handshake(TokioIo::new(stream)).await;
+    let (connection, driver) = opened.map_err(|error| StepError::none(http_error(config, &error)))?;
+
+    // `driver` is hyper's future that does the connection's I/O. It ends once `connection` is dropped and no reply
+    // is left to deliver.
+    task::spawn(&Handle::current(), driver.map(drop));
+    Ok(connection)
+}
+
+/// Converts an HTTP error, and reports it as a TLS failure if that is its real cause.
+///
+/// A TLS failure can surface as an HTTP error, after the TLS handshake seemed to succeed. With TLS 1.3, the client
+/// learns only at its first read that the server has rejected the client's certificate.
+fn http_error(config: &KubernetesConfig, error: &hyper::Error) -> Cause {
+    match error.source().and_then(|source| source.downcast_ref()) {
+        Some(error) => io_error(config, error),
+        None => unreachable(config, error),
     }
+}
 
-    /// Converts an HTTP error, and reports it as a TLS failure if that is its real cause.
-    ///
-    /// A TLS failure can surface as an HTTP error, after the TLS handshake seemed to succeed. With TLS 1.3, the client
-    /// learns only at its first read that the server has rejected the client's certificate.
-    fn http_error(&self, error: &hyper::Error) -> Cause {
-        match error.source().and_then(|source| source.downcast_ref()) {
-            Some(error) => self.io_error(error),
-            None => self.unreachable(error),
-        }
-    }
+fn io_error(config: &KubernetesConfig, error: &io::Error) -> Cause {
+    let tls = config.options.tls.as_ref();
+    let cause = tls.and_then(|tls| tls.cause(&config.address(), error));
+    cause.unwrap_or_else(|| unreachable(config, error))
+}
 
-    fn io_error(&self, error: &io::Error) -> Cause {
-        let tls = self.config.options.tls.as_ref();
-        let cause = tls.and_then(|tls| tls.cause(&self.config.address(), error));
-        cause.unwrap_or_else(|| self.unreachable(error))
-    }
-
-    fn unreachable(&self, reason: &dyn fmt::Display) -> Cause {
-        Cause::Unreachable(format!("{}: {reason}", self.config.address()))
-    }
+fn unreachable(config: &KubernetesConfig, reason: &dyn fmt::Display) -> Cause {
+    Cause::Unreachable(format!("{}: {reason}", config.address()))
 }

@@ -25,8 +25,7 @@ use tokio::time::{self, Instant, sleep, timeout_at};
 use super::connection::PostgresConnection;
 use super::primary::PrimarySearch;
 use super::schema::SchemaFacts;
-use crate::base::timeouts::Backoff;
-use crate::base::timeouts::NO_REPLY_AFTER;
+use crate::base::timeouts::{Backoff, NO_REPLY_AFTER, connect_interval};
 use crate::base::{lock, task};
 use crate::engine::{Cause, StepError};
 
@@ -38,10 +37,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Another connection is opened once the waiting times of all calls add up to this, within one [`WAIT_WINDOW`].
 const GROW_AFTER_WAIT: Duration = Duration::from_millis(100);
 const WAIT_WINDOW: Duration = Duration::from_secs(1);
-
-/// A heartbeat that waits for a connection starts an extra attempt to connect after the session's timeout divided by
-/// this number. In a session of 30 seconds, that is after 5 seconds.
-const STALLS_PER_TIMEOUT: u32 = 6;
 
 /// A connection's rank in the pool. The lowest free one is used first, so that the others can become idle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -176,7 +171,7 @@ impl ConnectionPool {
         let timeout = options.connect_timeout.min(session_timeout / 2);
         let retrying = async {
             loop {
-                sleep(session_timeout / STALLS_PER_TIMEOUT).await;
+                sleep(connect_interval(session_timeout)).await;
                 if lock(&self.state).is_connecting {
                     let attempt = time::timeout(timeout, Arc::clone(self).connect_beside());
                     drop(task::run_on(&Handle::current(), attempt).await);

@@ -9,6 +9,7 @@
 //! would not be safe, because a failover may promote a disconnected replica, which lacks the write.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -19,6 +20,7 @@ use super::pool::Pool;
 use super::server::Server;
 use super::steps::needs_confirmation;
 use crate::base::dns::lookup_note;
+use crate::connect::ConnectGate;
 use crate::engine::{Cause, Step, StepError};
 
 /// How many acquire requests may wait for replicas at the same time. Further ones are queued.
@@ -32,8 +34,24 @@ const MAX_RENEWALS: usize = 4;
 /// The connections on which writes wait for replicas.
 pub(super) struct ConfirmingPool {
     pool: Pool,
-    acquires: Semaphore,
-    renewals: Semaphore,
+    acquires: PoolShare,
+    renewals: PoolShare,
+}
+
+/// The limits of one kind of step.
+pub(super) struct PoolShare {
+    /// A step needs a permit (a *slot*) before it may take a connection.
+    slots: Semaphore,
+    gate: Arc<ConnectGate>,
+}
+
+impl PoolShare {
+    fn new(slots: usize) -> Self {
+        Self {
+            slots: Semaphore::new(slots),
+            gate: Arc::default(),
+        }
+    }
 }
 
 impl ConfirmingPool {
@@ -41,15 +59,13 @@ impl ConfirmingPool {
     pub(super) fn new(server: &Arc<Server>, keeper: &Handle) -> Option<Self> {
         (server.config.replicas > 0).then(|| Self {
             pool: Pool::new(server, keeper, MAX_ACQUIRES),
-            acquires: Semaphore::new(MAX_ACQUIRES),
-            renewals: Semaphore::new(MAX_RENEWALS),
+            acquires: PoolShare::new(MAX_ACQUIRES),
+            renewals: PoolShare::new(MAX_RENEWALS),
         })
     }
 
-    /// Returns the semaphore from which `step` needs a permit (a *slot*) before it may take a connection of this pool.
-    ///
     /// Returns `None` if replicas need not confirm the step, which then uses a shared connection.
-    pub(super) const fn slots_for(&self, step: &Step) -> Option<&Semaphore> {
+    pub(super) const fn share_of(&self, step: &Step) -> Option<&PoolShare> {
         match step {
             Step::Acquire(_) => Some(&self.acquires),
             // The only operation that needs confirmation is the write of a job's mark. It counts as an acquire here.
@@ -59,20 +75,18 @@ impl ConfirmingPool {
         }
     }
 
-    /// Waits for a permit of `slots`, and then takes an idle connection or opens one.
+    /// Waits for a slot, and then for an idle or a new connection. `interval` is the step's connect interval.
     pub(super) async fn checkout<'a>(
         &'a self,
-        slots: &'a Semaphore,
+        share: &'a PoolShare,
+        interval: Duration,
         until: Instant,
     ) -> Result<PoolCheckout<'a>, StepError> {
         let began = Instant::now();
         let checkout = async {
             // Acquiring fails only on a closed semaphore, and this one is never closed. So `slot` is always `Some`.
-            let slot = slots.acquire().await.ok();
-            let connection = match self.pool.take() {
-                Some(connection) => connection,
-                None => self.pool.open().await?,
-            };
+            let slot = share.slots.acquire().await.ok();
+            let connection = self.pool.take_or_open(&share.gate, interval).await?;
             Ok(self.wrap(connection, slot))
         };
 
@@ -83,14 +97,18 @@ impl ConfirmingPool {
         })?
     }
 
-    /// Opens a second connection for a step whose first one is silent, so that `hedging.rs` can send the step again.
+    /// Gets a second connection for a step whose first one is silent, so that `hedging.rs` can send the step again.
     ///
     /// The step already has a slot from its first checkout, so it takes no further one.
     ///
     /// Whatever silenced the first connection, such as a firewall, may have hit the idle ones too. So they are closed.
-    pub(super) async fn checkout_new(&self) -> Result<PoolCheckout<'_>, StepError> {
-        self.pool.clear();
-        Ok(self.wrap(self.pool.open().await?, None))
+    pub(super) async fn checkout_new(
+        &self,
+        share: &PoolShare,
+        interval: Duration,
+    ) -> Result<PoolCheckout<'_>, StepError> {
+        self.pool.idle.clear();
+        Ok(self.wrap(self.pool.take_or_open(&share.gate, interval).await?, None))
     }
 
     const fn wrap<'a>(&'a self, connection: Connection, slot: Option<SemaphorePermit<'a>>) -> PoolCheckout<'a> {
@@ -116,6 +134,6 @@ pub(super) struct PoolCheckout<'a> {
 impl PoolCheckout<'_> {
     /// Returns the connection to the pool after its request was answered.
     pub(super) fn check_in(self) {
-        self.pool.put_back(self.connection);
+        self.pool.idle.put(self.connection);
     }
 }

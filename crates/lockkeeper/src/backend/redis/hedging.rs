@@ -7,7 +7,8 @@
 //! 1. The client sends the step. Other steps may share the connection. As long as replies to any of them arrive, the
 //!    connection is alive, and the client only waits.
 //! 2. Once the connection has been silent for the *hedge delay*, the client also sends the step on a new connection. If
-//!    that is silent too, it tries a further connection about every quarter of the timeout.
+//!    that opens but is silent too, it tries a further one about every quarter of the timeout. An attempt to connect
+//!    that hangs is followed by another only after the step's *connect interval*.
 //! 3. The first reply to any of these requests is the result.
 //!
 //! It is harmless if several of the requests run, because the server recognizes a duplicate by its owner id or
@@ -21,14 +22,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::confirming::{ConfirmingPool, PoolCheckout};
+use super::confirming::{ConfirmingPool, PoolCheckout, PoolShare};
 use super::connection::Connection;
-use super::reconnecting::{Checkout, ConnectPace, ReconnectingConnection};
+use super::pace::ConnectUrgency;
+use super::reconnecting::{Checkout, ReconnectingConnection};
 use super::{inspect, renewal, steps};
-use crate::base::timeouts::{NO_REPLY_AFTER, hedge_delay};
+use crate::base::timeouts::hedge_delay;
 use crate::connect::Race;
 use crate::engine::{
     Action, Answer, BarrierAction, Cause, ForceRelease, Freshness, Inspect, ReleaseReply, Released, Reply, Step,
@@ -47,7 +48,7 @@ pub(super) async fn perform(
     step: &Step,
     timeout: Duration,
 ) -> HedgeResult {
-    let confirming = confirming.and_then(|pool| Some((pool, pool.slots_for(step)?)));
+    let confirming = confirming.and_then(|pool| Some((pool, pool.share_of(step)?)));
     let mut sent = Instant::now();
     let hedge = HedgedStep {
         step,
@@ -114,8 +115,8 @@ struct ReplyCount {
 struct HedgedStep<'a> {
     step: &'a Step,
     reconnecting: &'a Arc<ReconnectingConnection>,
-    /// Set if replicas must confirm the step: the pool of such connections, and the semaphore that limits their use.
-    confirming: Option<(&'a ConfirmingPool, &'a Semaphore)>,
+    /// Set if replicas must confirm the step: the pool of such connections, and the step's share of it.
+    confirming: Option<(&'a ConfirmingPool, &'a PoolShare)>,
     delay: Duration,
     until: Instant,
 }
@@ -207,27 +208,39 @@ impl<'a> HedgedStep<'a> {
         }
     }
 
+    /// Only a step that keeps a lease alive may hurry.
+    ///
+    /// Such steps end when the lease is lost. Acquires keep coming, so they could keep a server down for good.
+    fn urgency(&self) -> ConnectUrgency {
+        let lease = match self.step {
+            Step::Renew(_) => self.step.lease(),
+            Step::Operate(step) if matches!(step.action, Action::Barrier(BarrierAction::Heartbeat { .. })) => {
+                self.step.lease()
+            }
+            _ => None,
+        };
+        let max_backoff = self.delay;
+        lease.map_or(ConnectUrgency::Ordinary, |lease| ConnectUrgency::Renewal {
+            lease,
+            max_backoff,
+        })
+    }
+
     /// Waits for a connection.
     ///
     /// `silent` is `None` for the step's first request. Otherwise it is the id of the connection that has not replied,
     /// and the caller wants a different one. It gets the same shared connection only if that replies before a new one
     /// is open.
     async fn connect(&self, silent: Option<u64>) -> Result<StepConnection<'a>, StepError> {
-        if let Some((pool, slots)) = self.confirming {
+        let urgency = self.urgency();
+        if let Some((pool, share)) = self.confirming {
             return Ok(StepConnection::Pooled(Box::new(match silent {
-                None => pool.checkout(slots, self.until).await?,
-                Some(_) => pool.checkout_new().await?,
+                None => pool.checkout(share, urgency.interval(), self.until).await?,
+                Some(_) => pool.checkout_new(share, urgency.interval()).await?,
             })));
         }
 
-        let pace = ConnectPace {
-            stalled_after: Some(self.delay.min(NO_REPLY_AFTER)),
-            // A renewal caps the backoff, because its lease would run out meanwhile. Other steps set no cap, or many
-            // calls with short timeouts would cause a flood of connections.
-            max_pause: matches!(self.step, Step::Renew(_)).then_some(self.delay),
-            until: self.until,
-        };
-        let connection = self.reconnecting.reconnect(silent, pace).await?;
+        let connection = self.reconnecting.reconnect(silent, urgency, self.until).await?;
         Ok(StepConnection::Shared(Checkout::new(self.reconnecting, connection)))
     }
 }

@@ -5,24 +5,31 @@
 //! takes a connection for itself, and puts it back afterwards.
 
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 
 use super::connection::Connection;
 use super::server::Server;
 use crate::backend::keeper_ended;
-use crate::base::lock;
 use crate::base::task::run_on;
+use crate::connect::{ConnectGate, IdleConnections, Reusable};
 use crate::engine::StepError;
 
 /// Connections that are used by one caller at a time.
 pub(super) struct Pool {
     pub(super) server: Arc<Server>,
-    /// The runtime on the keeper's thread, which drives the connections.
+    /// The runtime on the keeper's thread, which drives the connections, because it outlives those of the callers.
     keeper: Handle,
-    idle: Mutex<Vec<Connection>>,
-    max_idle: usize,
+    pub(super) idle: Arc<IdleConnections<Connection>>,
+}
+
+impl Reusable for Connection {
+    fn is_closed(&self) -> bool {
+        self.is_closed()
+    }
 }
 
 impl Pool {
@@ -30,36 +37,29 @@ impl Pool {
         Self {
             server: Arc::clone(server),
             keeper: keeper.clone(),
-            idle: Mutex::default(),
-            max_idle,
+            idle: IdleConnections::new(max_idle),
         }
     }
 
-    /// Takes an idle connection. It may have broken without the client noticing.
-    pub(super) fn take(&self) -> Option<Connection> {
-        let mut idle = lock(&self.idle);
-        idle.retain(|connection| !connection.is_closed());
-        idle.pop()
+    /// See [`IdleConnections::take_or_open`].
+    pub(super) async fn take_or_open(
+        &self,
+        gate: &Arc<ConnectGate>,
+        interval: Duration,
+    ) -> Result<Connection, StepError> {
+        self.idle
+            .take_or_open(gate, interval, &self.keeper, || self.opening())
+            .await
     }
 
-    /// Closes the idle connections.
-    pub(super) fn clear(&self) {
-        lock(&self.idle).clear();
-    }
-
-    /// Returns a connection to the pool. It must have no request in flight.
-    pub(super) fn put_back(&self, connection: Connection) {
-        let mut idle = lock(&self.idle);
-        if idle.len() < self.max_idle && !connection.is_closed() {
-            idle.push(connection);
-        }
-    }
-
-    pub(super) async fn open(&self) -> Result<Connection, StepError> {
+    fn opening(&self) -> BoxFuture<'static, Result<Connection, StepError>> {
         let server = Arc::clone(&self.server);
-        // Later callers on any runtime may use the connection. So the keeper's runtime drives it, which outlives
-        // theirs.
-        let opening = run_on(&self.keeper, async move { Connection::open(&server).await });
+        Box::pin(async move { Connection::open(&server).await })
+    }
+
+    /// Opens a connection at once.
+    pub(super) async fn open(&self) -> Result<Connection, StepError> {
+        let opening = run_on(&self.keeper, self.opening());
         // The outer error means that the keeper's runtime has shut down. No step was sent, so it had no effect.
         opening.await.map_err(|_| StepError::none(keeper_ended().cause))?
     }

@@ -6,6 +6,8 @@
 //!   attempt.
 //! - It is silent. The server may only be slow, so the old connection is pinged while a new one is opened. The one that
 //!   responds first is kept.
+//!
+//! [`pace`](super::pace) says when an attempt may start.
 
 use std::ops::Deref;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
@@ -14,13 +16,14 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::connection::Connection;
+use super::pace::{ConnectUrgency, ReconnectPace, RunningAttempt};
 use super::server::Server;
 use crate::base::task::spawn;
-use crate::base::timeouts::{Backoff, NO_REPLY_AFTER};
+use crate::base::timeouts::NO_REPLY_AFTER;
 use crate::connect::Race;
 use crate::engine::{Cause, StepError};
 
@@ -40,58 +43,21 @@ pub(super) struct ReconnectingConnection {
     /// The channel also wakes the callers that wait for a connection. So a value is sent at the end of each attempt,
     /// and after a failover, even if that value is `None` again.
     last_error: watch::Sender<Option<StepError>>,
+    /// Cancels the other attempts when one succeeds. After a cut, each would cost the server a handshake.
+    connected: Arc<Notify>,
 }
 
 struct ReconnectState {
     connection: Option<Arc<Connection>>,
-    /// When the latest attempt began. The attempt's task owns the `Arc`, so `upgrade` succeeds only while it runs.
-    attempt: Weak<Instant>,
     /// Shows whether a `probe` task is pinging the connection, so that no second one starts. That task owns the `Arc`.
     probe: Weak<()>,
-    backoff: Backoff,
-    /// `None` if an attempt may start at once.
-    pause: Option<ReconnectPause>,
-}
-
-/// The pause between two attempts. It starts when an attempt begins, and starts again when that attempt fails.
-#[derive(Clone, Copy)]
-struct ReconnectPause {
-    since: Instant,
-    length: Duration,
+    pace: ReconnectPace,
 }
 
 impl ReconnectState {
     fn open_connection(&self) -> Option<Arc<Connection>> {
         self.connection.clone().filter(|connection| !connection.is_closed())
     }
-}
-
-/// How soon a caller needs another attempt to connect.
-#[derive(Clone, Copy)]
-pub(super) struct ConnectPace {
-    /// How long the caller waits for a running attempt before it starts another.
-    ///
-    /// A single lost packet can stall an attempt for longer than a lease.
-    pub(super) stalled_after: Option<Duration>,
-    /// The longest pause between two attempts that the caller accepts. It shortens a longer backoff.
-    pub(super) max_pause: Option<Duration>,
-    /// When the caller's timeout ends. If the backoff lasts beyond that, the caller gets the last error at once.
-    pub(super) until: Instant,
-}
-
-impl ConnectPace {
-    /// The pace of a caller that accepts any backoff, and waits for a running attempt however long it takes.
-    const fn unhurried(until: Instant) -> Self {
-        Self {
-            stalled_after: None,
-            max_pause: None,
-            until,
-        }
-    }
-}
-
-fn capped(length: Duration, cap: Option<Duration>) -> Duration {
-    cap.map_or(length, |cap| length.min(cap))
 }
 
 impl ReconnectingConnection {
@@ -101,12 +67,11 @@ impl ReconnectingConnection {
             runtime,
             state: RwLock::new(ReconnectState {
                 connection: None,
-                attempt: Weak::new(),
                 probe: Weak::new(),
-                backoff: Backoff::new(),
-                pause: None,
+                pace: ReconnectPace::new(),
             }),
             last_error: watch::Sender::new(None),
+            connected: Arc::default(),
         })
     }
 
@@ -125,7 +90,7 @@ impl ReconnectingConnection {
 
     /// Returns the current connection, or connects before `until`. A failed attempt is reported without a retry.
     pub(super) fn connection(self: &Arc<Self>, until: Instant) -> BoxFuture<'_, ConnectResult> {
-        self.reconnect(None, ConnectPace::unhurried(until))
+        self.reconnect(None, ConnectUrgency::Ordinary, until)
     }
 
     /// Like [`connection`](Self::connection), but returns a [`Checkout`], which has the connection pinged and perhaps
@@ -141,7 +106,8 @@ impl ReconnectingConnection {
     pub(super) fn reconnect(
         self: &Arc<Self>,
         mut silent: Option<u64>,
-        pace: ConnectPace,
+        urgency: ConnectUrgency,
+        until: Instant,
     ) -> BoxFuture<'_, ConnectResult> {
         Box::pin(async move {
             let began = Instant::now();
@@ -151,21 +117,18 @@ impl ReconnectingConnection {
                     return Ok(connection);
                 }
 
-                // `due` is when to look again. If the backoff delays the next attempt, that is the end of the backoff.
-                // Otherwise an attempt is running or has just succeeded, and it is the end of the caller's timeout.
-                let due = self.start_connecting(silent, pace).unwrap_or(pace.until);
-                let now = Instant::now();
+                let due = self.start_connecting(silent, urgency);
 
                 // Give up at the timeout. Give up at once if the last attempt has failed, and the next one would start
                 // too late for this caller.
-                if now >= pace.until || (due > pace.until && last_error.borrow().is_some()) {
+                let is_hopeless = due > until && self.read().pace.has_failed();
+                if is_hopeless || Instant::now() >= until {
                     // The error of the last attempt says more than a timeout.
-                    let silence = Cause::no_reply("connection", self.server.description(), pace.until - began);
+                    let silence = Cause::no_reply("connection", self.server.description(), until - began);
                     return Err(last_error.borrow().clone().unwrap_or(StepError::none(silence)));
                 }
 
-                let pause = capped(due.min(pace.until) - now, pace.stalled_after);
-                if timeout(pause, last_error.changed()).await.is_ok() {
+                if timeout_at(due.min(until), last_error.changed()).await.is_ok() {
                     // An attempt has ended, or a failover has reset the state. Even the connection that was silent will
                     // do from here on, because an attempt keeps it only if it has replied after all.
                     if let Some(error) = last_error.borrow().clone() {
@@ -180,7 +143,7 @@ impl ReconnectingConnection {
     /// Whether there is neither an open connection nor a running attempt.
     pub(super) fn is_down(&self) -> bool {
         let state = self.read();
-        state.open_connection().is_none() && state.attempt.strong_count() == 0
+        state.open_connection().is_none() && !state.pace.is_connecting()
     }
 
     /// Drops the connection to the old master after a failover, and forgets its errors.
@@ -188,75 +151,58 @@ impl ReconnectingConnection {
         let mut state = self.write();
         // A connection to a former master counts as closed, so this drops it. One to the new master is kept.
         state.connection = state.open_connection();
-        state.pause = None;
-        state.backoff.reset();
+        state.pace.forget_failures();
         self.last_error.send_replace(None);
     }
 
-    /// Starts an attempt to connect, if one is needed and allowed.
+    /// Starts an attempt to connect if the pace allows it, unless there is an open connection other than `silent`.
     ///
-    /// - If there is an open connection other than `silent`, no attempt is needed.
-    /// - If an attempt began less than `pace.stalled_after` ago and is still running, no second one starts.
-    /// - If the pause after the previous attempt has not ended, none starts either.
-    ///
-    /// Returns the end of that pause if the caller has nothing else to wait for, because no attempt is running. In all
-    /// other cases it returns `None`.
-    fn start_connecting(self: &Arc<Self>, silent: Option<u64>, pace: ConnectPace) -> Option<Instant> {
+    /// Returns when the caller should call again.
+    fn start_connecting(self: &Arc<Self>, silent: Option<u64>, urgency: ConnectUrgency) -> Instant {
         let mut state = self.write();
-        let now = Instant::now();
         state.connection = state.open_connection();
 
         let current = state.connection.clone();
-        let running = state.attempt.upgrade();
-        let is_replaced = current.as_ref().is_some_and(|current| Some(current.id) != silent);
-        let is_recent = |began: &Instant| pace.stalled_after.is_none_or(|limit| now - *began < limit);
-        if is_replaced || running.as_deref().is_some_and(is_recent) {
-            return None;
+        if current.as_ref().is_some_and(|current| Some(current.id) != silent) {
+            return Instant::now();
         }
-
-        let due = state
-            .pause
-            .map(|pause| pause.since + capped(pause.length, pace.max_pause));
-        if due.is_some_and(|due| due > now) {
-            return due.filter(|_| running.is_none());
-        }
-
-        let began = Arc::new(now);
-        state.attempt = Arc::downgrade(&began);
-        state.pause = Some(ReconnectPause {
-            since: now,
-            length: state.backoff.next(),
-        });
+        let attempt = match state
+            .pace
+            .try_begin(urgency, current.as_deref(), self.server.overload())
+        {
+            Ok(attempt) => attempt,
+            Err(due) => return due,
+        };
 
         let this = Arc::downgrade(self);
         let server = Arc::clone(&self.server);
+        let superseded = Arc::clone(&self.connected).notified_owned();
         // The attempt has its own task, so a caller that times out does not cancel it for the others.
         spawn(&self.runtime, async move {
-            let result = connect_beside(current, &server).await;
+            let result = tokio::select! {
+                biased;
+                () = superseded => return,
+                result = connect_beside(current, &server) => result,
+            };
             if let Some(this) = this.upgrade() {
-                this.finish_attempt(began, result);
+                this.finish_attempt(attempt, result);
             }
         });
-        None
+        Instant::now() + urgency.interval()
     }
 
     /// Stores the result of an attempt, and wakes the callers that wait for it.
-    fn finish_attempt(&self, began: Arc<Instant>, result: ConnectResult) {
+    fn finish_attempt(&self, attempt: RunningAttempt, result: ConnectResult) {
         let mut state = self.write();
-        // This marks the attempt as ended, because `state.attempt` is a weak reference to `began`.
-        drop(began);
-
         match &result {
             Ok(connection) => {
-                state.connection = Some(Arc::clone(connection));
-                state.pause = None;
-                state.backoff.reset();
+                state.pace = match state.connection.replace(Arc::clone(connection)) {
+                    Some(previous) if previous.id == connection.id => ReconnectPace::after_late_reply(connection),
+                    _ => ReconnectPace::new(),
+                };
+                self.connected.notify_waiters();
             }
-            Err(_) => {
-                if let Some(pause) = &mut state.pause {
-                    pause.since = Instant::now();
-                }
-            }
+            Err(error) => state.pace.note_failure(attempt, error),
         }
         self.last_error.send_replace(result.err());
     }
@@ -280,8 +226,8 @@ impl ReconnectingConnection {
             if let Some(this) = this.upgrade()
                 && connection.replies() == replies
             {
-                // If the backoff allows no attempt now, the next unanswered request starts one.
-                this.start_connecting(Some(connection.id), ConnectPace::unhurried(Instant::now()));
+                // If the pace allows no attempt now, the next unanswered request starts one.
+                this.start_connecting(Some(connection.id), ConnectUrgency::Ordinary);
             }
         });
     }

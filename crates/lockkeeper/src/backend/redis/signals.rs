@@ -32,8 +32,7 @@ use crate::backend::recipes::message::Message;
 use crate::backend::recipes::script::PubSubKind;
 use crate::base::random::{HashMap, HashSet};
 use crate::base::task::spawn;
-use crate::base::timeouts::Backoff;
-use crate::base::timeouts::PING_INTERVAL;
+use crate::base::timeouts::{Backoff, PING_INTERVAL};
 use crate::engine::{Cause, Channel, SignalChange, SignalTable};
 use crate::error::Refusal;
 
@@ -127,6 +126,10 @@ impl Subscriber {
                 tracing::debug!(server = %self.server.config.server(), "no signal connection");
             }
 
+            // The waiters poll meanwhile, so an overloaded server can first serve the connections that renew.
+            if let Some(overload) = self.server.overload() {
+                sleep_until(overload.end).await;
+            }
             sleep(self.backoff.next()).await;
         }
     }

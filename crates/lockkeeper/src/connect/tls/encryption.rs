@@ -12,6 +12,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{AlertDescription, CertificateError, ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
 use super::verifier::ServerVerifier;
@@ -30,11 +31,20 @@ impl TlsSettings {
     }
 
     /// Performs the handshake, and verifies the server's certificate for `host` or the configured name.
-    pub(in crate::connect) async fn encrypt(&self, host: &str, stream: TcpStream) -> io::Result<ServerStream> {
+    pub(in crate::connect) async fn encrypt(
+        &self,
+        host: &str,
+        port: u16,
+        stream: TcpStream,
+    ) -> io::Result<ServerStream> {
         let name = ServerName::try_from(self.server_name.as_deref().unwrap_or(host).to_owned());
         let name = name.map_err(|_| io::Error::other(rustls::Error::from(CertificateError::NotValidForName)))?;
         let connector = TlsConnector::from(Arc::new(self.client_config().map_err(io::Error::other)?));
-        Ok(Box::new(connector.connect(name, stream).await?))
+
+        let began = Instant::now();
+        let stream = connector.connect(name, stream).await?;
+        self.handshakes.note(host, port, began.elapsed());
+        Ok(Box::new(stream))
     }
 
     /// Whether a provider is available, without which no connection can use TLS.

@@ -9,11 +9,14 @@
 
 #[cfg(feature = "tls-no-provider")]
 mod encryption;
+mod history;
 #[cfg(feature = "tls-no-provider")]
 mod verifier;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
+use self::history::HandshakeHistory;
 use super::url::{UrlParameters, invalid, missing_feature};
 use crate::error::Error;
 
@@ -67,6 +70,7 @@ pub(crate) struct TlsSettings {
     pub(crate) certificate_check: CertificateCheck,
     /// The store's URL scheme without TLS, such as `redis`. Error messages use it.
     plain_scheme: &'static str,
+    pub(crate) handshakes: Arc<HandshakeHistory>,
 }
 
 impl TlsSettings {
@@ -119,7 +123,16 @@ impl TlsSettings {
             alpn: None,
             certificate_check: CertificateCheck::IssuerAndName,
             plain_scheme,
+            handshakes: Arc::default(),
         })
+    }
+
+    /// The end of the message for a handshake that got no reply. It is empty once the servers have spoken TLS.
+    pub(crate) fn unanswered_note(&self) -> String {
+        if self.handshakes.has_any() {
+            return String::new();
+        }
+        format!(" (if this port has no TLS, {})", self.plain_text_advice())
     }
 
     /// The advice for an error message, if the server's port does not speak TLS.
@@ -142,7 +155,12 @@ impl TlsSettings {
         Err(missing_feature("tls"))
     }
 
-    pub(super) async fn encrypt(&self, _: &str, _: tokio::net::TcpStream) -> std::io::Result<super::ServerStream> {
+    pub(super) async fn encrypt(
+        &self,
+        _: &str,
+        _: u16,
+        _: tokio::net::TcpStream,
+    ) -> std::io::Result<super::ServerStream> {
         Err(std::io::Error::other(missing_feature("tls")))
     }
 

@@ -8,7 +8,8 @@ use redis::{Value, cmd};
 
 use super::not_ready;
 use crate::backend::redis::connection::admin::AdminConnection;
-use crate::backend::redis::reply::{HostAndPort, number, text};
+use crate::backend::redis::membership::{ClusterNodes, ListedNode};
+use crate::backend::redis::reply::{HostAndPort, number};
 use crate::backend::redis::{RedisConfig, connecting_error};
 use crate::engine::{Cause, StepError};
 use crate::error::Error;
@@ -21,12 +22,21 @@ struct SlotRange {
 }
 
 /// The slot ranges as one node reported them, in ascending order.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct SlotMap(Vec<SlotRange>);
+#[derive(Debug, Default)]
+pub(crate) struct SlotMap {
+    ranges: Vec<SlotRange>,
+    pub(super) nodes: ClusterNodes,
+}
+
+/// Maps are equal if they route alike. Nodes often disagree about replicas.
+impl PartialEq for SlotMap {
+    fn eq(&self, other: &Self) -> bool {
+        self.ranges == other.ranges
+    }
+}
 
 impl SlotMap {
-    /// Reads the map from one node, on a connection of its own. This is for code that runs outside a keeper's engine,
-    /// such as the checks in `doctor/`.
+    /// Reads the map from one node, on a connection of its own, whichever cluster that node belongs to.
     pub(crate) async fn read(node: &RedisConfig) -> Result<Self, Error> {
         let reply = AdminConnection::open(node)
             .await?
@@ -59,22 +69,26 @@ impl SlotMap {
         }
 
         ranges.sort_unstable();
-        Ok(Self(ranges))
+        let nodes = ClusterNodes::parse(reply, source);
+        Ok(Self { ranges, nodes })
     }
 
     /// The index of the range that contains a slot.
     fn range_of(&self, slot: u16) -> Option<usize> {
-        let index = self.0.partition_point(|range| range.first <= slot).checked_sub(1)?;
-        (slot <= self.0[index].last).then_some(index)
+        let index = self
+            .ranges
+            .partition_point(|range| range.first <= slot)
+            .checked_sub(1)?;
+        (slot <= self.ranges[index].last).then_some(index)
     }
 
     pub(crate) fn master_of(&self, slot: u16) -> Option<&HostAndPort> {
-        Some(&self.0[self.range_of(slot)?].master)
+        Some(&self.ranges[self.range_of(slot)?].master)
     }
 
     /// The masters, sorted and without duplicates.
     pub(crate) fn masters(&self) -> Vec<HostAndPort> {
-        let mut masters: Vec<_> = self.0.iter().map(|range| range.master.clone()).collect();
+        let mut masters: Vec<_> = self.ranges.iter().map(|range| range.master.clone()).collect();
         masters.sort_unstable();
         masters.dedup();
         masters
@@ -83,16 +97,16 @@ impl SlotMap {
     /// Assigns one slot to another master, splitting its range.
     pub(super) fn move_slot(&mut self, slot: u16, to: HostAndPort) {
         if let Some(index) = self.range_of(slot) {
-            let SlotRange { first, last, master } = self.0.remove(index);
+            let SlotRange { first, last, master } = self.ranges.remove(index);
             if first < slot {
-                self.0.push(SlotRange {
+                self.ranges.push(SlotRange {
                     first,
                     last: slot - 1,
                     master: master.clone(),
                 });
             }
             if slot < last {
-                self.0.push(SlotRange {
+                self.ranges.push(SlotRange {
                     first: slot + 1,
                     last,
                     master,
@@ -100,34 +114,24 @@ impl SlotMap {
             }
         }
 
-        self.0.push(SlotRange {
+        self.ranges.push(SlotRange {
             first: slot,
             last: slot,
             master: to,
         });
-        self.0.sort_unstable();
+        self.ranges.sort_unstable();
     }
 }
 
-/// Parses one range of the reply, `[first slot, last slot, [host, port, ..], replicas..]`.
-///
-/// The master's host may be missing, empty or `?` (unknown). The host of `source`, the node that replied, is then used.
+/// Parses one range of the reply, `[first slot, last slot, master, replicas..]`.
 fn parse_range(range: &Value, source: &RedisConfig) -> Option<SlotRange> {
     let [first, last, master] = range.as_sequence()?.first_chunk()?;
-    let [host, port] = master.as_sequence()?.first_chunk()?;
     let as_u16 = |value| u16::try_from(number(value)?).ok();
-    let host = text(host).filter(|host| !matches!(*host, "" | "?"));
-    let address = (host.unwrap_or(host_of(source)).to_owned(), as_u16(port)?);
     Some(SlotRange {
         first: as_u16(first)?,
         last: as_u16(last)?,
-        master: address,
+        master: ListedNode::parse(master, source)?.address,
     })
-}
-
-/// The host of a node. It is used where a reply of that node leaves out a host.
-pub(super) fn host_of(node: &RedisConfig) -> &str {
-    node.host_and_port().map_or("", |(host, _)| host)
 }
 
 /// A node's instruction to send a request to another node.
@@ -170,7 +174,10 @@ mod tests {
     #[test]
     fn a_slot_that_moved_is_taken_out_of_its_range() {
         let range = |first, last, master| SlotRange { first, last, master };
-        let mut map = SlotMap(vec![range(0, 99, at(1)), range(100, 199, at(2))]);
+        let mut map = SlotMap {
+            ranges: vec![range(0, 99, at(1)), range(100, 199, at(2))],
+            ..SlotMap::default()
+        };
         map.move_slot(50, at(2));
         map.move_slot(100, at(1));
         let master = |slot| map.master_of(slot).unwrap().1;

@@ -7,12 +7,14 @@
 //! - [`map`] is the slot map, which says which master serves each slot.
 //! - [`shards`] keeps that map up to date, and has the Redis engine of each master.
 //! - [`agreement`] chooses a map when the nodes report different ones.
+//! - [`successor`] finds the cluster that has replaced the known one.
 //! - [`signals`] subscribes to each channel on the master of the channel's slot.
 
 mod agreement;
 pub(crate) mod map;
 mod shards;
 mod signals;
+mod successor;
 
 use std::fmt;
 use std::sync::Arc;

@@ -41,7 +41,7 @@ impl Transaction {
     #[inline]
     pub(super) fn begin<'a>(pool: &'a Pool, keys: &'a [&[u8]]) -> BoxFuture<'a, Result<Self, Error>> {
         Box::pin(async move {
-            if let Some(connection) = pool.take() {
+            if let Some(connection) = pool.idle.take() {
                 match Self::read(connection, keys).await {
                     Err(Error::Unreachable { .. }) => {}
                     result => return result,
@@ -94,7 +94,7 @@ impl Transaction {
                 // There is nothing to write, and the values were current when they were read. So the update has
                 // succeeded, and the reply to `UNWATCH` only decides whether the connection is reused.
                 if self.send(redis::pipe().cmd("UNWATCH"), Effect::None).await.is_ok() {
-                    pool.put_back(self.connection);
+                    pool.idle.put(self.connection);
                 }
                 return Ok(CommitOutcome::Done);
             }
@@ -121,7 +121,7 @@ impl Transaction {
                 _ => return Err(not_understood(Effect::Possible)),
             };
 
-            pool.put_back(self.connection);
+            pool.idle.put(self.connection);
             Ok(outcome)
         })
     }

@@ -116,6 +116,7 @@ impl Sentinels {
         let Ok(Some(mut driver)) = subscribed else {
             return SubscriptionEnd::NeverBegan;
         };
+        lock(&self.subscriptions).insert(sentinel.server(), driver.multiplexed.clone());
 
         // A failover may have been announced before the subscription took effect, so look up the master again.
         self.recheck.notify_one();

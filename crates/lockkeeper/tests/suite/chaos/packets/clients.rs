@@ -7,8 +7,10 @@ use lockkeeper_testkit::{Network, PostgresServer, wait_until};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::deployment::Deployment::{self, Cluster, Etcd, PgBouncer, Postgres, Quorum, Redis, Sentinel, ZooKeeper};
-use super::{ClientFault, QuietHolders, SHORT_CUT};
+use super::deployment::Deployment::{
+    self, Cluster, Etcd, PgBouncer, Postgres, Quorum, Redis, Replicas, Sentinel, ZooKeeper,
+};
+use super::{ClientFault, DEFAULT_LEASE, QuietHolders, SHORT_CUT};
 use crate::chaos::checker::Promise;
 use crate::fixture::{HOUR, LONG_TIMEOUT, soon, spawn};
 
@@ -27,6 +29,39 @@ async fn holds_survive_and_never_overlap_under_short_cuts_and_loss(deployment: D
 
     run.check(Promise::Exclusion).await;
     holders.assert_all_survived().await;
+}
+
+/// Each keeper has one hold with `lease`, beside a longer one. They start at different times, so the cut meets their
+/// renewals in every phase.
+async fn assert_holds_survive_a_cut(deployment: Deployment, lease: Duration, cut: Duration) {
+    let network = Network::private();
+    let servers = deployment.start().await;
+    let mut guards = Vec::new();
+    for number in 0..10 {
+        let keeper = Keeper::connect(&servers.url).await.unwrap();
+        for lease in [2 * lease, lease] {
+            let mutex = keeper.mutex(format!("{{{number}}}:{lease:?}"));
+            guards.push(mutex.lease(Lease::renewed(lease)).lock().await.unwrap());
+        }
+        sleep(lease / 30).await;
+    }
+
+    network.cut_clients(&servers.addresses);
+    sleep(cut).await;
+    network.heal();
+    sleep(lease - cut).await;
+
+    QuietHolders { guards }.assert_all_survived().await;
+}
+
+#[test(multi_thread, packets = [Redis, Replicas, Sentinel, Cluster, Quorum])]
+async fn the_default_lease_survives_a_cut_of_16_seconds(deployment: Deployment) {
+    assert_holds_survive_a_cut(deployment, DEFAULT_LEASE, Duration::from_secs(16)).await;
+}
+
+#[test(multi_thread, packets = [Redis, Replicas, Sentinel, Cluster, Quorum])]
+async fn a_lease_of_3_seconds_survives_a_cut_of_one(deployment: Deployment) {
+    assert_holds_survive_a_cut(deployment, Duration::from_secs(3), Duration::from_secs(1)).await;
 }
 
 /// PostgreSQL and PgBouncer must be sent the end of each connection. The other stores find dead ones by themselves.

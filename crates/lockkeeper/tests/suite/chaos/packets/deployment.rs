@@ -17,6 +17,8 @@ use crate::fixture::LONG_TIMEOUT;
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Deployment {
     Redis,
+    /// One master, whose replica confirms each grant and renewal.
+    Replicas,
     Sentinel,
     Cluster,
     Quorum,
@@ -57,6 +59,11 @@ impl Deployment {
                 let server = RedisServer::builder().config("tcp-keepalive", "15").start();
                 Servers::new(server.url(), vec![server.address()], server)
             }
+            Self::Replicas => {
+                let group = ReplicatedGroup::builder().replicas(1).sentinels(0).start().await;
+                let master = &group.nodes()[0];
+                Servers::new(format!("{}?replicas=1", master.url()), vec![master.address()], group)
+            }
             Self::Sentinel => {
                 let group = ReplicatedGroup::start().await;
                 let members = group.nodes().iter().chain(group.sentinels());
@@ -88,7 +95,7 @@ impl Deployment {
     /// Starts the callers of this deployment's other chaos runs.
     pub(super) async fn start_callers(self, url: &str) -> Run {
         let mut run = match self {
-            Self::Redis | Self::Sentinel | Self::Cluster => {
+            Self::Redis | Self::Replicas | Self::Sentinel | Self::Cluster => {
                 let keeper = Keeper::connect(url).await.unwrap();
                 keeper.semaphore(SEMAPHORE).set_permits(PERMITS).await.unwrap();
                 Run::new(server::jobs(), LONG_TIMEOUT)

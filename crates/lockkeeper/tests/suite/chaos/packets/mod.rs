@@ -2,6 +2,7 @@
 
 mod clients;
 mod deployment;
+mod fleet;
 mod peers;
 
 use std::net::SocketAddr;

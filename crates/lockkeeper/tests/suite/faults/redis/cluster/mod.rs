@@ -1,6 +1,7 @@
 //! Locks on a real cluster: each name lives on its own shard.
 
 mod failover;
+mod identity;
 mod multi;
 mod removal;
 mod signals;

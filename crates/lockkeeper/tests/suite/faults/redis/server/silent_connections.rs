@@ -213,3 +213,24 @@ async fn a_slow_server_keeps_its_connection() {
     let connections: Vec<_> = scripts.map(|request| request.connection).collect();
     assert_eq!(connections, [connections[0]; 5]);
 }
+
+/// A broken connection makes all holds due, so they are renewed in one batch, which begins with the long lease.
+#[test(timed, multi_thread)]
+async fn a_batch_of_renewals_connects_at_the_pace_of_its_shortest_lease() {
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let url = format!("{}?connect-timeout=30s", redis.proxy().url());
+    let keeper = Keeper::connect(&url).await.unwrap();
+    let long = keeper.mutex("long").lock().await.unwrap();
+    let short = keeper
+        .mutex("short")
+        .lease(Lease::renewed(ms(2_000)))
+        .lock()
+        .await
+        .unwrap();
+
+    let silent = silence_until(&redis, redis.proxy().connections() + 1);
+    redis.proxy().reset_all();
+
+    assert_kept(&[long, short], ms(2_500)).await;
+    silent.fired().await;
+}
