@@ -241,6 +241,41 @@ async fn a_process_without_signals_skips_its_pause_only_for_the_cohort(reason: N
     assert!(waited >= secs(1), "{waited:?}");
 }
 
+#[test(paused)]
+async fn a_poller_gets_its_turn_between_the_long_cohorts_of_another() {
+    let fleet = Fleet::on(Store::Redis);
+    let crowded = fleet.keeper().rwlock("a").polling(Polling::every(ms(50)));
+    for _ in 0..10 {
+        let lock = crowded.clone();
+        spawn(async move {
+            for _ in 0..1_000 {
+                let _guard = lock.write().await.unwrap();
+                sleep(ms(400)).await;
+            }
+        });
+    }
+
+    // Each cohort lasts four seconds, and the rival needs one to take a ticket.
+    let rival = fleet.keeper().rwlock("a").polling(Polling::every(secs(1)));
+    for _ in 0..10 {
+        sleep(secs(1)).await;
+        let waited = waits_of(vec![spawn_write(&rival)]).await[0];
+        assert!(waited < secs(10), "{waited:?}");
+    }
+}
+
+#[test(paused)]
+async fn a_cohort_of_pollers_ignores_the_subscription_of_an_earlier_waiter() {
+    let fleet = Fleet::on(Store::Redis);
+    let cohort = Cohort::of(&fleet, 4, |lock| lock.polling(Polling::every(secs(1)))).await;
+    sleep(WORK).await;
+
+    drop(cohort.guard);
+
+    let took = duration_of(waits_of(cohort.writers)).await;
+    assert!(took < SETTLE, "{took:?}");
+}
+
 #[test(paused, model = STORES)]
 async fn timed_writers_among_overlapping_reads_recover_from_a_timeout(store: Store) {
     let fleet = Fleet::on(store);

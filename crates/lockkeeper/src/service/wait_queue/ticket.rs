@@ -28,13 +28,13 @@ pub(super) struct TicketSlot {
 impl TicketSlot {
     /// Decides how the next attempt for `waiter` takes part in the queue.
     ///
-    /// `releases` is the dispatcher's subscription, and `place_age` how long it has tried without a grant.
+    /// `releases` is the dispatcher's subscription, and `waited` how long it has waited for its next cohort.
     pub(super) fn participation(
         &self,
         target: &Target,
         waiter: &LocalWaiter,
         releases: Option<&Channel>,
-        place_age: Duration,
+        waited: Duration,
     ) -> Participation {
         if !target.has_tickets_for(waiter.request.spec.permits) {
             return Participation::Ignores;
@@ -55,7 +55,7 @@ impl TicketSlot {
         }
 
         let is_queued = self.ticket.as_ref().is_some_and(|ticket| ticket.number.is_some());
-        if is_queued || gets_signals || place_age >= POLLER_JOINS_AFTER {
+        if is_queued || gets_signals || waited >= POLLER_JOINS_AFTER {
             Participation::Joins
         } else if target.spec == &WRITER {
             // Overlapping readers never leave the lock free by chance.

@@ -4,6 +4,7 @@
 //! ticket counts from its arrival, and so precedes later readers.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::QueueState;
 use crate::base::clock::Moment;
@@ -29,9 +30,21 @@ impl QueueState {
 
     /// After a release by this process, lets the cohort's next caller ask at once if no signal will wake it.
     pub(super) fn continue_cohort(&mut self) {
-        let gets_signals = self.dispatcher.live_channel().is_some();
-        if !gets_signals && self.waiters.front().is_some_and(|head| self.is_in_cohort(head)) {
+        let Some(head) = self.waiters.front() else { return };
+        let gets_signals = head.request.polling.is_none() && self.dispatcher.live_channel().is_some();
+        if !gets_signals && self.is_in_cohort(head) {
             self.dispatcher.pause = None;
+        }
+    }
+
+    /// How long the last cohort has had the object, if `waiter` has arrived too late for it.
+    ///
+    /// That counts as waiting, so the poller after a long cohort takes a ticket. If it ignored the ticket queue too,
+    /// the object would hardly ever be free for other processes.
+    pub(crate) fn time_behind_cohort(&self, waiter: &LocalWaiter, now: Moment) -> Duration {
+        match self.dispatcher.cohort_formed {
+            Some(formed) if !self.is_in_cohort(waiter) => now.since(formed),
+            _ => Duration::ZERO,
         }
     }
 
