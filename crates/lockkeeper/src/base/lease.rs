@@ -66,7 +66,7 @@ impl Lease {
 
     /// A lease of `duration`, renewed every `duration / 3` while the guard lives.
     #[must_use]
-    #[doc(alias("watchdog", "lockWatchdogTimeout"))]
+    #[doc(alias("watchdog"))]
     pub const fn renewed(duration: Duration) -> Self {
         Self {
             duration,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::Keeper;
 use crate::base::clock::Clock;
+use crate::base::lease::Lease;
 use crate::base::process::ProcessId;
 use crate::connect::ConnectOptions;
 use crate::connect::credentials::{Credentials, CredentialsSource};
@@ -40,6 +41,32 @@ pub struct KeeperBuilder {
 }
 
 impl KeeperBuilder {
+    /// Sets the lease of every handle that sets none. The default is 30 seconds.
+    ///
+    /// This lease is always [renewed](Lease::renewed). It applies to mutexes, read-write locks, semaphores, barriers,
+    /// elections and jobs. A handle's own [`lease`](crate::Mutex::lease) overrides it, also inside a
+    /// [`MultiLock`](crate::MultiLock). If `duration` is not a valid [`Lease`], each call that uses it fails with
+    /// [`Error::Invalid`].
+    ///
+    /// **On a quorum, the URL's [`quarantine`](crate::guide::failover#a-quorum-of-independent-masters) must cover this
+    /// lease.** Its default of 32 seconds does not change with this setting.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), lockkeeper::Error> {
+    /// use std::time::Duration;
+    ///
+    /// let keeper = lockkeeper::Keeper::builder().default_lease(Duration::from_secs(60)).embedded();
+    /// let guard = keeper.mutex("lock:order:1").lock().await?;
+    /// assert!(guard.remaining() > Duration::from_secs(30));
+    /// # Ok(()) }
+    /// ```
+    #[doc(alias("lockWatchdogTimeout"))]
+    pub const fn default_lease(mut self, duration: Duration) -> Self {
+        self.settings.lease = Lease::renewed(duration);
+        self
+    }
+
     /// Sets how long a call retries an unreachable server. The default is 10 seconds.
     ///
     /// It applies to calls that have no [wait timeout](crate::Mutex::max_wait) of their own. The time counts from the

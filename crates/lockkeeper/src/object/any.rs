@@ -72,7 +72,7 @@ impl Keeper {
     /// ```
     pub fn any_mutex(&self, names: impl IntoIterator<Item: AsRef<str>>) -> AnyMutex {
         AnyMutex {
-            options: Options::default(),
+            options: Options::of(self),
             queues: checked(self, names),
         }
     }

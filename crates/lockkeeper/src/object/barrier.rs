@@ -109,7 +109,7 @@ impl Keeper {
         Barrier {
             queue: QueueRef(name.map(|name| self.core.queue(&BARRIER, name))),
             parties,
-            lease: Lease::default(),
+            lease: self.core.settings.lease,
             timeout: None,
         }
     }
@@ -126,9 +126,9 @@ impl BarrierRound {
 impl Barrier {
     /// Sets how long a participant counts as alive after its last heartbeat.
     ///
-    /// This is the longest that the others wait for a crashed participant. The default is 30 seconds. Participants send
-    /// three heartbeats per lease, so it must be [renewed](Lease::renewed). With a fixed lease, a wait fails with
-    /// [`Error::Invalid`].
+    /// This is the longest that the others wait for a crashed participant. It overrides the
+    /// [keeper's default](crate::KeeperBuilder::default_lease), normally 30 seconds. Participants send three heartbeats
+    /// per lease, so it must be [renewed](Lease::renewed). With a fixed lease, a wait fails with [`Error::Invalid`].
     pub const fn lease(mut self, lease: Lease) -> Self {
         self.lease = lease;
         self

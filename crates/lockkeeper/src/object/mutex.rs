@@ -134,7 +134,7 @@ impl Keeper {
 impl Mutex {
     fn new(keeper: &Keeper, spec: &'static ObjectSpec, name: &str) -> Self {
         Self {
-            options: Options::default(),
+            options: Options::of(keeper),
             queue: QueueRef::new(keeper, spec, name),
         }
     }

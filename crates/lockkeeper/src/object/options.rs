@@ -19,7 +19,7 @@ use crate::service::operation::operate;
 use crate::service::wait_queue::WaitQueue;
 use crate::service::waiting::Polling;
 
-/// The options of a handle. `None` means that the user has not set the option.
+/// The options of a handle. `None` means that the option is not set.
 ///
 /// The wait timeout (`wait`) and the lease are independent of each other.
 #[derive(Clone, Debug, Default)]
@@ -36,6 +36,16 @@ pub(crate) struct Options {
 }
 
 impl Options {
+    /// The options with which a handle of `keeper` starts.
+    ///
+    /// A multi lock starts without any, so that it does not override the leases of its members.
+    pub(super) fn of(keeper: &Keeper) -> Self {
+        Self {
+            lease: Some(keeper.core.settings.lease),
+            ..Self::default()
+        }
+    }
+
     /// Builds the request of a call that waits, such as `lock()`.
     pub(crate) fn waiting(&self) -> Result<Request, Error> {
         self.request(WaitTimeout::of_wait(self.wait))
@@ -85,7 +95,9 @@ impl Options {
 /// Defines the lease setters for a type with an `options` field.
 macro_rules! lease_options {
     () => {
-        /// Sets the lease. The default is 30 seconds, renewed every 10 seconds.
+        /// Sets the lease, overriding the [keeper's default](crate::KeeperBuilder::default_lease).
+        ///
+        /// If neither is set, the lease is 30 seconds, renewed every 10 seconds.
         pub const fn lease(mut self, lease: $crate::Lease) -> Self {
             self.options.lease = Some(lease);
             self

@@ -86,7 +86,7 @@ impl Keeper {
     /// ```
     pub fn semaphore(&self, name: impl AsRef<str>) -> Semaphore {
         Semaphore {
-            options: Options::default(),
+            options: Options::of(self),
             queue: QueueRef::new(self, &SEMAPHORE, name.as_ref()),
         }
     }

@@ -2,6 +2,7 @@
 
 mod blocking;
 mod carrying;
+mod default_lease;
 mod fair;
 mod handles;
 mod ignored_results;
