@@ -96,6 +96,9 @@ pub(crate) struct LockReport {
     /// The waiters that are recorded on the server.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) waiters: Vec<WaiterReport>,
+    /// Whether the number of waiters is unknown, because `waiters` usually lacks some or all of them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) waiters_unknown: bool,
     /// Counters specific to the kind, such as `available` permits.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) counts: BTreeMap<&'static str, i64>,
@@ -121,6 +124,12 @@ fn process_of(holder: &Holder) -> Option<ProcessReport> {
 
 fn is_connected(holder: &Holder) -> Option<bool> {
     holder.process.as_ref()?.connected
+}
+
+/// Only the stores with sessions record every standby of an election. Redis records one once it has seen a term start
+/// or end, and Kubernetes never does.
+fn may_have_unlisted_standbys(found: &Inspection) -> bool {
+    found.kind == Some(ObjectKind::Election) && found.holders.iter().any(|leader| leader.session.is_none())
 }
 
 /// Converts an inspection into the report that is printed.
@@ -175,6 +184,7 @@ pub(crate) fn report(found: &Inspection) -> LockReport {
         },
         holders,
         waiters: waiters.collect(),
+        waiters_unknown: may_have_unlisted_standbys(found),
         counts: counts_of(found),
         mark: found
             .mark

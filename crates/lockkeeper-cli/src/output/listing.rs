@@ -163,6 +163,8 @@ fn row(lock: &LockReport, is_narrow: bool) -> Vec<Cell> {
         Cell::new(held_by),
         if never_expires { ends.fg(Color::Red) } else { ends },
         Cell::new(match lock.waiters.len() {
+            0 if lock.waiters_unknown => "unknown".to_owned(),
+            count if lock.waiters_unknown => format!("{count} or more"),
             count @ 1.. if is_narrow => count.to_string(),
             count => join_truncated(waiters, count),
         }),
@@ -304,6 +306,7 @@ mod tests {
                     ..WaiterReport::default()
                 })
                 .collect(),
+            waiters_unknown: false,
             counts: BTreeMap::new(),
             mark: None,
             token: Some(7),

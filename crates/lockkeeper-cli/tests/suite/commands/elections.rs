@@ -43,6 +43,26 @@ fn the_command_runs_while_leading_and_the_next_one_takes_over() {
 }
 
 #[test(wire)]
+fn the_number_of_standbys_is_reported_as_unknown() {
+    let server = RedisServer::start();
+    let _leader = candidate(&server, &[], "one").wait_for_start();
+    let _standby = candidate(&server, &[], "two");
+    wait_for_subscriber(&server);
+    let _holder = Background::start_as(&server, "run", &[], &["mutex"]).wait_for_start();
+
+    assert_eq!(show(&server, "jobs")["waiters_unknown"], true);
+    assert!(show(&server, "mutex")["waiters_unknown"].is_null());
+
+    for (command, expected) in [("show", "waiters unknown"), ("ls", " unknown ")] {
+        for (name, is_unknown) in [("jobs", true), ("mutex", false)] {
+            let output = lockkeeper(&server).args([command, name]).output().unwrap();
+            let text = String::from_utf8(output.stdout).unwrap();
+            assert_eq!(text.contains(expected), is_unknown, "{text}");
+        }
+    }
+}
+
+#[test(wire)]
 fn the_command_runs_again_at_the_next_term() {
     let server = RedisServer::start();
     let folder = tempfile::tempdir().unwrap();
