@@ -48,5 +48,6 @@ pub(crate) const TIMEOUT_PER_SIGNAL: Duration = Duration::from_millis(50);
 /// The longest such sleep, however many signals the waiter awaits.
 pub(crate) const MAX_SIGNAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Signals show that the object is changing hands, so they postpone a shorter timer, but only up to this time.
-pub(crate) const MAX_POSTPONED_POLL: Duration = Duration::from_secs(1);
+/// A waiter may count signals for at least this long, even if its next poll was due earlier. The signals show that the
+/// object is changing hands, so that poll is not needed.
+pub(crate) const MIN_COUNTDOWN_TIMEOUT: Duration = Duration::from_secs(1);

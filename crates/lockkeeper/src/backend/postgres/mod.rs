@@ -4,7 +4,7 @@
 //! There sessions and entries are rows. Each request calls a stored procedure, and keeps no state on the connection, so
 //! it also works through a pooler such as PgBouncer.
 //!
-//! - `session.rs` and `database.rs` implement the traits through which the engine uses a store: `Session`, and
+//! - `session.rs` and `database/` implement the traits through which the engine uses a store: `Session`, and
 //!   `NameAccess` for the calls that need no session. This file implements `Ensemble`, which opens sessions.
 //! - Their calls wait in queues (`calls.rs`), where concurrent transactions are merged (`transaction/`).
 //! - The queues take connections from `pool.rs`, which finds the primary with `primary.rs`.

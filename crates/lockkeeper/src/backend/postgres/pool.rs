@@ -228,54 +228,56 @@ impl ConnectionPool {
     ) -> Option<Result<PooledConnection, StepError>> {
         let state = &mut *lock(&self.state);
         let waited = asked.elapsed();
-        if state.window_start.elapsed() > WAIT_WINDOW {
-            state.window_start = Instant::now();
-            state.waited = Duration::ZERO;
-        }
+        state.restart_window_if_due();
+        state.idle.retain(|_, idle| self.is_usable(idle));
 
         // Ignore a failure to connect from before this caller began to wait. The caller gets a fresh attempt.
         let failure = state.failure.as_ref().filter(|(time, _)| *time >= asked);
 
-        // Drop the connections that no call may use: closed ones, and those to a server that is not current, unless
-        // their latest heartbeat has succeeded.
-        let is_current = |idle: &PooledConnection| self.search.is_current(&idle.connection);
-        (state.idle).retain(|_, idle| !idle.connection.is_closed() && (idle.has_confirmed || is_current(idle)));
-
         // Fall back to a suspect connection only if connecting has failed or is slow.
         let accepts_suspect = failure.is_some() || waited >= NO_REPLY_AFTER;
-        let is_heartbeat = purpose == ConnectionPurpose::Heartbeat;
-
-        // `false` sorts first, so the order of preference is:
-        // 1. A connection that is not suspect.
-        // 2. A connection to a server that is *not* current. Only a heartbeat can get one (see `has_confirmed`).
-        // 3. The lowest rank.
-        let best = state
-            .idle
-            .values()
-            .filter(|idle| (is_heartbeat || is_current(idle)) && (accepts_suspect || !idle.is_suspect))
-            .min_by_key(|idle| (idle.is_suspect, is_current(idle)));
-        if let Some(rank) = best.map(|idle| idle.rank) {
-            state.in_use += 1;
-
-            // Add this wait to the total that makes the pool grow. Skip that if the pool is already growing, or has
-            // just grown: a connection without `schema` is new, and has not served a call yet.
-            if !state.is_connecting && state.idle[&rank].schema.is_some() {
-                state.waited += waited;
-            }
-            return state.idle.remove(&rank).map(Ok);
+        let best = self.best_idle(state, purpose);
+        if let Some(best) = best.filter(|idle| accepts_suspect || !idle.is_suspect) {
+            let rank = best.rank;
+            return state.check_out(rank, waited).map(Ok);
         }
 
         if let Some((_, error)) = failure {
             return (state.in_use == 0).then(|| Err(error.clone()));
         }
 
+        self.grow_if_needed(state, waited);
+        None
+    }
+
+    /// Whether any call may use a connection. It must be open, and its server must be current unless its latest
+    /// heartbeat has succeeded.
+    fn is_usable(&self, idle: &PooledConnection) -> bool {
+        !idle.connection.is_closed() && (idle.has_confirmed || self.search.is_current(&idle.connection))
+    }
+
+    /// Chooses a free connection, in this order of preference:
+    ///
+    /// 1. A connection that is not suspect.
+    /// 2. A connection to a server that is *not* current. Only a heartbeat can get one (see `has_confirmed`).
+    /// 3. The lowest rank.
+    fn best_idle<'a>(&self, state: &'a PoolState, purpose: ConnectionPurpose) -> Option<&'a PooledConnection> {
+        let is_current = |idle: &PooledConnection| self.search.is_current(&idle.connection);
+        state
+            .idle
+            .values()
+            .filter(|idle| purpose == ConnectionPurpose::Heartbeat || is_current(idle))
+            .min_by_key(|idle| (idle.is_suspect, is_current(idle)))
+    }
+
+    /// Starts to open a connection if none is in use, or if the calls together have waited too long.
+    fn grow_if_needed(self: &Arc<Self>, state: &mut PoolState, waited: Duration) {
         let is_needed = state.in_use == 0 || state.waited + waited >= GROW_AFTER_WAIT;
         if is_needed && !state.is_connecting && state.in_use < MAX_CONNECTIONS {
             state.is_connecting = true;
             state.waited = Duration::ZERO;
             task::spawn(&Handle::current(), Arc::clone(self).connect());
         }
-        None
     }
 
     /// The pool's regular attempt to connect. It first waits for the end of the pause after a failure.
@@ -403,6 +405,29 @@ impl ConnectionPool {
         };
 
         drop(time::timeout(NO_REPLY_AFTER, closing).await);
+    }
+}
+
+impl PoolState {
+    /// Forgets old waits, so that only recent ones make the pool grow.
+    fn restart_window_if_due(&mut self) {
+        if self.window_start.elapsed() > WAIT_WINDOW {
+            self.window_start = Instant::now();
+            self.waited = Duration::ZERO;
+        }
+    }
+
+    /// Gives a free connection to a caller that has `waited` for it.
+    fn check_out(&mut self, rank: ConnectionRank, waited: Duration) -> Option<PooledConnection> {
+        let connection = self.idle.remove(&rank)?;
+        self.in_use += 1;
+
+        // Add this wait to the total that makes the pool grow. Skip that if the pool is already growing, or has just
+        // grown: a connection without `schema` is new, and has not served a call yet.
+        if !self.is_connecting && connection.schema.is_some() {
+            self.waited += waited;
+        }
+        Some(connection)
     }
 }
 

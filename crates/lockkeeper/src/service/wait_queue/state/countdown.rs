@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use crate::base::clock::Moment;
-use crate::engine::ticket_timing::{MAX_POSTPONED_POLL, MAX_SIGNAL_TIMEOUT, TIMEOUT_PER_SIGNAL};
+use crate::engine::ticket_timing::{MAX_SIGNAL_TIMEOUT, MIN_COUNTDOWN_TIMEOUT, TIMEOUT_PER_SIGNAL};
 use crate::engine::{Channel, Rank, Seen};
 
 /// How long a waiter sleeps without a signal if it awaits this many.
@@ -29,7 +29,7 @@ impl Countdown {
     pub(super) fn new(rank: Rank, pause: Duration, now: Moment) -> Self {
         Self {
             signals: rank.signals / 2,
-            latest: now.plus(pause.max(MAX_POSTPONED_POLL)),
+            latest: now.plus(pause.max(MIN_COUNTDOWN_TIMEOUT)),
         }
     }
 
@@ -43,7 +43,9 @@ impl Countdown {
         self.signals = self.signals.saturating_sub(arrived);
 
         // A semaphore's message is its number of available permits, each of which can serve a waiter.
-        if channel.last_message() > i64::try_from(self.signals).ok() {
+        if let Some(available) = channel.last_message()
+            && i128::from(available) > i128::from(self.signals)
+        {
             self.signals = 0;
         }
 
