@@ -92,6 +92,19 @@ async fn locks_are_seen_as_they_change_and_markup_is_text() {
     assert_eq!(browser.complaints().await, Vec::<String>::new());
 }
 
+#[test(long, multi_thread)]
+async fn the_standbys_of_an_election_are_shown_as_unknown() {
+    let server = RedisServer::start();
+    let keeper = lockkeeper::Keeper::connect(&server.url()).await.unwrap();
+    let _leadership = keeper.election("janitor").campaign().await.unwrap();
+    let console = Console::start(&server, &[]).await;
+    let Some(browser) = open_browser(DESK, &console.url).await else {
+        return;
+    };
+
+    wait_for_text(&browser, &row("janitor"), "standbys unknown").await;
+}
+
 async fn assert_redisson_objects_are_shown(browser: &Browser) {
     wait_for_text(browser, "#count", "6 in total, 6 held").await;
     wait_for_text(browser, &row("order:1"), JAVA_SHOWN).await;
