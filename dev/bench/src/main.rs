@@ -1,10 +1,10 @@
-//! Compares Lockkeeper with other lock libraries, on servers that it starts. It makes the tables of `README.md`.
+//! Compares Lockkeeper with other lock libraries, on servers that it starts. It makes the tables of `RESULTS.md`.
 //!
 //! A [`line`](mod@line) describes one workload. The [`arena`] runs it with each [`contender`], in [`worker`]
 //! processes, and a [`table`] shows the resulting [`figure`]s. The [`chart`] draws the main ones. [`growth`]
 //! measures Lockkeeper alone, with ever larger [`crowd`]s and an ever longer [`history`].
 //!
-//! The lines of [`objects`] have tables of their own in the [`readme`], from which the [`object_chart`] is drawn.
+//! The lines of [`objects`] have tables of their own (see [`readme`]), from which the [`object_chart`] is drawn.
 
 mod arena;
 mod chart;
@@ -79,7 +79,7 @@ struct Arguments {
     #[arg(long, value_name = "DURATION", default_value = "35s", value_parser = humantime::parse_duration)]
     jvm_warm_up: Duration,
 
-    /// Also write the results into `dev/bench/README.md`, and draw `objects.svg`. A full run also draws `chart.svg`.
+    /// Also write the results into `dev/bench/RESULTS.md`, and draw `objects.svg`. A full run also draws `chart.svg`.
     #[arg(long, conflicts_with_all = ["only", "contenders"])]
     write: bool,
 
@@ -87,7 +87,7 @@ struct Arguments {
     #[arg(long, conflicts_with_all = ["stores", "only", "objects", "contenders", "write"])]
     chart: bool,
 
-    /// Measure nothing, and draw `objects.svg` from the tables in `dev/bench/README.md`.
+    /// Measure nothing, and draw `objects.svg` from the tables in `dev/bench/RESULTS.md`.
     #[arg(long, exclusive = true)]
     redraw: bool,
 
@@ -138,7 +138,7 @@ fn main() {
     }
     if arguments.chart || arguments.write && arguments.stores.is_empty() && !arguments.objects {
         fs::write(CHART, chart.draw()).expect("the chart is writable");
-        readme::write_section("Summary", &(chart.summary() + "\n"));
+        readme::write_summary(&(chart.summary() + "\n"));
     }
 }
 

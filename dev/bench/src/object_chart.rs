@@ -1,6 +1,6 @@
 //! Draws each object on Redis beside its peer, for the repository's README.
 //!
-//! The values are read from the benchmark's own README, so the chart can be redrawn without measuring.
+//! The values are read from `RESULTS.md`, so the chart can be redrawn without measuring.
 
 use crate::contender::Contender::{self, Lockkeeper, Redisson, Rslock};
 use crate::figure::Figure::{LongestWait, Rate, WakeTime};

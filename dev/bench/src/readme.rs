@@ -1,4 +1,6 @@
-//! Reads and writes the tables in the benchmark's `README.md`. A section reaches from its marker to the next one.
+//! Reads and writes the tables in `RESULTS.md`, and the summary in `README.md`.
+//!
+//! A section reaches from its marker to the next one.
 
 use std::fs;
 use std::ops::Range;
@@ -8,6 +10,9 @@ use crate::objects::OBJECT_LINES;
 use crate::server::Deployment;
 
 const README: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/README.md");
+const RESULTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/RESULTS.md");
+
+const SUMMARY: &str = "Summary";
 
 /// A part of the benchmark, with a section for each of its deployments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,14 +40,22 @@ impl Part {
 }
 
 pub(crate) fn read_section(section: &str) -> String {
-    let page = fs::read_to_string(README).expect("the README is readable");
+    let page = fs::read_to_string(RESULTS).expect("the results are readable");
     page[range(&page, section)].to_owned()
 }
 
 pub(crate) fn write_section(section: &str, tables: &str) {
-    let mut page = fs::read_to_string(README).expect("the README is readable");
+    replace(RESULTS, section, tables);
+}
+
+pub(crate) fn write_summary(table: &str) {
+    replace(README, SUMMARY, table);
+}
+
+fn replace(path: &str, section: &str, tables: &str) {
+    let mut page = fs::read_to_string(path).expect("the page is readable");
     page.replace_range(range(&page, section), tables);
-    fs::write(README, page).expect("the README is writable");
+    fs::write(path, page).expect("the page is writable");
 }
 
 fn range(page: &str, section: &str) -> Range<usize> {
@@ -59,6 +72,12 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_readme_has_the_summary() {
+        let page = include_str!("../README.md");
+        assert!(page[range(page, SUMMARY)].starts_with("| store |"));
+    }
+
+    #[test]
     fn only_the_tables_of_one_section_are_replaced() {
         let mut sections = BTreeSet::new();
         for part in [Part::Stores, Part::Objects] {
@@ -66,13 +85,13 @@ mod tests {
             sections.extend(deployments.map(|&deployment| part.section(deployment)));
         }
 
-        let mut page = include_str!("../README.md").to_owned();
+        let mut page = include_str!("../RESULTS.md").to_owned();
         for section in &sections {
             page.replace_range(range(&page, section), "new\n");
         }
 
-        assert!(page.starts_with("# Benchmark\n"));
-        assert!(page.contains("## Method"));
+        assert!(page.starts_with("# Benchmark results\n"));
+        assert!(page.contains("# Each object on Redis"));
         assert!(!page.contains("pairs/s |"));
         assert_eq!(page.matches("-->\nnew\n<!--").count(), sections.len());
     }
