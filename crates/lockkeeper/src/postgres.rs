@@ -38,6 +38,7 @@ pub(crate) const MIGRATIONS: [&[&str]; 1] = [&[
 /// A third argument sets another timeout, in milliseconds. If you use another schema than the default, write its name
 /// in place of `lockkeeper`.
 ///
+/// # Examples
 /// ```
 /// assert_eq!(lockkeeper::postgres::FENCE, "SELECT lockkeeper.fence($1, $2)");
 /// ```
@@ -45,6 +46,7 @@ pub const FENCE: &str = "SELECT lockkeeper.fence($1, $2)";
 
 /// Whether an error code means that [`FENCE`] has rejected a former holder.
 ///
+/// # Examples
 /// ```
 /// assert!(lockkeeper::postgres::is_stale("LK001"));
 /// ```
@@ -63,6 +65,7 @@ pub fn is_stale(sqlstate: &str) -> bool {
 ///
 /// [`Error::Invalid`] unless `name` has 1 to 63 characters from `a-z`, `0-9` and `_`.
 ///
+/// # Examples
 /// ```
 /// use lockkeeper::postgres::{DEFAULT_SCHEMA, schema};
 /// assert!(schema(DEFAULT_SCHEMA)?.contains("CREATE TABLE lockkeeper.entry"));

@@ -66,7 +66,7 @@ pub struct ConsoleArguments {
     #[arg(long, value_name = "NUMBER", default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub limit: u32,
 
-    /// The pause between two refreshes of the rows on a page; with many keys, the scan for the others runs less often
+    /// The time between refreshes of the rows on a page; with many keys, the scan for the others runs less often
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_interval)]
     pub every: Duration,
 

@@ -12,7 +12,7 @@ forwarded to COMMAND, and it is stopped if the leadership is lost. When COMMAND 
 it leaves behind are stopped. Then lockkeeper resigns, and campaigns again one second later. COMMAND gets the \
 same environment variables as with run; LOCKKEEPER_TOKEN is the number of the term.
 
-A mistake in the set-up, such as a missing permission, ends lockkeeper only until it has led or has found another \
+A setup mistake, such as a missing permission, ends lockkeeper only until it has led or has found another \
 leader. Later errors are printed and retried. If the server is down, even at startup, lockkeeper waits for it.
 
 SIGTERM, SIGINT and SIGQUIT end lockkeeper once COMMAND has exited. SIGHUP, SIGUSR1 and SIGUSR2 are only forwarded, so \

@@ -15,7 +15,7 @@ free lock has no key and is not listed.
 
 A holder that uses Lockkeeper is shown with its program, host and pid, the age of its hold, and whether it is still \
 connected. That last check needs +client|list. A process that is not connected may still work until its lease expires. \
-The digits in brackets are the field \"owner\" in the holder's log. A waiter is shown with its program, host and pid \
+The digits in brackets are the \"owner\" field in the holder's log. A waiter is shown with its program, host and pid \
 too.
 
 Other strings are listed only with --foreign. A short string with an expiry may be a lock of rslock or SET NX, but \
@@ -23,7 +23,7 @@ also a cache entry. An integer without an expiry may be an idle semaphore or a l
 PATTERN that excludes unrelated keys. The owner id of such a lock is never printed, only its hash.
 
 On PostgreSQL, the list has the names in the URL's schema. The time left is that of the holder's session. The view \
-lockkeeper.holders also shows since when each caller has held or waited.
+lockkeeper.holders also shows how long each caller has held or waited.
 
 On etcd and ZooKeeper, the list has the names directly below the URL's path, including the locks of etcdctl, Go, \
 Curator and kazoo. Their holders are shown with their lease or session. The time left is that of the holder's lease \
@@ -75,11 +75,11 @@ pub struct WatchArguments {
     #[command(flatten)]
     pub filter: FilterArguments,
 
-    /// The pause between two refreshes; on a server with many keys, the scan for new names runs less often
+    /// The time between refreshes; on a server with many keys, the scan for new names runs less often
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_interval)]
     pub every: Duration,
 
-    /// Print one line of JSON per change; its field "change" is "added", "changed" or "removed"
+    /// Print one line of JSON per change; its "change" field is "added", "changed" or "removed"
     #[arg(long)]
     pub json: bool,
 }

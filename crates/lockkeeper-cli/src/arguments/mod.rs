@@ -79,7 +79,7 @@ pub enum Command {
     Console(Box<ConsoleArguments>),
     /// Force-unlock a lock, regardless of its holder
     ///
-    /// On Redis, the holder notices only at its next renewal, and may work beside the next holder until then.
+    /// On Redis, the holder notices only at its next renewal, and may work alongside the next holder until then.
     ///
     /// This ends all holds that it finds at its start, and none that begins later.
     Unlock(UnlockArguments),

@@ -13,8 +13,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 ///
 /// This clock alone decides whether a hold is still valid. Timers only trigger the check. Most tests need only
 /// [`ManualClock`](crate::ManualClock), which also wakes those timers. To test how your code handles a pause with a
-/// real server, pass your own clock to [`KeeperBuilder::clock`](crate::KeeperBuilder::clock):
+/// real server, pass your own clock to [`KeeperBuilder::clock`](crate::KeeperBuilder::clock).
 ///
+/// # Examples
 /// ```
 /// use std::time::Duration;
 ///
@@ -113,7 +114,8 @@ pub(crate) fn unix_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// The system's clock. The guide lists the [platforms](crate::guide::leases#platforms) on which it includes suspend.
+/// The system's clock. The guide lists the [platforms](crate::guide::limitations#platforms) on which it includes
+/// suspend.
 #[derive(Debug, Default)]
 pub(crate) struct SystemClock;
 

@@ -4,6 +4,7 @@ use std::fmt;
 
 /// The kind of object stored under a name.
 ///
+/// # Examples
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
 /// use lockkeeper::{Keeper, ObjectKind};

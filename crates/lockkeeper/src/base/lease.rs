@@ -29,9 +29,15 @@ pub(crate) const DEFAULT_LEASE: Duration = Duration::from_secs(30);
 /// The lease can thus be short, so that a crash frees the lock soon, while the work takes as long as it needs. A
 /// *fixed* lease is never renewed, so the work must finish within it.
 ///
-/// On PostgreSQL, etcd and ZooKeeper, each hold belongs to a [session](crate::guide::consensus#sessions) that is as
-/// long as its lease, within the servers' limits. After a crash, the end of that session frees the lock.
+/// On PostgreSQL, etcd and ZooKeeper, each hold belongs to a [session](crate::guide::etcd_and_zookeeper#sessions) that
+/// is as long as its lease, within the servers' limits. After a crash, the end of that session frees the lock.
 ///
+/// A lease must be between 10 milliseconds and 24 hours. It must also be more than twice the time reserved for clock
+/// drift and the [margin](crate::Mutex::margin), so with the default margin it must be at least 45 milliseconds.
+/// Otherwise the call fails with [`Error::Invalid`] before any request is sent. The key's expiry is rounded up to whole
+/// milliseconds, but the holder's deadline is not.
+///
+/// # Examples
 /// ```
 /// use lockkeeper::Lease;
 /// use std::time::Duration;
@@ -40,11 +46,6 @@ pub(crate) const DEFAULT_LEASE: Duration = Duration::from_secs(30);
 /// let job = Lease::fixed(Duration::from_secs(10));
 /// assert_eq!(job.duration(), Duration::from_secs(10));
 /// ```
-///
-/// A lease must be between 10 milliseconds and 24 hours. It must also be more than twice the time reserved for clock
-/// drift and the [margin](crate::Mutex::margin), so with the default margin it must be at least 45 milliseconds.
-/// Otherwise the call fails with [`Error::Invalid`] before any request is sent. The key's expiry is rounded up to whole
-/// milliseconds, but the holder's deadline is not.
 ///
 /// [`Error::Invalid`]: crate::Error::Invalid
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

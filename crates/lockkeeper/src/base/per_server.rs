@@ -6,6 +6,7 @@ use std::ops::Deref;
 ///
 /// A call that returns it succeeds even if some of the results are bad. So unlike a `Vec`, it must be used.
 ///
+/// # Examples
 /// ```
 /// use lockkeeper::{Error, PerServer};
 ///

@@ -14,6 +14,7 @@ const MAX_LABEL_CHARS: usize = 128;
 /// `Display` prints `orders on web-7 (pid 4211)`. Both names have at most 128 printable ASCII characters and no spaces,
 /// so they are safe in a log line. Nothing proves that they are true.
 ///
+/// # Examples
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
 /// let keeper = lockkeeper::Keeper::embedded();

@@ -1,4 +1,4 @@
-//! The rules and constants for timeouts and retries. The [guide](crate::guide::leases#timeouts) states them for
+//! The rules and constants for timeouts and retries. The [guide](crate::guide::timeouts) states them for
 //! users.
 //!
 //! One call, such as `lock()`, may send several requests:

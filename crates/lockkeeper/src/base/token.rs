@@ -14,9 +14,10 @@ use crate::error::{Error, InvalidInput};
 /// transactions, and are usually far lower.
 ///
 /// SQL databases have signed integers, so bind `i64::from(token)`. `Token::try_from` turns a stored `u64` or `i64` back
-/// into a token, and fails with [`Error::Invalid`] unless the number is positive and below 2^53. With the feature
-/// `serde`, a token is serialized as a number.
+/// into a token, and fails with [`Error::Invalid`] unless the number is positive and below 2^53. With the `serde`
+/// feature, a token is serialized as a number.
 ///
+/// # Examples
 /// ```
 /// # tokio_test_like(async {
 /// let keeper = lockkeeper::Keeper::embedded();

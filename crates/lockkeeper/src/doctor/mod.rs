@@ -49,15 +49,16 @@ impl KeeperBuilder {
     ///
     /// On Kubernetes the trials use `name` itself, and change nothing. They check the permissions for that election.
     ///
-    /// This needs the cargo feature `doctor`.
+    /// This needs the `doctor` feature.
     ///
     /// # Errors
     /// [`Error::Invalid`], and those of [`connect`](Self::connect). If the URL names several servers, an unreachable
     /// one is a finding, not an error.
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// The locks of the trials are released in the background.
     ///
+    /// # Examples
     /// ```no_run
     /// # async fn example() -> Result<(), lockkeeper::Error> {
     /// let diagnoses = lockkeeper::Keeper::builder().diagnose("etcd://one,two,three", Some("shop:order")).await?;

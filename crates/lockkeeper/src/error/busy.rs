@@ -2,6 +2,7 @@
 
 /// Why an object was not available.
 ///
+/// # Examples
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
 /// use lockkeeper::{BusyCause, Error, Keeper};

@@ -21,6 +21,7 @@ pub struct NodeReport {
 
 /// The reply of one node to a request that got no majority, or the reason why that node has not replied.
 ///
+/// # Examples
 /// ```
 /// use lockkeeper::{Error, NodeOutcome};
 ///

@@ -18,8 +18,9 @@ macro_rules! chapters {
 }
 
 chapters! {
-    tutorial connecting leases mutexes reading semaphores fleets recipes fencing cancellation testing failover managed
-    postgres consensus kubernetes redisson switching moving security observing
+    tutorial connecting testing redisson switching mutexes leases cancellation fencing read_write_locks semaphores
+    latches_and_barriers leaders_and_jobs recipes failover managed postgres etcd_and_zookeeper kubernetes shutdown
+    monitoring security migration timeouts outcomes limitations
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use crate::error::LossReason;
 
-const CHAPTER: &str = include_str!("observing.md");
+const CHAPTER: &str = include_str!("monitoring.md");
 const METERS: &str = concat!(
     include_str!("../service/meters/recorder.rs"),
     include_str!("../service/meters/loops.rs")
@@ -153,11 +153,11 @@ fn the_table_of_events_matches_the_code() {
     let stale: Vec<_> = table.difference(&code).collect();
     assert!(
         missing.is_empty(),
-        "in the code, not in guide/observing.md: {missing:?}; in the guide, not in the code: {stale:?}"
+        "in the code, not in guide/monitoring.md: {missing:?}; in the guide, not in the code: {stale:?}"
     );
     assert!(
         stale.is_empty(),
-        "in the code, not in guide/observing.md: {missing:?}; in the guide, not in the code: {stale:?}"
+        "in the code, not in guide/monitoring.md: {missing:?}; in the guide, not in the code: {stale:?}"
     );
 }
 

@@ -43,6 +43,7 @@ impl Keeper {
     /// # Errors
     /// The errors of the future, and [`Error::Invalid`] on a thread that runs async tasks. Use `.await` there.
     ///
+    /// # Examples
     /// ```
     /// let keeper = lockkeeper::Keeper::embedded();
     /// let latch = keeper.latch("lock:started");

@@ -19,6 +19,7 @@ use crate::service::{HandoffBudget, Settings};
 ///
 /// The builder sets how the client behaves. The [URL](crate::guide::connecting) says where and how to connect.
 ///
+/// # Examples
 /// ```
 /// use std::time::Duration;
 ///
@@ -51,6 +52,7 @@ impl KeeperBuilder {
     /// **On a quorum, the URL's [`quarantine`](crate::guide::failover#a-quorum-of-independent-masters) must cover this
     /// lease.** Its default of 32 seconds does not change with this setting.
     ///
+    /// # Examples
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), lockkeeper::Error> {
@@ -75,7 +77,7 @@ impl KeeperBuilder {
     ///
     /// Operations, such as counting a latch down, do not retry an overloaded server forever. If the requests of an
     /// operation keep timing out while others get replies, the operation fails 30 seconds after the first such timeout.
-    /// That includes a wait at a latch, or at a barrier. The [guide](crate::guide::leases#timeouts) has all the
+    /// That includes a wait at a latch, or at a barrier. The [guide](crate::guide::timeouts) has all the
     /// rules.
     pub const fn unreachable_after(mut self, timeout: Duration) -> Self {
         self.settings.unreachable_after = timeout;
@@ -89,6 +91,7 @@ impl KeeperBuilder {
     /// overrides it. The other objects have only one layout. On PostgreSQL, etcd and ZooKeeper, a call in the plain
     /// layout fails with [`Error::Unsupported`].
     ///
+    /// # Examples
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), lockkeeper::Error> {
@@ -133,7 +136,8 @@ impl KeeperBuilder {
     ///
     /// The default is 5 seconds. The value is clamped to between 2 seconds and a day.
     ///
-    /// On PostgreSQL, etcd and ZooKeeper, the waiter's [lease](crate::guide::consensus#sessions) applies instead.
+    /// On PostgreSQL, etcd and ZooKeeper, the waiter's [lease](crate::guide::etcd_and_zookeeper#sessions) applies
+    /// instead.
     pub const fn fair_grace(mut self, grace: Duration) -> Self {
         const MAX_GRACE_SECS: u64 = 24 * 60 * 60;
         self.settings.fair_grace = match grace.as_secs() {
@@ -155,7 +159,7 @@ impl KeeperBuilder {
     ///
     /// The time counts from the drop, and the wait ends with the server's reply. The value is capped at an hour. With
     /// zero, a lock whose guard is dropped just before the exit may stay held until its lease expires. The
-    /// [guide](crate::guide::cancellation#process-exit) says which thread waits.
+    /// [guide](crate::guide::shutdown#process-exit) says which thread waits.
     ///
     /// A dropped [`Candidacy`](crate::Candidacy) gives the leader's work some time to stop before it releases. That
     /// time, its *margin*, is added to this timeout.
@@ -166,7 +170,7 @@ impl KeeperBuilder {
 
     /// Sets whether the keeper stores its host, pid and program name on the server. The default is `true`.
     ///
-    /// This [process record](crate::guide::observing#who-holds-it) lets other clients name this process as a holder,
+    /// This [process record](crate::guide::monitoring#who-holds-it) lets other clients name this process as a holder,
     /// even after a crash. Turn it off in tools that only inspect.
     pub const fn record_process(mut self, record: bool) -> Self {
         self.settings.writes_process_record = record;
@@ -178,7 +182,7 @@ impl KeeperBuilder {
     /// # Errors
     /// The errors of [`Keeper::connect`].
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// Nothing is left behind.
     pub async fn connect(self, url: &str) -> Result<Keeper, Error> {
         self.build(url)?.connected().await
@@ -213,6 +217,7 @@ impl KeeperBuilder {
     /// [unreachable](crate::Error::is_unreachable) server. It never logs the credentials. It does report the
     /// function's error, so keep secrets out of that.
     ///
+    /// # Examples
     /// ```
     /// use lockkeeper::{Credentials, Keeper};
     ///

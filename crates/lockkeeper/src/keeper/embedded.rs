@@ -40,6 +40,7 @@ impl Keeper {
     /// runtime, it uses the system clock. The guide's chapter on [testing](crate::guide::testing) shows how to control
     /// the time.
     ///
+    /// # Examples
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// let keeper = lockkeeper::Keeper::embedded();
@@ -59,6 +60,7 @@ impl Keeper {
     /// # Errors
     /// [`Error::Invalid`] if this keeper is not embedded.
     ///
+    /// # Examples
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// let first = lockkeeper::Keeper::embedded();
@@ -83,6 +85,7 @@ impl Keeper {
     /// # Errors
     /// [`Error::Invalid`] if the keeper is not embedded.
     ///
+    /// # Examples
     /// ```
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), lockkeeper::Error> {

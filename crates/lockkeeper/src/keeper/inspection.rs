@@ -15,12 +15,13 @@ impl Keeper {
     /// Reads the state of any kind of object, without changing it.
     ///
     /// The result has the process of each [`Holder`] and each waiter, and the age of each hold, as far as these are
-    /// [known](crate::guide::observing#who-holds-it). The call makes a single attempt, and does not retry a failed
+    /// [known](crate::guide::monitoring#who-holds-it). The call makes a single attempt, and does not retry a failed
     /// request. Unlike other calls, it accepts the reply of a Redis replica, which may be out of date.
     ///
     /// # Errors
     /// [`Error::Invalid`], [`Error::Unreachable`], [`Error::Refused`].
     ///
+    /// # Examples
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// let keeper = lockkeeper::Keeper::embedded();
@@ -47,9 +48,10 @@ impl Keeper {
     /// `+client|list` and takes longer the more clients there are. So pass all inspections in one call. The result for
     /// a process is reused for up to two seconds. On the other stores, the field stays `None`.
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// Nothing changes.
     ///
+    /// # Examples
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// let keeper = lockkeeper::Keeper::embedded();

@@ -23,6 +23,7 @@ impl Keeper {
     /// - [`Error::Invalid`] if the URL or a TLS file is invalid.
     /// - [`Error::Unreachable`] if the system cannot start the keeper's thread.
     ///
+    /// # Examples
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// use std::time::Duration;

@@ -47,6 +47,7 @@ pub use url::StoreUrl;
 ///
 /// Use one keeper per process and deployment. It is cheap to clone.
 ///
+/// # Examples
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
 /// let keeper = lockkeeper::Keeper::embedded();
@@ -91,6 +92,7 @@ impl Keeper {
     /// - [`Error::Tls`] if the TLS handshake fails.
     /// - [`Error::Refused`] if the credentials are wrong or the server is too old.
     ///
+    /// # Examples
     /// ```no_run
     /// # async fn example() -> Result<(), lockkeeper::Error> {
     /// let keeper = lockkeeper::Keeper::connect("redis://127.0.0.1:6379").await?;

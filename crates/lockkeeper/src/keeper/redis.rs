@@ -32,12 +32,12 @@ impl KeeperBuilder {
     /// Connects with the address, certificates and credentials of an existing `redis::Client`.
     ///
     /// `parameters` is empty, or has [parameters](crate::guide::connecting) as in a URL:
-    /// `replicas=1&response-timeout=500ms`. This needs the cargo feature `redis-1`, and version 1 of the `redis` crate.
+    /// `replicas=1&response-timeout=500ms`. This needs the `redis-1` feature, and version 1 of the `redis` crate.
     ///
     /// # Errors
     /// The errors of [`Keeper::connect`].
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// Nothing is left behind.
     #[cfg(feature = "redis-1")]
     pub async fn connect_client(self, client: &redis::Client, parameters: &str) -> Result<Keeper, Error> {
@@ -56,9 +56,10 @@ impl KeeperBuilder {
     /// Those of [`Keeper::connect`], if the URL is invalid, or if the master behind sentinels or all given nodes of a
     /// cluster are unreachable.
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// Some scripts may have been loaded.
     ///
+    /// # Examples
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// let url = "redis://127.0.0.1:1"; // no server listens there

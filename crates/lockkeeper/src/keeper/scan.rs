@@ -72,13 +72,14 @@ impl Keeper {
     /// On etcd and ZooKeeper, the scan covers the names directly below the URL's path. It also finds the locks of
     /// `etcdctl`, Go's `concurrency` package, Curator and kazoo there. On PostgreSQL, it covers the names in
     /// Lockkeeper's schema, and finds no advisory locks. On Kubernetes, it finds the Leases of the namespace that have
-    /// a holder, and needs the verb `list`.
+    /// a holder, and needs the `list` verb.
     ///
     /// On Redis, keys that start with `lockkeeper_` and contain a colon count as helper keys.
     ///
     /// # Errors
     /// [`Error::Invalid`] for a pattern that is empty or too long.
     ///
+    /// # Examples
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// use lockkeeper::{Keeper, ObjectKind};
@@ -112,6 +113,7 @@ impl Scan {
     /// without an expiry is an [`ObjectKind::Number`]. Cache entries and counters look the same, so choose a pattern
     /// that excludes them. Call this before [`next`](Self::next).
     ///
+    /// # Examples
     /// ```
     /// let keeper = lockkeeper::Keeper::embedded();
     /// let with_those_of_rslock = keeper.scan("lock:*")?.include_foreign(true);
@@ -124,7 +126,7 @@ impl Scan {
 
     /// Returns the next object, or `None` at the end of the scan.
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// Nothing is lost. The next call continues from the same position.
     ///
     /// # Errors

@@ -6,8 +6,8 @@ use crate::service::meters::Counted;
 
 /// What a keeper is doing now, and its totals since its creation. Returned by [`Keeper::stats`].
 ///
-/// The totals count the same events as the [metrics](crate::guide::observing#metrics) of the same names. With the
-/// feature `serde`, the struct implements `Serialize`.
+/// The totals count the same events as the [metrics](crate::guide::monitoring#metrics) of the same names. With the
+/// `serde` feature, the struct implements `Serialize`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
@@ -53,6 +53,7 @@ impl Keeper {
     /// This sends no request, but visits every name in use. The numbers are read one after another, so they may
     /// disagree slightly while calls are running.
     ///
+    /// # Examples
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// let keeper = lockkeeper::Keeper::embedded();

@@ -22,6 +22,7 @@ use crate::error::Error;
 /// Use it to check a URL before connecting, and to log where a keeper connects. A Redis login without a colon is left
 /// out too: Lockkeeper reads `redis://NAME@host` as having a user, but `redis-cli` takes `NAME` for the password.
 ///
+/// # Examples
 /// ```
 /// let url = lockkeeper::StoreUrl::parse("redis://shop:hunter2@cache/1?prefix=shop:")?;
 /// assert_eq!(url.to_string(), "redis://shop@cache/1?prefix=shop:");
@@ -72,11 +73,12 @@ impl StoreUrl {
         text.contains("://") && store_of(text).is_ok()
     }
 
-    /// Returns this URL with the parameter `client-name=name`, unless it has a `client-name` already. Inspections show
+    /// Returns this URL with the `client-name=name` parameter, unless it has a `client-name` already. Inspections show
     /// that name as the program of this keeper's holds.
     ///
     /// **Unstable:** public only for the CLI.
     ///
+    /// # Examples
     /// ```
     /// let url = lockkeeper::StoreUrl::parse("redis://cache")?.or_client_name("backup");
     /// assert_eq!(url.or_client_name("other").reveal(), "redis://cache?client-name=backup");

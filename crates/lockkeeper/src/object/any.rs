@@ -29,6 +29,7 @@ const MAX_NAMES: usize = 4_096;
 /// [`name`](MutexGuard::name) says which one the caller got. If it only matters how many callers work at once, use a
 /// [`Semaphore`](crate::Semaphore).
 ///
+/// # Examples
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), lockkeeper::Error> {
@@ -63,6 +64,7 @@ pub struct AnyMutex {
 impl Keeper {
     /// Returns a handle that acquires whichever of the [mutexes](Self::mutex) `names` is free.
     ///
+    /// # Examples
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// let keeper = lockkeeper::Keeper::embedded();
@@ -132,7 +134,7 @@ impl AnyMutex {
     /// or a duplicate. If the wait timeout is reached while reads of some names are failing, the call returns the error
     /// of those reads instead of [`Error::TimedOut`].
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// The caller stops waiting. If the server grants the request anyway, the keeper releases the grant in the
     /// background.
     pub async fn lock(&self) -> Result<MutexGuard, Error> {
@@ -147,7 +149,7 @@ impl AnyMutex {
     /// # Errors
     /// [`Error::Busy`] if each name was found held, and the other errors of [`lock`](Self::lock).
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// If the server grants the request anyway, the keeper releases the grant in the background.
     pub async fn try_lock(&self) -> Result<MutexGuard, Error> {
         self.acquire(WaitTimeout::Try).await

@@ -38,15 +38,16 @@ const READING: &str = "reading the state of a barrier";
 ///
 /// On **etcd and ZooKeeper**, a round survives the loss of any minority of the servers. On **PostgreSQL**, it survives
 /// a restart, and a [safe failover](crate::guide::postgres#when-the-server-fails). On all three, a crashed participant
-/// breaks the barrier after its [lease](crate::guide::consensus#sessions). A participant also breaks it if its session
-/// is lost before the reply to its arrival. If that arrival was the last one, it may already have opened the round. The
-/// last to arrive is the round's [leader](BarrierRound::is_leader), so no caller then returns as the leader, and it is
-/// the next round that breaks.
+/// breaks the barrier after its [lease](crate::guide::etcd_and_zookeeper#sessions). A participant also breaks it if its
+/// session is lost before the reply to its arrival. If that arrival was the last one, it may already have opened the
+/// round. The last to arrive is the round's [leader](BarrierRound::is_leader), so no caller then returns as the leader,
+/// and it is the next round that breaks.
 ///
 /// An unused barrier is removed from the server. A broken one expires after an hour without use. An intact one expires
 /// a minute after the leases of its last round. On PostgreSQL, etcd and ZooKeeper, an intact one expires a minute after
 /// the round, or with the session of the keeper that used it last.
 ///
+/// # Examples
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
 /// use lockkeeper::Keeper;
@@ -96,6 +97,7 @@ enum IfLast {
 impl Keeper {
     /// Returns a handle to the barrier `name` for `parties` participants.
     ///
+    /// # Examples
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// let barrier = lockkeeper::Keeper::embedded().barrier("lock:step", 2);
@@ -165,7 +167,7 @@ impl Barrier {
     /// The outcome is then unknown, because the round may have opened for the others. If it has not, it breaks when the
     /// server learns that the participant has left, or when the participant's lease expires.
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// The participant leaves. This breaks the barrier unless all had arrived.
     pub async fn wait(&self) -> Result<BarrierRound, Error> {
         self.wait_without_action().await
@@ -193,9 +195,10 @@ impl Barrier {
     /// The errors of [`wait`](Self::wait), converted to the action's error type. The participant that ran the action
     /// gets the action's own error.
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// Same as [`wait`](Self::wait). A running action is dropped.
     ///
+    /// # Examples
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// let barrier = lockkeeper::Keeper::embedded().barrier("lock:merge", 1);
@@ -234,7 +237,7 @@ impl Barrier {
     /// # Errors
     /// [`Error::WrongKind`], [`Error::Unreachable`], [`Error::Refused`], [`Error::Invalid`].
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// The barrier may or may not have been reset.
     pub async fn reset(&self) -> Result<(), Error> {
         let parties = self.parties.into();

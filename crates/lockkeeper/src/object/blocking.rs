@@ -55,6 +55,7 @@ impl Mutex {
     /// - [`Error::Invalid`] on a thread that runs async tasks, which the call would stall. Move it into tokio's
     ///   `spawn_blocking`.
     ///
+    /// # Examples
     /// ```
     /// let mutex = lockkeeper::Keeper::embedded().mutex("lock:account:7");
     /// let outer = mutex.blocking_lock()?;
@@ -83,6 +84,7 @@ impl RwLock {
     /// # Errors
     /// The errors of [`Scope::read`], and [`Error::Invalid`] on a thread that runs async tasks.
     ///
+    /// # Examples
     /// ```
     /// let prices = lockkeeper::Keeper::embedded().rwlock("lock:prices");
     /// let reader = prices.blocking_read()?;
@@ -191,6 +193,7 @@ impl BlockingGuard<MutexGuard> {
     /// # Errors
     /// The errors of that method.
     ///
+    /// # Examples
     /// ```
     /// let lease = lockkeeper::Lease::fixed(std::time::Duration::from_secs(60));
     /// let form = lockkeeper::Keeper::embedded().mutex("lock:form:1").lease(lease);

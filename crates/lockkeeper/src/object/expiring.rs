@@ -12,9 +12,9 @@ impl MutexGuard {
     /// The lock is then busy for every caller, including this one and its [`Scope`](crate::Scope). The keeper no longer
     /// counts it as held, and reports no loss. Its [views](crate::HoldView) report it as released.
     ///
-    /// On **Redis**, the lock outlasts [`Keeper::close`](crate::Keeper::close) and the process. On **PostgreSQL, etcd
+    /// On **Redis**, the lock outlives [`Keeper::close`](crate::Keeper::close) and the process. On **PostgreSQL, etcd
     /// and ZooKeeper**, it ends with its lease or at `close`. If the process exits without `close`, it ends when its
-    /// [session](crate::guide::consensus#sessions) expires, which can be before or after the end of the lease.
+    /// [session](crate::guide::etcd_and_zookeeper#sessions) expires, which can be before or after the end of the lease.
     ///
     /// # Errors
     /// A [`LeaveToExpireError`] gives the guard back. Its `error` is:
@@ -23,6 +23,7 @@ impl MutexGuard {
     ///   guard. The lock is still held.
     /// - [`Error::Lost`] if the hold is lost.
     ///
+    /// # Examples
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// use lockkeeper::{Keeper, Lease};
@@ -48,6 +49,7 @@ impl MutexGuard {
 /// guard until that error is dropped, and cannot hold a blocking guard. So convert it first, with
 /// `map_err(lockkeeper::Error::from)`.
 ///
+/// # Examples
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
 /// let renewed = lockkeeper::Keeper::embedded().mutex("lock:form:1").lock().await?;

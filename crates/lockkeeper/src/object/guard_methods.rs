@@ -95,10 +95,10 @@ macro_rules! hold_methods {
             /// [margin](crate::Mutex::margin) in which cancelled work can stop. It never exceeds the handle's
             /// [`max_hold`](crate::Mutex::max_hold). [`remaining`](Self::remaining) returns the resulting time.
             ///
-            /// On PostgreSQL, etcd and ZooKeeper, the hold stays in the [session](crate::guide::consensus#sessions)
-            /// that was chosen for its original lease. The deadline is never further away than that session's timeout.
-            /// If `duration` is longer, each of the session's heartbeats moves the deadline forward, until `duration`
-            /// is used up.
+            /// On PostgreSQL, etcd and ZooKeeper, the hold stays in the
+            /// [session](crate::guide::etcd_and_zookeeper#sessions) that was chosen for its original lease. The
+            /// deadline is never further away than that session's timeout. If `duration` is longer, each of the
+            /// session's heartbeats moves the deadline forward, until `duration` is used up.
             ///
             /// # Errors
             /// - [`Error::Invalid`] if `duration` is not a valid lease. No request is sent.
@@ -106,7 +106,7 @@ macro_rules! hold_methods {
             /// - [`Error::Unreachable`] or [`Error::Refused`] if the server did not confirm, and the hold is still
             ///   valid. The previous deadline then applies.
             ///
-            /// # Cancelling
+            /// # Cancel safety
             /// The lease may or may not have been extended on the server. The guard keeps its previous deadline.
             pub async fn extend(&self, duration: std::time::Duration) -> Result<(), Error> {
                 $crate::object::guard::extend_all($crate::object::guard::Holds::parts(&self.0), duration).await
@@ -123,7 +123,7 @@ macro_rules! hold_methods {
             /// - [`Error::ReleaseUnconfirmed`] if the server did not reply while the hold lasted. The release is
             ///   retried in the background until it is confirmed or the lease expires.
             ///
-            /// # Cancelling
+            /// # Cancel safety
             /// The release continues in the background.
             pub async fn unlock(self) -> Result<Unlocked, Error> {
                 $crate::object::guard::Holds::release(self.0).await
@@ -135,7 +135,7 @@ macro_rules! hold_methods {
             /// # Errors
             /// The work's own error, or else [`Error::Lost`] if the hold was lost before its release.
             ///
-            /// # Cancelling
+            /// # Cancel safety
             /// The work is dropped, and then the hold is released in the background.
             pub async fn run<T, E, F>(self, work: impl FnOnce($crate::HoldView<$token>) -> F) -> Result<T, E>
             where
@@ -156,7 +156,7 @@ macro_rules! hold_methods {
             /// # Panics
             /// If the work panics, the hold is released and the panic continues in the caller.
             ///
-            /// # Cancelling
+            /// # Cancel safety
             /// Once the future has been polled, the work runs to its end under the hold. Its result is dropped.
             pub async fn carry<T, E, F>(self, work: impl FnOnce($crate::HoldView<$token>) -> F) -> Result<T, E>
             where

@@ -25,6 +25,7 @@ use crate::service::wait_queue::GuardInner;
 /// release waits until all views are dropped, for at most the [`margin`](Self::margin). So work that needs time to stop
 /// keeps its view until it has stopped. If a multi lock loses only some of its locks, it releases the others at once.
 ///
+/// # Examples
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
 /// let keeper = lockkeeper::Keeper::embedded();

@@ -34,6 +34,7 @@ use crate::service::watch::{SignalCounts, Watch};
 /// PostgreSQL loses none with a synchronous standby. On these three stores, a waiter whose keeper has no session at the
 /// moment when the latch opens or is removed may get [`LatchEnd::Vanished`].
 ///
+/// # Examples
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
 /// use lockkeeper::{Keeper, LatchEnd};
@@ -76,6 +77,7 @@ pub enum LatchEnd {
 impl Keeper {
     /// Returns a handle to the count-down latch `name`.
     ///
+    /// # Examples
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// let keeper = lockkeeper::Keeper::embedded();
@@ -107,7 +109,7 @@ impl CountDownLatch {
     /// [`Error::WrongKind`] if the key holds another kind of object. Also [`Error::Unreachable`], [`Error::Refused`]
     /// and [`Error::Invalid`].
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// The count may or may not have been set.
     pub async fn try_set_count(&self, count: u32) -> Result<bool, Error> {
         let action = Action::SetCount(count.into());
@@ -125,7 +127,7 @@ impl CountDownLatch {
     /// The errors of [`try_set_count`](Self::try_set_count). Check [`Error::effect`] before you retry, because the
     /// count may have changed.
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// The latch may or may not have been counted down.
     pub async fn count_down(&self) -> Result<u32, Error> {
         let left = self.queue.operate(Action::CountDown, "counting a latch down").await?;
@@ -139,7 +141,7 @@ impl CountDownLatch {
     /// # Errors
     /// The errors of [`try_set_count`](Self::try_set_count).
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// Nothing changes.
     pub async fn count(&self) -> Result<u32, Error> {
         let count = self
@@ -156,7 +158,7 @@ impl CountDownLatch {
     /// # Errors
     /// The errors of [`try_set_count`](Self::try_set_count).
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// The latch may or may not have been removed.
     pub async fn remove(&self) -> Result<bool, Error> {
         let removed = self.queue.operate(Action::RemoveLatch, "removing a latch").await?;
@@ -177,7 +179,7 @@ impl CountDownLatch {
     /// - [`Error::WrongKind`] if the key holds another kind of object.
     /// - [`Error::Refused`], [`Error::Invalid`] or [`Error::Closed`].
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// Nothing is left behind.
     pub async fn wait(&self) -> Result<LatchEnd, Error> {
         self.wait_within(self.timeout).await

@@ -35,6 +35,7 @@ const MAX_NAMES: usize = 1_000;
 /// A member has the options of its own handle, unless you set them on the multi lock. One wait timeout covers all
 /// members. It is the multi lock's own, or else the shortest one among the members.
 ///
+/// # Examples
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), lockkeeper::Error> {
@@ -89,6 +90,7 @@ impl Keeper {
     ///
     /// The names are sorted. If one occurs twice, locking fails with [`Error::Invalid`].
     ///
+    /// # Examples
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// let keeper = lockkeeper::Keeper::embedded();
@@ -142,6 +144,7 @@ impl MultiLock {
     ///
     /// Only ordinary mutexes support the plain layout. With another member, the calls return [`Error::Invalid`].
     ///
+    /// # Examples
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// use lockkeeper::{Keeper, Layout};
@@ -167,7 +170,7 @@ impl MultiLock {
     ///   inspect the name for this.
     /// - [`Error::Closed`] if the call tries or awaits a member whose keeper is closed.
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// The caller leaves the queue. The members that it has acquired are released in the background, and so is any that
     /// the server still grants. A future that is neither polled nor dropped keeps its members.
     ///
@@ -189,7 +192,7 @@ impl MultiLock {
     /// - [`Error::Busy`] with the first name that is held, and the other errors of [`lock`](Self::lock).
     /// - [`Error::Lost`] if a member was lost before the last one was acquired.
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// The members that the caller has acquired are released in the background, and so is any that the server still
     /// grants.
     pub async fn try_lock(&self) -> Result<MultiLockGuard, Error> {
@@ -267,6 +270,7 @@ impl Holds for Vec<Arc<GuardInner>> {
 /// [`unlock`](Self::unlock) and dropping release the remaining members. `unlock` returns [`Error::Lost`] if any was
 /// lost, and [`Unlocked::Freed`] only if all were freed.
 ///
+/// # Examples
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
 /// use lockkeeper::{Keeper, Unlocked};

@@ -32,6 +32,7 @@ use crate::service::waiting::SPINNING;
 /// On **etcd and ZooKeeper**, a grant survives the loss of any minority of the servers. On **PostgreSQL**, it survives
 /// a restart, and a failover to a synchronous standby if the old primary stays down until it is a standby.
 ///
+/// # Examples
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
 /// use lockkeeper::{Keeper, Lease};
@@ -74,6 +75,7 @@ impl Keeper {
     /// On PostgreSQL, etcd and ZooKeeper, its calls fail with [`Error::Unsupported`]. Use the ordinary mutex there,
     /// which has fencing tokens too.
     ///
+    /// # Examples
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// let keeper = lockkeeper::Keeper::embedded();
@@ -96,8 +98,9 @@ impl Keeper {
     /// hand-off, so every unlock sends a request.
     ///
     /// On PostgreSQL, etcd and ZooKeeper, a crashed waiter keeps its position until its
-    /// [session](crate::guide::consensus#sessions) expires.
+    /// [session](crate::guide::etcd_and_zookeeper#sessions) expires.
     ///
+    /// # Examples
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// let keeper = lockkeeper::Keeper::embedded();
@@ -118,6 +121,7 @@ impl Keeper {
     /// Like Redisson's spin lock, it is meant for deployments without pub/sub. It is the same lock as the
     /// [`mutex`](Self::mutex) of this name, and polling and subscribed waiters take turns.
     ///
+    /// # Examples
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// let keeper = lockkeeper::Keeper::embedded();
@@ -172,7 +176,7 @@ impl Mutex {
     /// - [`Error::Refused`] if the server replies with an error.
     /// - [`Error::Invalid`] for the name or the lease, before any request is sent.
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// The caller leaves the queue. If the server grants the lock anyway, the keeper releases it in the background.
     ///
     /// # Failover
@@ -191,7 +195,7 @@ impl Mutex {
     /// [`Error::Busy`] if the lock is held, and the other errors of [`lock`](Self::lock). An unreachable server is
     /// never reported as busy.
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// If the server grants the lock anyway, the keeper releases it in the background.
     #[doc(alias("tryLock"))]
     pub async fn try_lock(&self) -> Result<MutexGuard, Error> {
@@ -208,9 +212,10 @@ impl Mutex {
     /// [`Error::Invalid`], [`Error::Unreachable`], [`Error::Refused`]. Like [`Keeper::inspect`], the call does not
     /// retry a failed request.
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// Nothing changes.
     ///
+    /// # Examples
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// let import = lockkeeper::Keeper::embedded().mutex("lock:import");
@@ -234,8 +239,9 @@ impl Mutex {
 ///
 /// **Dropping** never blocks or panics, and needs no runtime. The lock is handed off to the next local waiter or
 /// released in the background. To wait for the release, call [`unlock`](Self::unlock). If `main` returns right after
-/// the drop, the process [waits briefly](crate::guide::cancellation#process-exit) for the release.
+/// the drop, the process [waits briefly](crate::guide::shutdown#process-exit) for the release.
 ///
+/// # Examples
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
 /// use lockkeeper::{Keeper, Unlocked};

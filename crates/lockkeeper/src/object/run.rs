@@ -32,7 +32,7 @@ macro_rules! run_and_carry {
             /// - Otherwise [`Error::Lost`] if the hold was lost before its release. Unfinished work is cancelled at its
             ///   current `.await`. Any part of the work, or all of it, may have taken effect.
             ///
-            /// # Cancelling
+            /// # Cancel safety
             /// The work is dropped, and then the hold is released in the background. A request or a child process that
             /// the work has started may thus go on without the lock.
             pub async fn $run<T, E, F>(&self, work: impl FnOnce($view) -> F) -> Result<T, E>
@@ -53,7 +53,7 @@ macro_rules! run_and_carry {
             /// # Panics
             /// If the work panics, the hold is released and the panic continues in the caller.
             ///
-            /// # Cancelling
+            /// # Cancel safety
             /// A waiting caller leaves the queue, and its work never starts. Work that has started runs to its end
             /// under the hold, and its result is dropped. If the caller's runtime shuts down first, it drops the work,
             /// and a warning is logged.
@@ -84,6 +84,7 @@ run_and_carry! {
         ///
         /// Work that blocks its thread cannot be cancelled, and must check [`HoldView::state`] itself.
         ///
+        /// # Examples
         /// ```
         /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
         /// type AppError = Box<dyn std::error::Error>;
@@ -106,6 +107,7 @@ run_and_carry! {
         /// The [guide](crate::guide::cancellation#finishing-work-when-the-caller-is-cancelled) covers hung work and
         /// shutdown.
         ///
+        /// # Examples
         /// ```
         /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
         /// let keeper = lockkeeper::Keeper::embedded();

@@ -27,6 +27,7 @@ const MIN_PAUSE: Duration = Duration::from_millis(1);
 /// On Redis, a caller that has joined an object's ticket queue must notice its turn. So its pauses are at most 200 ms.
 /// It joins once its process has found the object busy for a second, or at once if it is a writer behind readers.
 ///
+/// # Examples
 /// ```
 /// use lockkeeper::Polling;
 /// use std::time::Duration;

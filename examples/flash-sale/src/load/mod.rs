@@ -32,7 +32,7 @@ pub struct Load {
 
 /// Sends all requests and counts how they end, or stops early.
 ///
-/// # Cancelling
+/// # Cancel safety
 /// Requests in flight are aborted.
 pub async fn send(load: Load, tally: &Arc<Tally>, stop: &CancellationToken) {
     let client = Client::new();

@@ -8,7 +8,7 @@ const COUPONS: u64 = 100;
 impl Shop {
     /// Issues one coupon with this id, under `lock:coupon:N`.
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// As for [`sell`](Self::sell).
     pub(crate) async fn add_coupon(&self, coupon: u32, buyer: &str) -> Result<Outcome, SaleError> {
         let event = format!("coupon:{coupon}");

@@ -79,7 +79,7 @@ impl Shop {
 
     /// Sells one ticket.
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// A waiting buyer leaves the queue. A sale that already holds the lock completes.
     pub(crate) async fn sell(&self, strategy: Strategy, buyer: &str) -> Result<Outcome, SaleError> {
         let purchase = self.purchase(Some(strategy), TICKET, buyer)?;

@@ -195,7 +195,7 @@ impl Stock {
     /// # Errors
     /// If the database fails. If the connection broke during the commit, the sale may be recorded anyway.
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// Nothing is written, unless the commit was already on its way.
     pub async fn record(&self, sale: Sale<'_>, condition: Condition) -> Result<bool, StockError> {
         record(self.0.dialect, self.0.writing.begin().await?, sale, condition).await

@@ -58,6 +58,7 @@ impl fmt::Debug for LuaScript {
 /// If keepers are not allowed to load scripts, an administrator must load these in advance. See
 /// [`KeeperBuilder::load_scripts`](crate::KeeperBuilder::load_scripts).
 ///
+/// # Examples
 /// ```
 /// let scripts = lockkeeper::redis::scripts();
 /// assert!(scripts.iter().any(|script| script.name == "mutex/acquire" && script.hash.len() == 40));

@@ -31,6 +31,7 @@ use crate::service::{Core, OnDrop};
 /// Tokio's clock runs normally, so the test can also use a database pool or a socket. See the guide's chapter on
 /// [testing](crate::guide::testing).
 ///
+/// # Examples
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), lockkeeper::Error> {
@@ -83,7 +84,7 @@ impl ManualClock {
     /// for a task that never becomes idle. Concurrent advances do not add up, because each counts its `span` from the
     /// time at which it began.
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// The clock stays at the time that it has reached.
     pub async fn advance(&self, span: Duration) {
         self.advance_to(Moment::of(self).plus(span)).await;
@@ -96,6 +97,7 @@ impl ManualClock {
     /// # Errors
     /// [`Error::Invalid`] on a thread that runs async tasks.
     ///
+    /// # Examples
     /// ```
     /// use lockkeeper::{Keeper, ManualClock};
     /// use std::time::Duration;

@@ -32,6 +32,7 @@ use crate::service::waiting::Polling;
 /// # Failover
 /// Changes that the promoted replica had not received are lost.
 ///
+/// # Examples
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
 /// use lockkeeper::Keeper;
@@ -56,6 +57,7 @@ pub struct CountingSemaphore {
 impl Keeper {
     /// Returns a handle to the counting semaphore `name`, whose permits do not return after a crash.
     ///
+    /// # Examples
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// let keeper = lockkeeper::Keeper::embedded();
@@ -108,7 +110,7 @@ impl CountingSemaphore {
     ///
     /// A semaphore with leased permits counts as another kind of object.
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// The caller leaves the queue. If the server grants the request anyway, the keeper releases the grant in the
     /// background.
     pub async fn acquire(&self) -> Result<(), Error> {
@@ -120,7 +122,7 @@ impl CountingSemaphore {
     /// # Errors
     /// The errors of [`acquire`](Self::acquire).
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// Same as [`acquire`](Self::acquire).
     pub async fn acquire_many(&self, permits: u32) -> Result<(), Error> {
         self.take(permits, self.options.waiting()?).await
@@ -132,7 +134,7 @@ impl CountingSemaphore {
     /// [`Error::Busy`] if none is available, and the other errors of [`acquire`](Self::acquire). An unreachable server
     /// is never reported as busy.
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// If the server grants the request anyway, the keeper releases the grant in the background.
     pub async fn try_acquire(&self) -> Result<(), Error> {
         self.try_acquire_many(1).await
@@ -143,7 +145,7 @@ impl CountingSemaphore {
     /// # Errors
     /// The errors of [`try_acquire`](Self::try_acquire).
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// Same as [`try_acquire`](Self::try_acquire).
     pub async fn try_acquire_many(&self, permits: u32) -> Result<(), Error> {
         self.take(permits, self.options.trying()?).await
@@ -172,7 +174,7 @@ impl CountingSemaphore {
     /// The errors of [`try_set_permits`](Self::try_set_permits). Check [`Error::effect`] before you retry, because the
     /// number of permits may have changed.
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// The permits may or may not have been released.
     pub async fn release(&self, permits: u32) -> Result<(), Error> {
         checked(permits)?;
@@ -189,7 +191,7 @@ impl CountingSemaphore {
     /// # Errors
     /// The errors of [`release`](Self::release).
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// Same as [`release`](Self::release).
     pub async fn release_if_exists(&self, permits: u32) -> Result<bool, Error> {
         checked(permits)?;
@@ -214,7 +216,7 @@ impl CountingSemaphore {
     /// - [`Error::WrongKind`] if the key holds another kind of object.
     /// - [`Error::Unreachable`] or [`Error::Refused`].
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// The number may or may not have been set.
     pub async fn try_set_permits(&self, permits: u32) -> Result<bool, Error> {
         operations::try_set(&self.queue, permits, None).await
@@ -226,7 +228,7 @@ impl CountingSemaphore {
     /// [`Error::Invalid`] if `ttl` is below a millisecond or above a year, and the errors of
     /// [`try_set_permits`](Self::try_set_permits).
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// Same as [`try_set_permits`](Self::try_set_permits).
     pub async fn try_set_permits_for(&self, permits: u32, ttl: Duration) -> Result<bool, Error> {
         operations::try_set(&self.queue, permits, Some(ttl)).await
@@ -239,7 +241,7 @@ impl CountingSemaphore {
     /// # Errors
     /// The errors of [`release`](Self::release).
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// Same as [`release`](Self::release).
     pub async fn add_permits(&self, permits: i64) -> Result<(), Error> {
         operations::add(&self.queue, permits).await
@@ -251,7 +253,7 @@ impl CountingSemaphore {
     /// The errors of [`try_set_permits`](Self::try_set_permits). Check [`Error::effect`] before you retry, because the
     /// number of permits may have changed.
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// The permits may or may not have been drained.
     pub async fn drain_permits(&self) -> Result<u32, Error> {
         operations::drain(&self.queue).await
@@ -262,7 +264,7 @@ impl CountingSemaphore {
     /// # Errors
     /// The errors of [`try_set_permits`](Self::try_set_permits).
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// Nothing changes.
     pub async fn available_permits(&self) -> Result<i64, Error> {
         Ok(operations::count(&self.queue).await?.available)
@@ -275,7 +277,7 @@ impl CountingSemaphore {
     /// # Errors
     /// The errors of [`try_set_permits`](Self::try_set_permits).
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// The semaphore may or may not have been removed.
     pub async fn remove(&self) -> Result<bool, Error> {
         operations::remove(&self.queue).await

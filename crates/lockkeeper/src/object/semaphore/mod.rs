@@ -45,11 +45,12 @@ const MAX_HELD: u32 = 1_000;
 ///
 /// On **etcd and ZooKeeper**, a grant survives the loss of any minority of the servers. On **PostgreSQL**, it survives
 /// a restart, and a [safe failover](crate::guide::postgres#when-the-server-fails). On all three, a crashed holder's
-/// permits become available after its [lease](crate::guide::consensus#sessions). An attempt there first adds its
-/// permits, and removes them again if they exceed the total. So `acquired_permits` may briefly include the permits of
-/// an attempt that then finds the semaphore busy. On ZooKeeper, Curator's `InterProcessSemaphoreV2` can share the
+/// permits become available after its [lease](crate::guide::etcd_and_zookeeper#sessions). An attempt there first adds
+/// its permits, and removes them again if they exceed the total. So `acquired_permits` may briefly include the permits
+/// of an attempt that then finds the semaphore busy. On ZooKeeper, Curator's `InterProcessSemaphoreV2` can share the
 /// permits, and must be given the same total.
 ///
+/// # Examples
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
 /// use lockkeeper::Keeper;
@@ -76,6 +77,7 @@ pub struct Semaphore {
 impl Keeper {
     /// Returns a handle to the semaphore `name`, whose leased permits return after a crash.
     ///
+    /// # Examples
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// let keeper = lockkeeper::Keeper::embedded();
@@ -106,6 +108,7 @@ impl Semaphore {
     /// The declaration overrides [`set_permits`](Self::set_permits) and all other changes of the total. The
     /// [guide](crate::guide::semaphores#the-number-of-permits) covers clients that disagree, as in a rolling deploy.
     ///
+    /// # Examples
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
     /// let keeper = lockkeeper::Keeper::embedded();
@@ -132,7 +135,7 @@ impl Semaphore {
     /// - [`Error::Invalid`] before any request is sent: for the name, the lease, or a [declared total](Self::permits)
     ///   that is out of range or less than the call asks for.
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// The caller leaves the queue. If the server grants the request anyway, the keeper releases the grant in the
     /// background.
     pub async fn acquire(&self) -> Result<SemaphorePermit, Error> {
@@ -145,7 +148,7 @@ impl Semaphore {
     /// [`Error::Invalid`] if `permits` is out of range, before any request is sent. Otherwise the errors of
     /// [`acquire`](Self::acquire).
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// Same as [`acquire`](Self::acquire).
     pub async fn acquire_many(&self, permits: u32) -> Result<SemaphorePermit, Error> {
         self.take(permits, self.options.waiting()?).await
@@ -159,7 +162,7 @@ impl Semaphore {
     /// [`Error::Busy`] if no permit is available, and the other errors of [`acquire`](Self::acquire). An unreachable
     /// server is never reported as busy.
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// If the server grants the request anyway, the keeper releases the grant in the background.
     pub async fn try_acquire(&self) -> Result<SemaphorePermit, Error> {
         self.try_acquire_many(1).await
@@ -171,7 +174,7 @@ impl Semaphore {
     /// [`Error::Invalid`] if `permits` is out of range, before any request is sent. Otherwise the errors of
     /// [`try_acquire`](Self::try_acquire).
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// Same as [`try_acquire`](Self::try_acquire).
     pub async fn try_acquire_many(&self, permits: u32) -> Result<SemaphorePermit, Error> {
         self.take(permits, self.options.trying()?).await
@@ -210,7 +213,7 @@ impl Semaphore {
     /// - [`Error::WrongKind`] if the key holds another kind of object.
     /// - [`Error::Unreachable`] or [`Error::Refused`].
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// The number may or may not have been set.
     pub async fn try_set_permits(&self, permits: u32) -> Result<bool, Error> {
         operations::try_set(&self.queue, permits, None).await
@@ -225,7 +228,7 @@ impl Semaphore {
     /// [`Error::Invalid`] if `ttl` is below a millisecond or above a year, and the errors of
     /// [`try_set_permits`](Self::try_set_permits).
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// Same as [`try_set_permits`](Self::try_set_permits).
     pub async fn try_set_permits_for(&self, permits: u32, ttl: Duration) -> Result<bool, Error> {
         operations::try_set(&self.queue, permits, Some(ttl)).await
@@ -238,7 +241,7 @@ impl Semaphore {
     /// # Errors
     /// The errors of [`try_set_permits`](Self::try_set_permits).
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// The number may or may not have been set.
     pub async fn set_permits(&self, permits: u32) -> Result<(), Error> {
         let action = Action::SetPermits(operations::checked(permits)?);
@@ -254,7 +257,7 @@ impl Semaphore {
     /// The errors of [`try_set_permits`](Self::try_set_permits). Check [`Error::effect`] before you retry, because the
     /// number of permits may have changed.
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// The permits may or may not have been added.
     pub async fn add_permits(&self, permits: i64) -> Result<(), Error> {
         operations::add(&self.queue, permits).await
@@ -268,7 +271,7 @@ impl Semaphore {
     /// # Errors
     /// The errors of [`try_set_permits`](Self::try_set_permits).
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// The permits may or may not have been drained.
     pub async fn drain_permits(&self) -> Result<u32, Error> {
         operations::drain(&self.queue).await
@@ -282,7 +285,7 @@ impl Semaphore {
     /// # Errors
     /// The errors of [`try_set_permits`](Self::try_set_permits).
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// Nothing changes.
     pub async fn available_permits(&self) -> Result<i64, Error> {
         Ok(operations::count(&self.queue).await?.available)
@@ -293,7 +296,7 @@ impl Semaphore {
     /// # Errors
     /// The errors of [`try_set_permits`](Self::try_set_permits).
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// Nothing changes.
     pub async fn acquired_permits(&self) -> Result<u32, Error> {
         Ok(operations::count(&self.queue).await?.acquired)
@@ -306,7 +309,7 @@ impl Semaphore {
     /// # Errors
     /// The errors of [`try_set_permits`](Self::try_set_permits).
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// Nothing changes.
     pub async fn total_permits(&self) -> Result<i64, Error> {
         let permits = operations::count(&self.queue).await?;
@@ -320,7 +323,7 @@ impl Semaphore {
     /// # Errors
     /// The errors of [`try_set_permits`](Self::try_set_permits).
     ///
-    /// # Cancelling
+    /// # Cancel safety
     /// The semaphore may or may not have been removed.
     pub async fn remove(&self) -> Result<bool, Error> {
         operations::remove(&self.queue).await
@@ -336,6 +339,7 @@ impl Semaphore {
 /// A permit is never returned twice. If it has already expired or been released by force, `unlock` returns
 /// [`Error::Lost`].
 ///
+/// # Examples
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
 /// use lockkeeper::Keeper;

@@ -1,7 +1,7 @@
 //! Passes a keeper's events to the *recorder* that the application has installed for the crate `metrics`, such as a
 //! Prometheus exporter. Until one is installed, a placeholder discards them.
 //!
-//! A test compares the table in `guide/observing.md` with this file.
+//! A test compares the table in `guide/monitoring.md` with this file.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};

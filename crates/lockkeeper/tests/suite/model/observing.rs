@@ -262,7 +262,7 @@ fn stats_need_no_recorder() {
 #[test]
 fn the_guide_names_the_versions_in_use() {
     let manifest = include_str!("../../../../../Cargo.toml");
-    let guide = include_str!("../../../src/guide/observing.md");
+    let guide = include_str!("../../../src/guide/monitoring.md");
 
     for name in ["metrics", "metrics-exporter-prometheus"] {
         let (_, entry) = manifest.split_once(&format!("\n{name} = ")).unwrap();
