@@ -23,6 +23,7 @@ const MAX_QUEUED_CALLS: usize = 64;
 ///
 /// A [credentials function](crate::KeeperBuilder::credentials) returns them. `Debug` prints neither.
 ///
+/// # Examples
 /// ```
 /// let credentials = lockkeeper::Credentials::password("open sesame").user("shop");
 /// assert_eq!(format!("{credentials:?}"), "Credentials { .. }");
