@@ -164,7 +164,7 @@ async fn a_silent_server_gets_few_connections(topology: Topology) {
                 relay.hold();
             })
             .await;
-            // On PostgreSQL, heartbeats make attempts of their own.
+            // On PostgreSQL and etcd, heartbeats make attempts of their own.
             assert_at_most(UNHURRIED + PACED, connections);
         }
     }
@@ -196,8 +196,8 @@ async fn an_etcd_that_rejects_connections_gets_about_one_a_second() {
 
     let connections = connections_during(Etcd, &namespace.relayed_url(), &namespace.url(), relay, reject).await;
 
-    // The pauses reach half a second or more after eight attempts.
-    assert_at_most(8 + 22, connections);
+    // The pauses reach half a second or more after eight attempts. Heartbeats have a connection of their own.
+    assert_at_most(2 * (8 + 22), connections);
 }
 
 /// Each reply is so late that the keeper suspects its connection, but arrives before a new one is open.
@@ -205,7 +205,6 @@ async fn assert_paced_while_slow(server: SocketAddr, url_of: impl FnOnce(SocketA
     let relay = Relay::start(delayed(server, ms(700)));
     let url = with_parameters(&url_of(relay.address()), LASTING);
     let keeper = Keeper::connect(&url).await.unwrap();
-    drop(keeper.inspect("a").await);
     let before = relay.accepted();
 
     let inspecting = async {
