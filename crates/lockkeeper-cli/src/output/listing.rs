@@ -148,10 +148,6 @@ fn row(lock: &LockReport, is_narrow: bool) -> Vec<Cell> {
         .iter()
         .any(|holder| holder.ttl_ms.is_none() && holder.session.is_none());
 
-    let waiters = lock.waiters.iter().map(|waiter| match &waiter.description {
-        Some(process) => sanitized(process),
-        None => abbreviation_for(lock)(&waiter.owner),
-    });
     let kind = lock.kind.map(|kind| kind.to_string()).unwrap_or_default();
     vec![
         Cell::new(sanitized(&lock.name)),
@@ -162,14 +158,24 @@ fn row(lock: &LockReport, is_narrow: bool) -> Vec<Cell> {
         Cell::new(state).fg(colour),
         Cell::new(held_by),
         if never_expires { ends.fg(Color::Red) } else { ends },
-        Cell::new(match lock.waiters.len() {
-            0 if lock.waiters_unknown => "unknown".to_owned(),
-            count if lock.waiters_unknown => format!("{count} or more"),
-            count @ 1.. if is_narrow => count.to_string(),
-            count => join_truncated(waiters, count),
-        }),
+        Cell::new(waiters_text(lock, is_narrow)),
         Cell::new(lock.token.map_or_else(String::new, |token| token.to_string())),
     ]
+}
+
+fn waiters_text(lock: &LockReport, is_narrow: bool) -> String {
+    let waiters = lock.waiters.iter().map(|waiter| match &waiter.description {
+        Some(process) => sanitized(process),
+        None => abbreviation_for(lock)(&waiter.owner),
+    });
+
+    match lock.waiters.len() {
+        0 if lock.waiters_unknown => "unknown".to_owned(),
+        count if lock.waiters_unknown && is_narrow => format!("{count} or more"),
+        count if lock.waiters_unknown => format!("{count} or more:\n{}", join_truncated(waiters, count)),
+        count @ 1.. if is_narrow => count.to_string(),
+        count => join_truncated(waiters, count),
+    }
 }
 
 fn holder_text(holder: &HolderReport, is_narrow: bool) -> String {
@@ -261,10 +267,10 @@ fn first_digits(number: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{abbreviated, write_list};
+    use super::{abbreviated, waiters_text, write_list};
     use crate::observation::Snapshot;
     use crate::output::Paint;
-    use crate::report::{HolderReport, LockReport, LockState, WaiterReport};
+    use crate::report::{HolderReport, LockReport, LockState, WaiterReport, report};
     use std::collections::BTreeMap;
 
     #[test]
@@ -284,6 +290,22 @@ mod tests {
         assert_eq!(abbreviated("b5d1c9c04c0f11ef"), "b5d1c9c0…");
         assert_eq!(abbreviated("1"), "1");
         assert_eq!(abbreviated("é\u{1b}[2Jxxxxxxxx"), "é\\u{1b}[…");
+    }
+
+    #[test]
+    fn the_known_standbys_are_named_if_there_is_room() {
+        let election = LockReport {
+            waiters: vec![WaiterReport {
+                description: Some("web-7".to_owned()),
+                ..WaiterReport::default()
+            }],
+            waiters_unknown: true,
+            ..report(&lockkeeper::Inspection::default())
+        };
+
+        for (is_narrow, expected) in [(true, "1 or more"), (false, "1 or more:\nweb-7")] {
+            assert_eq!(waiters_text(&election, is_narrow), expected);
+        }
     }
 
     #[test]
