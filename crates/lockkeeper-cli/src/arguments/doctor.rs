@@ -3,6 +3,7 @@
 use clap::Args;
 
 use super::ServerArguments;
+use super::name::parse_name;
 
 /// `lockkeeper doctor`.
 #[derive(Debug, Args)]
@@ -14,7 +15,7 @@ pub struct DoctorArguments {
 
     /// A lock name that this user may use; the trials add a random suffix to it, and remove what they store. On
     /// Kubernetes, the name of the election, which is not changed
-    #[arg(long, value_name = "NAME", default_value = "lockkeeper")]
+    #[arg(long, value_name = "NAME", default_value = "lockkeeper", value_parser = parse_name)]
     pub name: String,
 
     /// Print one JSON object

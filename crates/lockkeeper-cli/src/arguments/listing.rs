@@ -1,6 +1,7 @@
 //! The options and the help text of `lockkeeper ls` and `lockkeeper watch`, which list locks.
 
 use super::duration::parse_duration;
+use super::name::parse_name;
 use super::server::ServerArguments;
 use crate::foreign::Foreign;
 use clap::Args;
@@ -34,7 +35,7 @@ connection are unknown on both.";
 #[derive(Debug, Args)]
 pub struct FilterArguments {
     /// A glob pattern for the names, as in SCAN MATCH: 'order:*' or '*'
-    #[arg(value_name = "PATTERN", default_value = "*")]
+    #[arg(value_name = "PATTERN", default_value = "*", value_parser = parse_name)]
     pub pattern: String,
 
     /// The maximum number of locks to list

@@ -1,5 +1,6 @@
 //! The options of `lockkeeper show` and `lockkeeper unlock`, the two commands that act on one existing lock.
 
+use super::name::parse_name;
 use super::server::ServerArguments;
 use crate::foreign::Foreign;
 use clap::Args;
@@ -20,7 +21,7 @@ pub struct ShowArguments {
     pub json: bool,
 
     /// The lock's name; one that begins with a dash comes after --
-    #[arg(value_name = "NAME")]
+    #[arg(value_name = "NAME", value_parser = parse_name)]
     pub name: String,
 }
 
@@ -52,6 +53,7 @@ pub struct UnlockArguments {
     pub json: bool,
 
     /// The lock's name; one that begins with a dash comes after --
+    // Without `parse_name`: an operator must be able to free any name that a program has locked.
     #[arg(value_name = "NAME")]
     pub name: String,
 }

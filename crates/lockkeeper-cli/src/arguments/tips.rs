@@ -1,6 +1,7 @@
 //! Adds tips to usage errors, for newcomers and for users who try the options of `flock`.
 
 use clap::error::{ContextKind, ContextValue, Error, ErrorKind};
+use lockkeeper::StoreUrl;
 use std::ffi::OsString;
 
 /// Replaces clap's tips where there are better ones. `words` is the whole command line.
@@ -33,7 +34,7 @@ pub(super) fn with_tips(mut error: Error, words: &[OsString]) -> Error {
         _ => {}
     }
 
-    if hide_quoted_url(&mut error) {
+    if hide_quoted_url(&mut error) || has_url_as_name(words) {
         tips.push("to name the server, set LOCKKEEPER_URL, or put '--url URL' after the subcommand".to_owned());
     }
 
@@ -42,6 +43,12 @@ pub(super) fn with_tips(mut error: Error, words: &[OsString]) -> Error {
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
     }
     error
+}
+
+/// Whether a server's URL follows the subcommand. In `show URL NAME`, clap complains only about `NAME`.
+fn has_url_as_name(words: &[OsString]) -> bool {
+    let first_argument = words.get(2).and_then(|word| word.to_str());
+    first_argument.is_some_and(StoreUrl::has_known_scheme)
 }
 
 /// Hides a URL or connection string that the error quotes, since it may have a password. Returns whether it did.

@@ -126,7 +126,18 @@ fn a_misplaced_url_is_not_quoted() {
     }
 }
 
-#[test(model = ["run --wait 0 URL name", "run --wait 0 --name URL", "elect URL", "elect --name URL"])]
+#[test(model = [
+    "run --wait 0 URL name -- true",
+    "run --wait 0 --name URL -- true",
+    "elect URL -- true",
+    "elect URL name -- true",
+    "elect --name URL -- true",
+    "ls URL",
+    "show URL",
+    "show URL name",
+    "unlock URL name --force",
+    "doctor --name URL",
+])]
 fn a_url_is_rejected_as_a_name(line: &str) {
     for url in [
         "redis://:canary@host",
@@ -135,7 +146,7 @@ fn a_url_is_rejected_as_a_name(line: &str) {
         "quorum:redis://:canary@one redis://two redis://three",
     ] {
         let words = line.split(' ').map(|word| if word == "URL" { url } else { word });
-        let output = lockkeeper(&words.chain(["--", "true"]).collect::<Vec<_>>());
+        let output = lockkeeper(&words.collect::<Vec<_>>());
 
         let message = text(&output.stderr);
         assert_eq!(output.status.code(), Some(exit::USAGE), "{message}");
