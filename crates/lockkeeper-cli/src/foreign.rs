@@ -9,7 +9,7 @@ use lockkeeper::{Inspection, Layout, ObjectKind};
 /// Whether [foreign](Inspection::is_foreign) keys count as locks.
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub(crate) struct Foreign {
-    /// Take other programs' strings on Redis for locks; they may be locks of rslock or SET NX, but also cache entries
+    /// Treat other programs' Redis strings as locks; they may be rslock or SET NX locks, or just cache entries
     #[arg(long = "foreign", id = "foreign")]
     pub(crate) is_lock: bool,
 }

@@ -30,13 +30,13 @@ pub(crate) const MIGRATIONS: [&[&str]; 1] = [&[
 
 /// The statement to run first in a transaction, with the lock's name (`text`) and its token (`bigint`).
 ///
-/// Fenced transactions of one name never overlap, and commit in the order of their tokens. The statement waits while
-/// another such transaction is open, and fails if one with a higher token has committed. [`is_stale`] recognises that
-/// error. A value that cannot be a token, such as `NULL` or 0, fails with SQLSTATE 22023.
+/// Fenced transactions for the same name never overlap, and commit in the order of their tokens. The statement waits
+/// while another such transaction is open, and fails if one with a higher token has committed. [`is_stale`] recognises
+/// that error. A value that cannot be a token, such as `NULL` or 0, fails with SQLSTATE 22023.
 ///
 /// The server ends a fenced transaction that is idle for 30 seconds, so that a frozen holder cannot block the next one.
-/// A third argument sets another timeout, in milliseconds. If you use another schema than the default, write its name
-/// in place of `lockkeeper`.
+/// A third argument sets a different timeout, in milliseconds. If you use a schema other than the default, write its
+/// name in place of `lockkeeper`.
 ///
 /// # Examples
 /// ```
@@ -57,9 +57,9 @@ pub fn is_stale(sqlstate: &str) -> bool {
 
 /// Returns one SQL statement that creates or upgrades Lockkeeper's tables and functions in the schema `name`.
 ///
-/// It changes nothing if they are current, and several processes may run it at once. A keeper on PostgreSQL runs it
-/// before it first stores something. So you need it only for a role that may not create a schema, for a database with
-/// logical replication, or to fence locks that are on another store.
+/// It changes nothing if they are up to date, and several processes may run it at once. A keeper on PostgreSQL runs it
+/// before it first stores something. So you need it only for a role that is not allowed to create a schema, for a
+/// database with logical replication, or to fence locks that are on another store.
 ///
 /// # Errors
 ///

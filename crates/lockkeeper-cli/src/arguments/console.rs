@@ -19,8 +19,8 @@ pub const CONSOLE_NOTES: &str = "\
 Serves a live table of all locks and synchronizers that match a pattern, with kind, holders, fencing token, time \
 left and waiters in queue order. Owner ids are abbreviated, because a full id is enough to release its lock.
 
-An operator can force-unlock a lock from the page. That takes a reason, and the token that is printed at startup. Each \
-attempt is logged to standard error as a line of JSON. Attempts with a wrong token are logged once a minute, with \
+An operator can force-unlock a lock from the page. This requires a reason and the token that is printed at startup. \
+Each attempt is logged to standard error as a line of JSON. Attempts with a wrong token are logged once a minute, with \
 their count.
 
 By default the console listens on the loopback interface. Any other address requires a password and TLS. Set the \
@@ -28,15 +28,15 @@ password with LOCKKEEPER_CONSOLE_PASSWORD or --console-password-file; any user n
 --tls-cert and --tls-key, or pass --insecure-plain-http behind a proxy that terminates TLS. Allow each host name that \
 browsers use with --host. Requests for other names are rejected, to prevent DNS rebinding.
 
-These paths are for monitoring. The two for probes need neither the password nor an allowed host name.
+These paths are for monitoring. The two health checks need neither the password nor an allowed host name.
 
   /health       200 if the lock server replies, otherwise 503
   /health/live  200 while the console runs
   /metrics      held locks, waiters and the age of the oldest hold for each
                 --metrics-pattern, and the mark of each --metrics-job, in
-                the format of Prometheus
+                Prometheus format
 
-On PostgreSQL, etcd and ZooKeeper, the age of a hold is unknown, so /metrics reports it as 0.";
+On etcd and ZooKeeper, the age of a hold is unknown, so /metrics reports it as 0.";
 
 /// `lockkeeper console`.
 #[derive(Debug, Args)]
@@ -54,11 +54,11 @@ pub struct ConsoleArguments {
     #[arg(long, value_name = "PATTERN", default_value = "*")]
     pub pattern: String,
 
-    /// A pattern for which /metrics reports totals; may be repeated [default: that of --pattern]
+    /// A pattern for which /metrics reports totals; may be repeated [default: same as --pattern]
     #[arg(long = "metrics-pattern", value_name = "PATTERN")]
     pub metrics_patterns: Vec<String>,
 
-    /// A job for which /metrics reports the latest scheduled time that has run; may be repeated
+    /// A job for which /metrics reports the scheduled time of the latest recorded run; may be repeated
     #[arg(long = "metrics-job", value_name = "NAME")]
     pub metrics_jobs: Vec<String>,
 
@@ -66,7 +66,7 @@ pub struct ConsoleArguments {
     #[arg(long, value_name = "NUMBER", default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub limit: u32,
 
-    /// The time between refreshes of the rows on a page; with many keys, the scan for the others runs less often
+    /// The refresh interval for the rows on a page; with many keys, the scan for other names runs less often
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_interval)]
     pub every: Duration,
 

@@ -13,8 +13,8 @@ pub struct DoctorArguments {
     #[command(flatten)]
     pub server: ServerArguments,
 
-    /// A lock name that this user may use; the trials add a random suffix to it, and remove what they store. On
-    /// Kubernetes, the name of the election, which is not changed
+    /// A lock name that this user may use; the trials append a random suffix and clean up afterwards. On Kubernetes,
+    /// the name of the election, which is left unchanged
     #[arg(long, value_name = "NAME", default_value = "lockkeeper", value_parser = parse_name)]
     pub name: String,
 

@@ -12,13 +12,15 @@ forwarded to COMMAND, and it is stopped if the leadership is lost. When COMMAND 
 it leaves behind are stopped. Then lockkeeper resigns, and campaigns again one second later. COMMAND gets the \
 same environment variables as with run; LOCKKEEPER_TOKEN is the number of the term.
 
-A setup mistake, such as a missing permission, ends lockkeeper only until it has led or has found another \
-leader. Later errors are printed and retried. If the server is down, even at startup, lockkeeper waits for it.
+A setup mistake, such as a missing permission, is fatal only if lockkeeper has not yet become the leader or seen \
+another leader. Later errors are printed and retried. If the server is down, even at startup, lockkeeper waits for it.
 
-SIGTERM, SIGINT and SIGQUIT end lockkeeper once COMMAND has exited. SIGHUP, SIGUSR1 and SIGUSR2 are only forwarded, so \
-that a service can reload, and a standby ignores them. SIGHUP ends lockkeeper only after its terminal has closed.
+After SIGTERM, SIGINT or SIGQUIT, lockkeeper exits once COMMAND has exited. SIGHUP, SIGUSR1 and SIGUSR2 are only \
+forwarded, so that a service can reload. A standby ignores them. SIGHUP stops lockkeeper only after its terminal has \
+closed.
 
-In a Kubernetes pod, --url kubernetes:// holds the election in the Lease NAME, and needs no other server.";
+In a Kubernetes pod, --url kubernetes:// stores the election in the Lease object called NAME, and needs no other \
+server.";
 
 /// `lockkeeper elect`.
 #[derive(Debug, Args)]

@@ -34,7 +34,7 @@ const COMMON: [(&str, &str); 12] = [
 /// The ids and texts of the arguments that only `--help` shows.
 const OTHERS: [(&str, &str); 11] = [
     ("password_file", "The server's password (or LOCKKEEPER_PASSWORD)"),
-    ("time_zone", "The zone of a cron expression"),
+    ("time_zone", "The cron time zone"),
     ("at_most_once", "With --once-per: never retry a failed run"),
     ("permits", "With --as permit: how many may run at once"),
     ("layout", "The format on Redis"),

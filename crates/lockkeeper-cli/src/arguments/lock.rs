@@ -20,7 +20,7 @@ pub struct ShowArguments {
     #[arg(long)]
     pub json: bool,
 
-    /// The lock's name; one that begins with a dash comes after --
+    /// The lock's name; put it after -- if it begins with a dash
     #[arg(value_name = "NAME", value_parser = parse_name)]
     pub name: String,
 }
@@ -32,15 +32,15 @@ pub struct UnlockArguments {
     #[command(flatten)]
     pub server: ServerArguments,
 
-    /// Required to end a hold: the holder loses the lock, although it may still be working
+    /// Required to release the lock: the holder loses it even if it is still working
     #[arg(long, required_unless_present = "mark")]
     pub force: bool,
 
-    /// Only clear the mark of a job, which --force never does; a running job keeps its lock
+    /// Only clear a job's mark (its latest recorded run), which --force never does; a running job keeps its lock
     #[arg(long, conflicts_with_all = ["force", "reason"])]
     pub mark: bool,
 
-    /// The reason, which is repeated in the output
+    /// The reason, which is included in the output
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
 
@@ -52,7 +52,7 @@ pub struct UnlockArguments {
     #[arg(long)]
     pub json: bool,
 
-    /// The lock's name; one that begins with a dash comes after --
+    /// The lock's name; put it after -- if it begins with a dash
     // Without `parse_name`: an operator must be able to free any name that a program has locked.
     #[arg(value_name = "NAME")]
     pub name: String,

@@ -79,13 +79,14 @@ pub enum Command {
     Console(Box<ConsoleArguments>),
     /// Force-unlock a lock, regardless of its holder
     ///
-    /// On Redis, the holder notices only at its next renewal, and may work alongside the next holder until then.
+    /// On Redis, the holder notices only at its next renewal, and may keep working alongside the next holder until
+    /// then.
     ///
-    /// This ends all holds that it finds at its start, and none that begins later.
+    /// This releases all holds that the command finds when it starts. Later holds are not affected.
     Unlock(UnlockArguments),
-    /// Try a lock on this server, and report what weakens its guarantees
+    /// Test locking on this server, and report anything that weakens its guarantees
     Doctor(DoctorArguments),
-    /// List the Lua scripts for Redis, or load them for users who lack the permission
+    /// List the Lua scripts for Redis, or load them for users who are not allowed to
     Scripts(ScriptsArguments),
     /// Print the SQL that creates the tables and functions on PostgreSQL, for a migration
     Schema(SchemaArguments),
@@ -98,7 +99,7 @@ pub enum Command {
 /// `lockkeeper completions`.
 #[derive(Debug, Args)]
 pub struct CompletionsArguments {
-    /// The shell that will read them
+    /// The shell to generate completions for
     #[arg(value_enum)]
     pub shell: Shell,
 }

@@ -15,13 +15,13 @@ pub struct ScriptsArguments {
 /// The subcommands of `lockkeeper scripts`.
 #[derive(Debug, Subcommand)]
 pub enum ScriptsTask {
-    /// Print hash and name of each script
+    /// Print the hash and name of each script
     List {
         /// Print JSON, with the source of each script
         #[arg(long)]
         json: bool,
     },
-    /// Load all scripts into every server of the deployment, replicas included; needs the permission for SCRIPT LOAD,
+    /// Load all scripts into every server of the deployment, replicas included; needs permission to run SCRIPT LOAD,
     /// and must be repeated after each restart
     Load(ServerArguments),
 }

@@ -46,7 +46,7 @@ pub enum ObjectKind {
 }
 
 impl ObjectKind {
-    /// Whether the server stores the holders of this kind of object. Only such objects can be released by force.
+    /// Whether the server tracks the holders of this kind of object. Only such objects can be released by force.
     #[must_use]
     pub const fn has_holders(self) -> bool {
         match self {

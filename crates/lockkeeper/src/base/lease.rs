@@ -26,11 +26,11 @@ pub(crate) const DEFAULT_LEASE: Duration = Duration::from_secs(30);
 /// How long a hold lives on the server unless it is renewed.
 ///
 /// A *renewed* lease is extended in the background for as long as the guard lives, each time a third of it has passed.
-/// The lease can thus be short, so that a crash frees the lock soon, while the work takes as long as it needs. A
+/// This lets the lease be short, so that a crash frees the lock soon, while the work takes as long as it needs. A
 /// *fixed* lease is never renewed, so the work must finish within it.
 ///
-/// On PostgreSQL, etcd and ZooKeeper, each hold belongs to a [session](crate::guide::etcd_and_zookeeper#sessions) that
-/// is as long as its lease, within the servers' limits. After a crash, the end of that session frees the lock.
+/// On PostgreSQL, etcd and ZooKeeper, each hold belongs to a [session](crate::guide::etcd_and_zookeeper#sessions) whose
+/// timeout equals the lease, within the servers' limits. After a crash, the lock is released when that session expires.
 ///
 /// A lease must be between 10 milliseconds and 24 hours. It must also be more than twice the time reserved for clock
 /// drift and the [margin](crate::Mutex::margin), so with the default margin it must be at least 45 milliseconds.

@@ -4,7 +4,8 @@ use std::ops::Deref;
 
 /// One result for each server of a deployment. It dereferences to a slice.
 ///
-/// A call that returns it succeeds even if some of the results are bad. So unlike a `Vec`, it must be used.
+/// A call that returns this type succeeds even if some of the results report a problem. So unlike a `Vec`, it is
+/// `#[must_use]`.
 ///
 /// # Examples
 /// ```

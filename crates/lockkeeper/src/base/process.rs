@@ -9,10 +9,10 @@ use std::sync::LazyLock;
 /// The longest host or program name. Longer ones are truncated.
 const MAX_LABEL_CHARS: usize = 128;
 
-/// The process of a [`Holder`](crate::Holder), as that process described itself.
+/// The process of a [`Holder`](crate::Holder), as reported by that process.
 ///
 /// `Display` prints `orders on web-7 (pid 4211)`. Both names have at most 128 printable ASCII characters and no spaces,
-/// so they are safe in a log line. Nothing proves that they are true.
+/// so they are safe in a log line. They are not verified.
 ///
 /// # Examples
 /// ```

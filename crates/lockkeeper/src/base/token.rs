@@ -4,14 +4,14 @@ use std::fmt;
 
 use crate::error::{Error, InvalidInput};
 
-/// A fencing token, with which a resource rejects late writes of former holders.
+/// A fencing token, which lets a resource reject late writes from former holders.
 ///
-/// The tokens of a name strictly increase from grant to grant, across all processes. Store the highest token seen with
+/// Tokens for a given name strictly increase with each grant, across all processes. Store the highest token seen with
 /// your data, and reject any write with a lower token.
 ///
-/// On Redis, tokens are based on the server's time in microseconds, so they keep increasing after a data loss, which
-/// would restart a counter. PostgreSQL uses its clock too. On etcd and ZooKeeper they follow the numbers of
-/// transactions, and are usually far lower.
+/// On Redis, tokens are based on the server's time in microseconds, so they keep increasing after data loss, which
+/// would reset a counter. PostgreSQL uses its clock too. On etcd and ZooKeeper they are based on transaction numbers,
+/// and are usually far lower.
 ///
 /// SQL databases have signed integers, so bind `i64::from(token)`. `Token::try_from` turns a stored `u64` or `i64` back
 /// into a token, and fails with [`Error::Invalid`] unless the number is positive and below 2^53. With the `serde`

@@ -1,11 +1,11 @@
-//! The results of [`KeeperBuilder::diagnose`], which tells how safe locks are on a deployment. The CLI prints them as
+//! The results of [`KeeperBuilder::diagnose`], which reports how safe locks are on a deployment. The CLI prints them as
 //! `lockkeeper doctor`.
 //!
 //! A [`Diagnosis`] has three kinds of results:
 //!
 //! - The [`Guarantee`] is the row of the [guide's table](crate::guide::failover) that applies to the deployment.
 //! - A [`Finding`] is a problem or an observation, with its consequence and its remedy.
-//! - A [`Trial`] really uses something, such as a mutex, and reports whether it works.
+//! - A [`Trial`] exercises a feature, such as a mutex, and reports whether it works.
 
 // `redis` and `session` check the servers' settings. The `trials` then use an ordinary mutex, so they are the same for
 // all those stores. Kubernetes has no mutex, and so has trials of its own.
@@ -35,28 +35,29 @@ use crate::keeper::{KeeperBuilder, StoreUrl};
 const TRIAL_NAMES: usize = 8;
 
 impl KeeperBuilder {
-    /// Tries a mutex on the deployment at `url`, and checks which guarantee its settings give.
+    /// Tests a mutex on the deployment at `url`, and checks which guarantee its settings provide.
     ///
-    /// The first diagnosis covers the whole deployment and has the [trials](Diagnosis::trials). If there are several
-    /// masters or members, a diagnosis of each follows. This takes a few seconds. Must be called on a tokio runtime.
+    /// The first diagnosis covers the whole deployment and contains the [trials](Diagnosis::trials). If there are
+    /// several masters or members, a diagnosis of each follows. This takes a few seconds. Must be called on a tokio
+    /// runtime.
     ///
     /// The trials add a random suffix to `name`, so pass a name for which the server's user has permissions. The URL's
     /// `prefix` applies to it. Everything that the trials store is removed or expires. Without a name there are no
     /// trials. The timeouts of the checks and trials follow the URL's `connect-timeout` and `response-timeout`.
     ///
     /// On PostgreSQL this never installs or migrates the schema. If a keeper would first have to do so, or if this role
-    /// cannot lock, there are no trials, and the finding `trials-skipped` says why.
+    /// cannot lock, there are no trials, and the `trials-skipped` finding explains why.
     ///
     /// On Kubernetes the trials use `name` itself, and change nothing. They check the permissions for that election.
     ///
     /// This needs the `doctor` feature.
     ///
     /// # Errors
-    /// [`Error::Invalid`], and those of [`connect`](Self::connect). If the URL names several servers, an unreachable
-    /// one is a finding, not an error.
+    /// [`Error::Invalid`], and the errors of [`connect`](Self::connect). If the URL names several servers, an
+    /// unreachable one is a finding, not an error.
     ///
     /// # Cancel safety
-    /// The locks of the trials are released in the background.
+    /// Any locks acquired by the trials are released in the background.
     ///
     /// # Examples
     /// ```no_run

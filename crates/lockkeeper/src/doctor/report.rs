@@ -13,7 +13,7 @@ pub struct Diagnosis {
     pub server: String,
     /// The program and version that the server reports.
     pub version: String,
-    /// The best guarantee that the deployment gives, or `None` if it could not be determined.
+    /// The best guarantee that the deployment provides, or `None` if it could not be determined.
     pub guarantee: Option<Guarantee>,
     /// What weakens the guarantee, most severe first.
     pub findings: Vec<Finding>,
@@ -64,7 +64,7 @@ pub(super) struct SettingsReport {
     pub(super) allows_trials: bool,
 }
 
-/// The result of trying one object or mechanism on a deployment.
+/// The result of testing one object or mechanism on a deployment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Trial {
@@ -84,7 +84,7 @@ pub enum Verdict {
     Works,
     /// It works, but no signal wakes the waiters. They find a free lock only when their timers fire.
     Slow,
-    /// This user lacks a permission for it.
+    /// This user lacks a required permission.
     Forbidden,
     /// It does not work.
     Fails,

@@ -88,15 +88,17 @@ pub(crate) struct ObjectSpec {
     pub(crate) server_queue: ServerQueue,
 }
 
-/// How a lock is stored on the server, which decides the libraries that can share it.
+/// How a lock is stored on the server, which determines which libraries can share it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Layout {
-    /// Redisson's hash: Java services with Redisson and Rust services exclude and wake each other.
+    /// Redisson's hash format. Rust services and Java services using Redisson share the lock and wake each other's
+    /// waiters.
     #[default]
     Redisson,
-    /// One string, as `SET name value NX PX ms` writes it. It is compatible with rslock, redis-py's `Lock`, redsync,
-    /// bsm/redislock, node-redlock and hand-written locks. Those publish nothing on release, so waiters also poll.
+    /// A single string, as written by `SET name value NX PX ms`. It is compatible with rslock, redis-py's `Lock`,
+    /// redsync, bsm/redislock, node-redlock and hand-written locks. Those publish nothing on release, so waiters also
+    /// poll.
     Plain,
 }
 

@@ -21,13 +21,14 @@ pub enum BusyCause {
     HeldByThisProcess,
     /// The object is a semaphore whose [number of permits](crate::Semaphore::permits) is not set.
     PermitsNotSet,
-    /// A counting semaphore had too few permits. It is only a number, so they may be taken or never have been set.
+    /// A counting semaphore had too few permits. It stores only a counter, so either the permits are taken or they were
+    /// never set.
     PermitsTakenOrNotSet,
-    /// A barrier lacked participants.
+    /// Too few participants had arrived at a barrier.
     ParticipantsMissing,
 }
 
-/// What has kept a call waiting until its timeout.
+/// Why a call timed out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum TimeoutCause {

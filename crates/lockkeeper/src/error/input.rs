@@ -4,13 +4,13 @@ use std::fmt;
 
 use super::Error;
 
-/// What an [`Error::Invalid`] is about.
+/// The input that caused an [`Error::Invalid`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum InvalidInput {
     /// An object's name, a list of names, or a pattern.
     Name,
-    /// The prefix that the keeper puts before all names.
+    /// The prefix that the keeper prepends to all names.
     Prefix,
     /// A lease, its [margin](crate::Mutex::margin), or a [maximum hold time](crate::Mutex::max_hold).
     Lease,
@@ -20,13 +20,13 @@ pub enum InvalidInput {
     Layout,
     /// The string that identifies a candidate in an election.
     Candidate,
-    /// The number of a barrier's participants.
+    /// The number of participants in a barrier.
     Parties,
     /// A number of permits, or the time to live of a semaphore.
     Permits,
     /// A number that cannot be a fencing token.
     Token,
-    /// The URL, or a setting of the keeper.
+    /// The URL, or a keeper setting.
     Configuration,
     /// The call itself, which cannot succeed where it was made. Examples are a call that would deadlock, and a blocking
     /// call in async code.

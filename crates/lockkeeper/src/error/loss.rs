@@ -4,16 +4,17 @@ use std::mem::discriminant;
 
 use super::Error;
 
-/// Why a hold has ended.
+/// Why a hold ended.
 ///
 /// Reasons are equal if their variants are. So `==` ignores the error inside [`RenewalFailed`](Self::RenewalFailed).
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LossReason {
-    /// The deadline passed: a lease without renewal expired, or this process was paused and sent no renewal in time.
+    /// The deadline passed: a lease that is not renewed expired, or this process was paused and sent no renewal in
+    /// time.
     #[error("its deadline passed")]
     DeadlinePassed,
-    /// The deadline passed because renewals failed. The error is that of the last failed renewal.
+    /// The deadline passed because renewals failed. Contains the error from the last failed renewal.
     #[error("its renewal failed: {0}")]
     RenewalFailed(Box<Error>),
     /// The server no longer has the hold: it expired, it was released by force, or the server lost its data.
@@ -28,7 +29,7 @@ pub enum LossReason {
     /// The keeper was closed.
     #[error("the keeper was closed")]
     KeeperClosed,
-    /// The leader of an election has resigned. Or a run of a job was cancelled, has panicked, or has failed under
+    /// The leader of an election resigned, or a job run was cancelled, panicked, or failed under
     /// [`Job::repeat`](crate::Job::repeat).
     #[error("its holder has resigned")]
     Resigned,

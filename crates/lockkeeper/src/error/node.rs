@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::Refusal;
 use crate::base::kind::ObjectKind;
 
-/// One node of a quorum, and how a request that got no majority has ended there.
+/// The outcome on one quorum node of a request that failed to reach a majority.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeReport {
@@ -19,7 +19,7 @@ pub struct NodeReport {
     pub outcome: NodeOutcome,
 }
 
-/// The reply of one node to a request that got no majority, or the reason why that node has not replied.
+/// One node's reply to a request that failed to reach a majority, or why it did not reply.
 ///
 /// # Examples
 /// ```

@@ -5,9 +5,9 @@
 
 use std::fmt;
 
-/// The class of an error reply from the server.
+/// The kind of error reply from the server.
 ///
-/// The codes in parentheses are those of Redis. The errors of the other stores get the nearest class.
+/// The codes in parentheses are Redis error codes. Errors from other stores map to the closest variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Refusal {
@@ -26,16 +26,16 @@ pub enum Refusal {
     Slot,
     /// The keys of one request are in different slots (`CROSSSLOT`).
     CrossSlot,
-    /// The server has reached its limit of connections, or on Kubernetes its limit of requests (HTTP 429).
+    /// The server has reached its connection limit, or on Kubernetes its rate limit (HTTP 429).
     TooManyClients,
     /// The server is older than the oldest supported version, such as Redis 6.0.6.
     TooOld,
     /// The server, or a proxy in front of it, lacks something that the request needs, such as a command or RESP3.
     Unsupported,
-    /// The fencing token has reached 2^53, above which Redis' scripts cannot count exactly. Lockkeeper's own tokens
-    /// stay far below that, so another client has stored an invalid one.
+    /// The fencing token has reached 2^53, above which Redis scripts cannot count exactly. Lockkeeper's own tokens stay
+    /// far below that, so another client has stored an invalid one.
     TokenExhausted,
-    /// A script is missing and this user may not load it (`NOSCRIPT`). An administrator must load it.
+    /// A script is missing and this user is not allowed to load it (`NOSCRIPT`). An administrator must load it.
     ScriptMissing,
     /// The keeper has as many holds and waiters as one ZooKeeper session can safely have. Renewing and releasing still
     /// work.

@@ -6,11 +6,11 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum TlsFault {
-    /// The server's certificate is neither listed as trusted, nor from an authority that is.
+    /// The server's certificate is neither trusted directly nor issued by a trusted authority.
     UnknownIssuer,
     /// The server's certificate is for a different host name.
     WrongName,
-    /// The server's certificate has expired, or is not valid yet, by this machine's clock.
+    /// The server's certificate has expired, or is not valid yet, according to this machine's clock.
     OutOfDate,
     /// The port does not speak TLS.
     NotTls,

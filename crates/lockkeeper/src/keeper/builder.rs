@@ -42,10 +42,10 @@ pub struct KeeperBuilder {
 }
 
 impl KeeperBuilder {
-    /// Sets the lease of every handle that sets none. The default is 30 seconds.
+    /// Sets the lease for handles that do not set their own. The default is 30 seconds.
     ///
     /// This lease is always [renewed](Lease::renewed). It applies to mutexes, read-write locks, semaphores, barriers,
-    /// elections and jobs. A handle's own [`lease`](crate::Mutex::lease) overrides it, also inside a
+    /// elections and jobs. A handle's own [`lease`](crate::Mutex::lease) overrides it, even inside a
     /// [`MultiLock`](crate::MultiLock). If `duration` is not a valid [`Lease`], each call that uses it fails with
     /// [`Error::Invalid`].
     ///
@@ -71,13 +71,13 @@ impl KeeperBuilder {
 
     /// Sets how long a call retries an unreachable server. The default is 10 seconds.
     ///
-    /// It applies to calls that have no [wait timeout](crate::Mutex::max_wait) of their own. The time counts from the
-    /// server's last reply to *any* request of this keeper. So a call keeps retrying while the server is only
-    /// overloaded, and still replies to others.
+    /// It applies to calls that have no [wait timeout](crate::Mutex::max_wait) of their own. The time is measured from
+    /// the server's last reply to *any* request of this keeper. So a call keeps retrying while the server is overloaded
+    /// but still replying to other requests.
     ///
-    /// Operations, such as counting a latch down, do not retry an overloaded server forever. If the requests of an
+    /// Operations such as counting down a latch do not retry an overloaded server forever. If the requests of an
     /// operation keep timing out while others get replies, the operation fails 30 seconds after the first such timeout.
-    /// That includes a wait at a latch, or at a barrier. The [guide](crate::guide::timeouts) has all the
+    /// This also applies to waiting on a latch or a barrier. The [guide](crate::guide::timeouts) explains all the
     /// rules.
     pub const fn unreachable_after(mut self, timeout: Duration) -> Self {
         self.settings.unreachable_after = timeout;
@@ -87,9 +87,9 @@ impl KeeperBuilder {
     /// Sets the layout of this keeper's mutexes and jobs. The default is [`Layout::Redisson`].
     ///
     /// Choose [`Layout::Plain`] to [share locks](crate::guide::switching) with rslock or `SET NX`. It also applies to
-    /// spin mutexes, which wait by polling, and to sets of mutexes, and a handle's own [`layout`](crate::Mutex::layout)
-    /// overrides it. The other objects have only one layout. On PostgreSQL, etcd and ZooKeeper, a call in the plain
-    /// layout fails with [`Error::Unsupported`].
+    /// spin mutexes, which wait by polling, and to sets of mutexes. A handle's own [`layout`](crate::Mutex::layout)
+    /// overrides it. The other objects have only one layout. On PostgreSQL, etcd and ZooKeeper, a call that uses the
+    /// plain layout fails with [`Error::Unsupported`].
     ///
     /// # Examples
     /// ```
@@ -125,14 +125,14 @@ impl KeeperBuilder {
         self
     }
 
-    /// Sets how long a [fair mutex](crate::Keeper::fair_mutex) keeps the queue entry of a silent waiter.
+    /// Sets how long a [fair mutex](crate::Keeper::fair_mutex) keeps the queue entry of an unresponsive waiter.
     ///
     /// This time is the *grace period*. A crashed process delays the waiters behind it by about that long.
     ///
     /// A release may also hand the lock to a process that is stalled but still connected. A handed-off lock starts with
-    /// a third of the receiver's lease, so it blocks the others for that long. To bound that delay, a waiter accepts no
-    /// hand-off if a third of its lease exceeds three grace periods. It then acquires the lock with a request of its
-    /// own.
+    /// a third of the receiver's lease, so it blocks the others for that long. To bound that delay, a waiter does not
+    /// accept hand-offs if a third of its lease exceeds three grace periods. It then acquires the lock with a request
+    /// of its own.
     ///
     /// The default is 5 seconds. The value is clamped to between 2 seconds and a day.
     ///
@@ -157,12 +157,12 @@ impl KeeperBuilder {
 
     /// Sets how long the release of a dropped guard may delay the exit of the process. The default is 1 second.
     ///
-    /// The time counts from the drop, and the wait ends with the server's reply. The value is capped at an hour. With
-    /// zero, a lock whose guard is dropped just before the exit may stay held until its lease expires. The
+    /// The time is measured from the drop, and the wait ends as soon as the server replies. The value is capped at an
+    /// hour. With zero, a lock whose guard is dropped just before the exit may stay held until its lease expires. The
     /// [guide](crate::guide::shutdown#process-exit) says which thread waits.
     ///
-    /// A dropped [`Candidacy`](crate::Candidacy) gives the leader's work some time to stop before it releases. That
-    /// time, its *margin*, is added to this timeout.
+    /// A dropped [`Candidacy`](crate::Candidacy) gives the leader's work some time to stop before it releases the
+    /// leadership. That time, its *margin*, is added to this timeout.
     pub fn flush_timeout(mut self, timeout: Duration) -> Self {
         self.settings.flush_timeout = timeout.min(Duration::from_secs(60 * 60));
         self
@@ -170,8 +170,8 @@ impl KeeperBuilder {
 
     /// Sets whether the keeper stores its host, pid and program name on the server. The default is `true`.
     ///
-    /// This [process record](crate::guide::monitoring#who-holds-it) lets other clients name this process as a holder,
-    /// even after a crash. Turn it off in tools that only inspect.
+    /// This [process record](crate::guide::monitoring#who-holds-it) lets other clients identify this process as a
+    /// holder, even after a crash. Turn it off in tools that only inspect.
     pub const fn record_process(mut self, record: bool) -> Self {
         self.settings.writes_process_record = record;
         self
@@ -202,10 +202,10 @@ impl KeeperBuilder {
     /// Use it for passwords that are rotated or expire. It replaces any fixed password, for all servers but the
     /// sentinels. Open connections are not authenticated again: if the server closes one, the keeper opens another.
     ///
-    /// The keeper calls the function before each attempt to connect. Calls may overlap, and there are several a second
-    /// during an outage. So cache credentials that are expensive to get. The argument is the server's address:
-    /// `host:port` for one Redis or PostgreSQL server or one node of a quorum or cluster, and otherwise the list of
-    /// members or sentinels.
+    /// The keeper calls the function before each connection attempt. Calls may overlap, and there are several per
+    /// second during an outage. So cache credentials that are expensive to get. The argument is the server's address:
+    /// `host:port` for a single Redis or PostgreSQL server or one node of a quorum or cluster, and otherwise the list
+    /// of members or sentinels.
     ///
     /// On Kubernetes, the password is the bearer token, and the keeper calls the function before each request.
     ///

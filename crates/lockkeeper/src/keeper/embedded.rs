@@ -77,10 +77,10 @@ impl Keeper {
         Ok(Self::on_embedded(Arc::clone(&link.engine), self.core.settings.clone()))
     }
 
-    /// Cuts this embedded keeper off from its engine, or restores it, so that you can test an outage.
+    /// Disconnects this embedded keeper from its engine, or reconnects it, so that you can test an outage.
     ///
-    /// While it is cut off, its calls retry and then fail as [unreachable](Error::is_unreachable), and its holds are
-    /// lost at their deadline. The switch affects its clones, but not its [peers](Self::embedded_peer).
+    /// While it is disconnected, its calls retry and then fail as [unreachable](Error::is_unreachable), and its holds
+    /// are lost at their deadline. This affects its clones, but not its [peers](Self::embedded_peer).
     ///
     /// # Errors
     /// [`Error::Invalid`] if the keeper is not embedded.

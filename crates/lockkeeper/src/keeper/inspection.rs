@@ -14,7 +14,7 @@ use crate::service::operation::inspect;
 impl Keeper {
     /// Reads the state of any kind of object, without changing it.
     ///
-    /// The result has the process of each [`Holder`] and each waiter, and the age of each hold, as far as these are
+    /// The result includes the process of each [`Holder`] and each waiter, and the age of each hold, where
     /// [known](crate::guide::monitoring#who-holds-it). The call makes a single attempt, and does not retry a failed
     /// request. Unlike other calls, it accepts the reply of a Redis replica, which may be out of date.
     ///
@@ -35,21 +35,21 @@ impl Keeper {
         self.inspect_name(name).await
     }
 
-    /// Finds out whether the holders in these inspections are still connected. The inspections should be recent.
+    /// Checks whether the holders in these inspections are still connected. The inspections should be recent.
     ///
-    /// The result is in [`Process::connected`](crate::Process::connected). The call cannot fail: without permission or
-    /// a reply, that field stays `None`. It sends two rounds of requests, and each takes at most the URL's
-    /// `response-timeout`.
+    /// The result is stored in [`Process::connected`](crate::Process::connected). The call cannot fail: without
+    /// permission or a reply, that field stays `None`. It sends two rounds of requests, and each takes at most the
+    /// URL's `response-timeout`.
     ///
     /// **Connected does not mean working, and not connected does not mean dead.** A hung process stays connected. A
-    /// process that is cut off from the server may work until its deadline.
+    /// process that is cut off from the server may keep working until its deadline.
     ///
-    /// This method is meant for operators' tools. On Redis it runs `CLIENT LIST` on every master, which needs
-    /// `+client|list` and takes longer the more clients there are. So pass all inspections in one call. The result for
-    /// a process is reused for up to two seconds. On the other stores, the field stays `None`.
+    /// This method is meant for admin tools. On Redis it runs `CLIENT LIST` on every master, which needs `+client|list`
+    /// and takes longer the more clients there are. So pass all inspections in one call. The result for a process is
+    /// reused for up to two seconds. On the other stores, the field stays `None`.
     ///
     /// # Cancel safety
-    /// Nothing changes.
+    /// Cancelling has no side effects.
     ///
     /// # Examples
     /// ```

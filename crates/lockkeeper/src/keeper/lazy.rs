@@ -10,10 +10,10 @@ use crate::error::Error;
 use crate::service::Core;
 
 impl Keeper {
-    /// Creates a keeper at once, and connects in the background.
+    /// Creates a keeper immediately, and connects in the background.
     ///
-    /// Use it in a service that may start before its server. It takes the URLs of [`connect`](Self::connect), and needs
-    /// no runtime.
+    /// Use it in a service that may start before its server. It accepts the same URLs as [`connect`](Self::connect),
+    /// and needs no runtime.
     ///
     /// Until the server replies, the keeper behaves as in any other outage. A lock call retries within its
     /// [wait timeout](crate::Mutex::max_wait), and then fails as [unreachable](Error::is_unreachable). A wrong password
@@ -39,7 +39,7 @@ impl Keeper {
 }
 
 impl KeeperBuilder {
-    /// Creates a keeper at once, and connects in the background. See [`Keeper::connect_lazy`].
+    /// Creates a keeper immediately, and connects in the background. See [`Keeper::connect_lazy`].
     ///
     /// # Errors
     /// The errors of [`Keeper::connect_lazy`].

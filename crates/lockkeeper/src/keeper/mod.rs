@@ -81,10 +81,10 @@ impl Keeper {
     /// - etcd and ZooKeeper: `etcd://host1,host2,host3/path`, `zookeeper://host1,host2,host3/path`
     /// - [Kubernetes](crate::guide::kubernetes), for elections only: `kubernetes://` in a pod
     ///
-    /// The [guide](crate::guide::connecting) has the full syntax and the parameters, such as timeouts and
+    /// The [guide](crate::guide::connecting) describes the full syntax and the parameters, such as timeouts and
     /// certificates. [`KeeperBuilder`] sets how the client behaves.
     ///
-    /// A service that may start before its server uses [`connect_lazy`](Self::connect_lazy).
+    /// A service that may start before its server should use [`connect_lazy`](Self::connect_lazy).
     ///
     /// # Errors
     /// - [`Error::Invalid`] if the URL is invalid.

@@ -31,7 +31,7 @@ impl Keeper {
 impl KeeperBuilder {
     /// Connects with the address, certificates and credentials of an existing `redis::Client`.
     ///
-    /// `parameters` is empty, or has [parameters](crate::guide::connecting) as in a URL:
+    /// `parameters` is either empty or contains [parameters](crate::guide::connecting) as in a URL:
     /// `replicas=1&response-timeout=500ms`. This needs the `redis-1` feature, and version 1 of the `redis` crate.
     ///
     /// # Errors
@@ -53,8 +53,8 @@ impl KeeperBuilder {
     /// scripts when it restarts. Must be called on a tokio runtime.
     ///
     /// # Errors
-    /// Those of [`Keeper::connect`], if the URL is invalid, or if the master behind sentinels or all given nodes of a
-    /// cluster are unreachable.
+    /// The errors of [`Keeper::connect`], if the URL is invalid, or if the master behind sentinels or all given nodes
+    /// of a cluster are unreachable.
     ///
     /// # Cancel safety
     /// Some scripts may have been loaded.

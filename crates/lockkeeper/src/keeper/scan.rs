@@ -54,9 +54,9 @@ impl Keeper {
     /// # What it recognises
     /// On Redis, objects are recognised by their layout, regardless of which client created them:
     ///
-    /// - A hash with an owner id `uuid:number`, as Redisson and Lockkeeper write it, is a mutex. With a `mode` field it
-    ///   is a read-write lock.
-    /// - The queue of a fair mutex counts even while the mutex has no holder.
+    /// - A hash with an owner id `uuid:number`, as written by Redisson and Lockkeeper, is a mutex. With a `mode` field
+    ///   it is a read-write lock.
+    /// - A fair mutex with a queue is listed even while it has no holder.
     /// - A string with one of Lockkeeper's owner ids is a mutex in the plain layout.
     /// - An integer is a semaphore or a latch if its [kind is known](Inspection::kind).
     /// - Elections and barriers have their own layouts.
@@ -69,10 +69,10 @@ impl Keeper {
     /// The Redis user needs `+scan`, which reveals all key names regardless of the user's key patterns. See the guide's
     /// chapter on [security](crate::guide::security).
     ///
-    /// On etcd and ZooKeeper, the scan covers the names directly below the URL's path. It also finds the locks of
+    /// On etcd and ZooKeeper, the scan covers the names directly below the URL's path. It also finds locks created by
     /// `etcdctl`, Go's `concurrency` package, Curator and kazoo there. On PostgreSQL, it covers the names in
-    /// Lockkeeper's schema, and finds no advisory locks. On Kubernetes, it finds the Leases of the namespace that have
-    /// a holder, and needs the `list` verb.
+    /// Lockkeeper's schema, and does not list advisory locks. On Kubernetes, it finds the Leases in the namespace that
+    /// have a holder, and needs the `list` verb.
     ///
     /// On Redis, keys that start with `lockkeeper_` and contain a colon count as helper keys.
     ///

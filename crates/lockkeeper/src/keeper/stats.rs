@@ -4,7 +4,7 @@ use super::Keeper;
 use crate::service::drain::WorkKind;
 use crate::service::meters::Counted;
 
-/// What a keeper is doing now, and its totals since its creation. Returned by [`Keeper::stats`].
+/// A keeper's current activity, and its totals since it was created. Returned by [`Keeper::stats`].
 ///
 /// The totals count the same events as the [metrics](crate::guide::monitoring#metrics) of the same names. With the
 /// `serde` feature, the struct implements `Serialize`.
@@ -12,28 +12,29 @@ use crate::service::meters::Counted;
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct Stats {
-    /// The holds that are valid now. A guard with several names or permits counts once.
+    /// The number of currently valid holds. A guard with several names or permits counts once.
     pub held: usize,
-    /// The calls that are waiting for a guard now.
+    /// The number of calls currently waiting for a guard.
     pub waiting: usize,
-    /// The tasks of [`carry`](crate::Mutex::carry) that are running now. Each runs the user's work under a lock, and
-    /// goes on if its caller is cancelled.
+    /// The number of [`carry`](crate::Mutex::carry) tasks currently running. Each runs the user's work under a lock,
+    /// and keeps running if its caller is cancelled.
     pub carried: usize,
-    /// The guards returned to callers, including local hand-offs but not re-entries.
+    /// The number of guards returned to callers, including local hand-offs but not re-entries.
     pub acquired: u64,
-    /// The calls that failed with [`Busy`](crate::Error::Busy).
+    /// The number of calls that failed with [`Busy`](crate::Error::Busy).
     pub busy: u64,
-    /// The calls that reached their wait timeout or used up the attempts that their [`Polling`](crate::Polling) allows.
+    /// The number of calls that reached their wait timeout or used up the attempts that their
+    /// [`Polling`](crate::Polling) allows.
     pub timed_out: u64,
-    /// The calls that failed with a server or network error.
+    /// The number of calls that failed with a server or network error.
     pub failed: u64,
-    /// The holds that were lost, for any [reason](crate::LossReason).
+    /// The number of holds that were lost, for any [reason](crate::LossReason).
     pub lost: u64,
-    /// The hand-offs to another caller in the same process.
+    /// The number of hand-offs to another caller in the same process.
     pub local_handoffs: u64,
-    /// The acquires and releases that needed clean-up in the background.
+    /// The number of acquires and releases that needed clean-up in the background.
     pub revocations: u64,
-    /// The requests sent to the server.
+    /// The number of requests sent to the server.
     pub round_trips: u64,
 }
 
@@ -50,8 +51,8 @@ impl Keeper {
 
     /// Returns the counters of this keeper and its clones. This needs no metrics recorder.
     ///
-    /// This sends no request, but visits every name in use. The numbers are read one after another, so they may
-    /// disagree slightly while calls are running.
+    /// This sends no request, but visits every name in use. The numbers are read one after another, so they may be
+    /// slightly inconsistent while calls are running.
     ///
     /// # Examples
     /// ```

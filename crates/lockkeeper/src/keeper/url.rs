@@ -20,7 +20,7 @@ use crate::error::Error;
 /// A valid [URL](crate::guide::connecting) of a deployment. `Display` and `Debug` leave out its passwords.
 ///
 /// Use it to check a URL before connecting, and to log where a keeper connects. A Redis login without a colon is left
-/// out too: Lockkeeper reads `redis://NAME@host` as having a user, but `redis-cli` takes `NAME` for the password.
+/// out too: Lockkeeper treats `NAME` in `redis://NAME@host` as a user name, but `redis-cli` treats it as the password.
 ///
 /// # Examples
 /// ```
@@ -40,7 +40,8 @@ impl StoreUrl {
     /// Parses a URL as [`Keeper::connect`](crate::Keeper::connect) does, without connecting.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if the URL is malformed, or its store needs a cargo feature. The error quotes no password.
+    /// [`Error::Invalid`] if the URL is malformed, or its store needs a cargo feature that is not enabled. The error
+    /// never contains a password.
     pub fn parse(url: &str) -> Result<Self, Error> {
         let options: ConnectOptions = match store_of(url)? {
             // A cluster or a quorum has several nodes. The timeout below is that of the first.
@@ -97,7 +98,7 @@ impl StoreUrl {
         &self.text
     }
 
-    /// Returns whether the URL contains a password: that of the deployment, of one node, or of the sentinels.
+    /// Returns whether the URL contains a password for the deployment, a node or the sentinels.
     #[must_use]
     pub fn has_password(&self) -> bool {
         without_passwords(&self.text) != self.text

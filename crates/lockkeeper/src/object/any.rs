@@ -23,11 +23,11 @@ const MAX_NAMES: usize = 4_096;
 
 /// A handle that acquires any one of up to 4,096 mutexes, whichever is free.
 ///
-/// Use it to pick one of several equal resources, such as a worker id, a GPU or a test database.
+/// Use it to pick one of several interchangeable resources, such as a worker id, a GPU or a test database.
 ///
-/// Each name is the ordinary [`Mutex`](crate::Mutex) of that name, with its promises and its token. The guard's
-/// [`name`](MutexGuard::name) says which one the caller got. If it only matters how many callers work at once, use a
-/// [`Semaphore`](crate::Semaphore).
+/// Each name is the ordinary [`Mutex`](crate::Mutex) of that name, with the same guarantees and fencing token. The
+/// guard's [`name`](MutexGuard::name) says which one the caller got. If you only need to limit how many callers work at
+/// once, use a [`Semaphore`](crate::Semaphore).
 ///
 /// # Examples
 /// ```
@@ -42,16 +42,16 @@ const MAX_NAMES: usize = 4_096;
 ///
 /// # What it costs
 /// A caller first tries a random name, with one request. If that is busy, the keeper reads the others. If all are busy,
-/// it subscribes to them, and a release of any one wakes a waiter. The callers of one keeper that wait for the same
+/// it subscribes to them, and releasing any of them wakes a waiter. The callers of one keeper that wait for the same
 /// names share these reads and subscriptions. On PostgreSQL behind a pooler, no notification arrives, so the keeper
 /// polls up to 2,000 names a second instead.
 ///
 /// A crashed holder sends no signal, so the keeper also reads the names again on a timer. The timer reads at most 200
-/// names a second. With 1,024 names, it can thus find an expired lock five seconds late.
+/// names a second. With 1,024 names, it may therefore notice an expired lock five seconds late.
 ///
 /// Waiters are served in no particular order. Each waits in the queue of one name. A contended name is handed off from
-/// holder to holder, and is never seen free. So if a waiter's own name keeps its holder while another name changes
-/// holders, the waiter moves to the queue of that other name.
+/// holder to holder, and never appears free. So if the holder of a waiter's name stays the same while another name
+/// changes hands, the waiter moves to that other name's queue.
 #[derive(Clone)]
 #[must_use = "a handle does nothing until it is locked"]
 pub struct AnyMutex {
@@ -118,8 +118,8 @@ impl AnyMutex {
 
     /// Sets how the mutexes are stored, as [`Mutex::layout`](crate::Mutex::layout) does.
     ///
-    /// In the plain layout, other libraries publish no message when they release. So only the keeper's timer finds a
-    /// name that they have freed.
+    /// In the plain layout, other libraries publish no message when they release. So the keeper notices those releases
+    /// only when its timer fires.
     pub fn layout(mut self, layout: Layout) -> Self {
         if let Ok(queues) = &mut self.queues {
             *queues = queues.iter().map(|queue| sibling(queue, mutex_in(layout))).collect();
@@ -130,9 +130,9 @@ impl AnyMutex {
     /// Acquires one of the mutexes, waiting until one is free.
     ///
     /// # Errors
-    /// The errors of [`Mutex::lock`](crate::Mutex::lock). [`Error::Invalid`] is also returned for no names, too many,
-    /// or a duplicate. If the wait timeout is reached while reads of some names are failing, the call returns the error
-    /// of those reads instead of [`Error::TimedOut`].
+    /// The errors of [`Mutex::lock`](crate::Mutex::lock). [`Error::Invalid`] is also returned if the list of names is
+    /// empty, is too long or contains a duplicate. If the wait timeout is reached while reads of some names are
+    /// failing, the call returns the error of those reads instead of [`Error::TimedOut`].
     ///
     /// # Cancel safety
     /// The caller stops waiting. If the server grants the request anyway, the keeper releases the grant in the
@@ -141,13 +141,13 @@ impl AnyMutex {
         self.acquire(WaitTimeout::of_wait(self.options.wait)).await
     }
 
-    /// Acquires one of the mutexes that is free now.
+    /// Acquires any one of the mutexes that is currently free.
     ///
-    /// Finding a free one can take several requests, each with its own timeout. A busy name does not end the call, but
-    /// the first attempt that fails with another error does.
+    /// Finding a free one can take several requests, each with its own timeout. The call skips busy names, but stops at
+    /// the first attempt that fails with any other error.
     ///
     /// # Errors
-    /// [`Error::Busy`] if each name was found held, and the other errors of [`lock`](Self::lock).
+    /// [`Error::Busy`] if every name was held, and the other errors of [`lock`](Self::lock).
     ///
     /// # Cancel safety
     /// If the server grants the request anyway, the keeper releases the grant in the background.

@@ -38,14 +38,15 @@ const READING: &str = "reading the state of a barrier";
 ///
 /// On **etcd and ZooKeeper**, a round survives the loss of any minority of the servers. On **PostgreSQL**, it survives
 /// a restart, and a [safe failover](crate::guide::postgres#when-the-server-fails). On all three, a crashed participant
-/// breaks the barrier after its [lease](crate::guide::etcd_and_zookeeper#sessions). A participant also breaks it if its
-/// session is lost before the reply to its arrival. If that arrival was the last one, it may already have opened the
-/// round. The last to arrive is the round's [leader](BarrierRound::is_leader), so no caller then returns as the leader,
-/// and it is the next round that breaks.
+/// breaks the barrier when its [lease](crate::guide::etcd_and_zookeeper#sessions) expires.
+///
+/// On these stores, a participant also breaks the barrier if it loses its session before its arrival is acknowledged.
+/// If it was the last to arrive, it may already have opened the round. In that case the next round breaks instead, and
+/// no caller returns as the opened round's [leader](BarrierRound::is_leader), because the leader is the last to arrive.
 ///
 /// An unused barrier is removed from the server. A broken one expires after an hour without use. An intact one expires
-/// a minute after the leases of its last round. On PostgreSQL, etcd and ZooKeeper, an intact one expires a minute after
-/// the round, or with the session of the keeper that used it last.
+/// a minute after the leases of its last round end. On PostgreSQL, etcd and ZooKeeper, an intact one expires a minute
+/// after the round, or with the session of the keeper that used it last.
 ///
 /// # Examples
 /// ```
@@ -130,7 +131,8 @@ impl Barrier {
     ///
     /// This is the longest that the others wait for a crashed participant. It overrides the
     /// [keeper's default](crate::KeeperBuilder::default_lease), normally 30 seconds. Participants send three heartbeats
-    /// per lease, so it must be [renewed](Lease::renewed). With a fixed lease, a wait fails with [`Error::Invalid`].
+    /// per lease, so the lease must be [renewed](Lease::renewed). With a fixed lease, a wait fails with
+    /// [`Error::Invalid`].
     pub const fn lease(mut self, lease: Lease) -> Self {
         self.lease = lease;
         self
@@ -151,15 +153,15 @@ impl Barrier {
     /// # Errors
     /// - [`Error::BarrierBroken`] if the barrier is or becomes broken.
     /// - [`Error::TimedOut`] if the [wait timeout](Self::max_wait) is reached. This breaks the barrier.
-    /// - [`Error::Invalid`] for the name, the lease or the number of participants, also if that number differs from
-    ///   the current round's.
+    /// - [`Error::Invalid`] if the name, the lease or the number of participants is invalid, or if that number differs
+    ///   from the current round's.
     /// - [`Error::Unreachable`] if the server does not reply; see below.
     /// - [`Error::WrongKind`], [`Error::Refused`] or [`Error::Closed`].
     ///
     /// The call fails as unreachable in these cases:
     ///
     /// - The wait timeout is reached, and the server does not confirm within 250 ms that the participant has left.
-    /// - There is no wait timeout, and the server has been silent for
+    /// - There is no wait timeout, and the server has not replied for
     ///   [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
     /// - The arrival was sent, and has had no reply for 30 seconds. This applies even with a longer wait timeout.
     /// - The participant's requests have kept timing out for 30 seconds, while the keeper's other requests got replies.
@@ -254,7 +256,7 @@ impl Barrier {
         Ok(self.state().await?.broken)
     }
 
-    /// Returns the number of waiting participants. [`Keeper::inspect`] also has the number that a round needs.
+    /// Returns the number of waiting participants. [`Keeper::inspect`] also reports the number that a round needs.
     ///
     /// # Errors
     /// The errors of [`is_broken`](Self::is_broken).

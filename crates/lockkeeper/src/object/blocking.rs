@@ -28,8 +28,8 @@ thread_local! {
 /// The guard that [`Mutex::blocking_lock`] and the other blocking methods return. It dereferences to the wrapped guard.
 ///
 /// The thread that has the guard can acquire the same lock again, while other threads wait. A thread cannot be
-/// cancelled, so long work should check the guard's [`state`](MutexGuard::state). The guard cannot be sent to another
-/// thread, unless you convert it with [`into_async`](Self::into_async):
+/// cancelled, so long-running work should check the guard's [`state`](MutexGuard::state). The guard cannot be sent to
+/// another thread, unless you convert it with [`into_async`](Self::into_async):
 ///
 /// ```compile_fail
 /// let guard = lockkeeper::Keeper::embedded().mutex("lock:a").blocking_lock().unwrap();
@@ -52,7 +52,7 @@ impl Mutex {
     ///
     /// # Errors
     /// - The errors of [`Scope::lock`].
-    /// - [`Error::Invalid`] on a thread that runs async tasks, which the call would stall. Move it into tokio's
+    /// - [`Error::Invalid`] on a thread that runs async tasks, which the call would stall. Move the call into tokio's
     ///   `spawn_blocking`.
     ///
     /// # Examples

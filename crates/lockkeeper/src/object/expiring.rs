@@ -4,17 +4,18 @@ use super::mutex::MutexGuard;
 use crate::error::Error;
 
 impl MutexGuard {
-    /// Ends the guard, and leaves the mutex locked until its fixed lease expires.
+    /// Consumes the guard, and leaves the mutex locked until its fixed lease expires.
     ///
-    /// Use it to allow something once per lease, such as submitting a form. The lease counts from the grant, or from
-    /// an [extension](Self::extend). The call sends no request and never blocks.
+    /// Use it to allow something once per lease, such as submitting a form. The lease is measured from the grant, or
+    /// from an [extension](Self::extend). The call sends no request and never blocks.
     ///
     /// The lock is then busy for every caller, including this one and its [`Scope`](crate::Scope). The keeper no longer
     /// counts it as held, and reports no loss. Its [views](crate::HoldView) report it as released.
     ///
     /// On **Redis**, the lock outlives [`Keeper::close`](crate::Keeper::close) and the process. On **PostgreSQL, etcd
-    /// and ZooKeeper**, it ends with its lease or at `close`. If the process exits without `close`, it ends when its
-    /// [session](crate::guide::etcd_and_zookeeper#sessions) expires, which can be before or after the end of the lease.
+    /// and ZooKeeper**, it is released when its lease expires or on `close`. If the process exits without `close`, the
+    /// lock is released when its [session](crate::guide::etcd_and_zookeeper#sessions) expires, which can be before or
+    /// after the end of the lease.
     ///
     /// # Errors
     /// A [`LeaveToExpireError`] gives the guard back. Its `error` is:
@@ -61,9 +62,9 @@ impl MutexGuard {
 #[error("the lock was not left to expire")]
 #[non_exhaustive]
 pub struct LeaveToExpireError<G = MutexGuard> {
-    /// The guard, which has not ended.
+    /// The guard, returned unchanged.
     pub guard: G,
-    /// Why the call has failed.
+    /// Why the call failed.
     #[source]
     pub error: Error,
 }

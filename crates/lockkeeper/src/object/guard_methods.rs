@@ -44,7 +44,7 @@ macro_rules! hold_methods {
                 self.0.hold.target().name.as_str()
             }
 
-            /// The owner id. It is enough to release the hold, so keep it out of logs.
+            /// The owner id. Anyone who knows it can release the hold, so keep it out of logs.
             #[must_use]
             pub fn owner(&self) -> &str {
                 self.0.hold.owner().as_str()
@@ -73,7 +73,7 @@ macro_rules! hold_methods {
                 $crate::object::guard::Holds::worst_state(&self.0)
             }
 
-            /// Completes when the hold is lost, at the deadline at the latest.
+            /// Completes when the hold is lost, no later than the deadline.
             ///
             /// The future is cancel safe. It does not borrow the guard, so it can move to another task.
             #[inline]
@@ -91,8 +91,8 @@ macro_rules! hold_methods {
             ///
             /// This never shortens the lease, and can be called repeatedly.
             ///
-            /// The deadline is earlier than the lease's end, by 1% for clock drift and by the
-            /// [margin](crate::Mutex::margin) in which cancelled work can stop. It never exceeds the handle's
+            /// The deadline is the end of the lease, minus 1% for clock drift and minus the
+            /// [margin](crate::Mutex::margin) that gives cancelled work time to stop. It never exceeds the handle's
             /// [`max_hold`](crate::Mutex::max_hold). [`remaining`](Self::remaining) returns the resulting time.
             ///
             /// On PostgreSQL, etcd and ZooKeeper, the hold stays in the
@@ -119,8 +119,8 @@ macro_rules! hold_methods {
             ///
             /// # Errors
             /// - [`Error::Lost`] if the hold was already lost, or if the server no longer has it after a forced unlock
-            ///   or a data loss.
-            /// - [`Error::ReleaseUnconfirmed`] if the server did not reply while the hold lasted. The release is
+            ///   or data loss.
+            /// - [`Error::ReleaseUnconfirmed`] if the server did not reply while the hold was valid. The release is
             ///   retried in the background until it is confirmed or the lease expires.
             ///
             /// # Cancel safety
@@ -146,18 +146,18 @@ macro_rules! hold_methods {
                 $crate::object::work::run_under(self.0, || work(view)).await
             }
 
-            /// Like [`run`](Self::run), but in a task of its own, which goes on if the caller is cancelled. See
+            /// Like [`run`](Self::run), but in a separate task that keeps running if the caller is cancelled. See
             /// [`Mutex::carry`](crate::Mutex::carry).
             ///
             /// # Errors
-            /// - [`Error::Closed`] if the keeper is [closing](crate::Keeper::close). The work has not started then.
+            /// - [`Error::Closed`] if the keeper is [closing](crate::Keeper::close). The work is not started.
             /// - The work's own error, or else [`Error::Lost`] if the hold was lost before its release.
             ///
             /// # Panics
-            /// If the work panics, the hold is released and the panic continues in the caller.
+            /// If the work panics, the hold is released and the panic propagates to the caller.
             ///
             /// # Cancel safety
-            /// Once the future has been polled, the work runs to its end under the hold. Its result is dropped.
+            /// Once the future has been polled, the work runs to completion under the hold. Its result is dropped.
             pub async fn carry<T, E, F>(self, work: impl FnOnce($crate::HoldView<$token>) -> F) -> Result<T, E>
             where
                 F: Future<Output = Result<T, E>> + Send + 'static,

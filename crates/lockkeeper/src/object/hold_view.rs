@@ -23,7 +23,8 @@ use crate::service::wait_queue::GuardInner;
 ///
 /// A view does not delay an ordinary release. But after a loss, a resignation or [`close`](crate::Keeper::close), the
 /// release waits until all views are dropped, for at most the [`margin`](Self::margin). So work that needs time to stop
-/// keeps its view until it has stopped. If a multi lock loses only some of its locks, it releases the others at once.
+/// should keep its view until it has stopped. If a multi lock loses only some of its locks, it releases the others at
+/// once.
 ///
 /// # Examples
 /// ```
@@ -39,8 +40,8 @@ use crate::service::wait_queue::GuardInner;
 ///
 /// # Holds without a token
 /// Read locks and permits are not exclusive, so they have no fencing token. A multi lock, which holds several locks
-/// together, has a token for each exclusive one, which [`token_of`](Self::token_of) returns. The view of all three is a
-/// `HoldView<()>`, which lacks the method [`token`](Self::token). Any view converts [into](From) that type.
+/// together, has a token for each exclusive one, which [`token_of`](Self::token_of) returns. All three use
+/// `HoldView<()>`, which has no [`token`](Self::token) method. Any view converts [into](From) that type.
 ///
 /// ```compile_fail,E0599
 /// # async fn example(keeper: lockkeeper::Keeper) -> Result<lockkeeper::Token, lockkeeper::Error> {
@@ -99,7 +100,7 @@ impl<T> HoldView<T> {
 
     /// The fencing token of one name, as in [`MultiLockGuard::token_of`](crate::MultiLockGuard::token_of).
     ///
-    /// It is `None` if that hold has no token, or if no hold or several have that name.
+    /// It is `None` if that hold has no token, or if the name does not match exactly one hold.
     #[must_use]
     pub fn token_of(&self, name: impl AsRef<str>) -> Option<Token> {
         let mut found = self.tokens().filter(|(member, _)| *member == name.as_ref());
@@ -124,7 +125,7 @@ impl<T> HoldView<T> {
         worst(self.holds.iter().map(SingleView::state))
     }
 
-    /// The minimum time for which the lock stays on the server after the deadline.
+    /// The minimum time that the lock stays on the server after the deadline.
     ///
     /// Cancelled work must stop within this time. It is zero if the server reported the hold as gone.
     #[must_use]
@@ -132,7 +133,7 @@ impl<T> HoldView<T> {
         self.holds.iter().map(SingleView::margin).min().unwrap_or_default()
     }
 
-    /// Completes when the hold is lost, at the deadline at the latest.
+    /// Completes when the hold is lost, no later than the deadline.
     ///
     /// It also completes when the keeper is closed or the candidate resigns, but never if the lock is released
     /// normally. The future is cancel safe, and counts as a view until it completes.

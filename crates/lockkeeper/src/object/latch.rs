@@ -25,12 +25,12 @@ use crate::service::watch::{SignalCounts, Watch};
 ///
 /// # In a cluster
 /// Use a name without braces. For a name with a hash tag, such as `{orders}:42`, the pub/sub channel that Redisson's
-/// format prescribes is in a different slot than the key. Setting such a latch fails with [`Error::Refused`], and fails
+/// format requires is in a different slot than the key. Setting such a latch fails with [`Error::Refused`], and fails
 /// in Redisson too.
 ///
 /// # Failover
 /// A replica that missed recent writes may have a higher count, or no latch at all. Waiters read the latch again after
-/// each reconnect, and act on that state. etcd and ZooKeeper lose no write if a minority of their servers fails.
+/// each reconnect, and act on that state. etcd and ZooKeeper lose no writes if a minority of their servers fails.
 /// PostgreSQL loses none with a synchronous standby. On these three stores, a waiter whose keeper has no session at the
 /// moment when the latch opens or is removed may get [`LatchEnd::Vanished`].
 ///
@@ -69,8 +69,8 @@ pub enum LatchEnd {
     Removed,
     /// The latch no longer exists, and it is unknown whether it opened.
     ///
-    /// Either another library ended it and the message was lost, or the key expired, was deleted by hand, or was lost
-    /// with the server's data.
+    /// Either another library opened or removed it and the message was lost, or the key expired, was deleted by hand,
+    /// or was lost with the server's data.
     Vanished,
 }
 
@@ -101,7 +101,7 @@ impl CountDownLatch {
         self
     }
 
-    /// Sets the count unless the latch exists, and returns whether it did.
+    /// Sets the count unless the latch exists, and returns whether the count was set.
     ///
     /// A count of zero sets nothing.
     ///
@@ -142,7 +142,7 @@ impl CountDownLatch {
     /// The errors of [`try_set_count`](Self::try_set_count).
     ///
     /// # Cancel safety
-    /// Nothing changes.
+    /// Cancelling has no side effects.
     pub async fn count(&self) -> Result<u32, Error> {
         let count = self
             .queue

@@ -29,10 +29,11 @@ const MAX_NAMES: usize = 1_000;
 
 /// Several locks that are acquired together or not at all, like Redisson's `RedissonMultiLock`.
 ///
-/// Its members are up to 1,000 mutexes, read locks, write locks and permits, of any keepers. Each is the same lock as
-/// when it is acquired alone. [`Keeper::multi_lock`] is the short form for mutexes of one keeper.
+/// It can have up to 1,000 members: mutexes, read locks, write locks and permits, which may come from different
+/// keepers. Each member is the same lock as when acquired on its own. [`Keeper::multi_lock`] is a shorthand for mutexes
+/// from a single keeper.
 ///
-/// A member has the options of its own handle, unless you set them on the multi lock. One wait timeout covers all
+/// Each member uses the options of its own handle, unless you set them on the multi lock. One wait timeout covers all
 /// members. It is the multi lock's own, or else the shortest one among the members.
 ///
 /// # Examples
@@ -55,26 +56,27 @@ const MAX_NAMES: usize = 1_000;
 /// ```
 ///
 /// # What it promises
-/// Each member keeps its own promises, and the guard is lost as soon as one member is lost. Multi locks with common
-/// members cannot deadlock, in whatever order the members were added. That includes Redisson's multi locks. A multi
-/// lock is not re-entrant, so it also waits for a lock that the caller holds through a [`Scope`](crate::Scope).
+/// Each member keeps its own guarantees, and the guard is lost as soon as one member is lost. Multi locks that share
+/// members cannot deadlock, regardless of the order in which the members were added. That includes Redisson's multi
+/// locks. A multi lock is not re-entrant, so it also waits for a lock that the caller holds through a
+/// [`Scope`](crate::Scope).
 ///
-/// A waiting caller does not starve, provided that no member starves its own waiters. The members that were acquired
-/// first have already used some of their time when the caller gets the guard. That matters for a fixed lease, which is
-/// not renewed, and for a [`max_hold`](Self::max_hold). At most a tenth of either is used up, unless a server takes
-/// longer than that to reply.
+/// A waiting caller does not starve, provided that no member starves its own waiters. By the time the caller gets the
+/// guard, the members acquired first have already been held for a while. That matters for a fixed lease, which is not
+/// renewed, and for a [`max_hold`](Self::max_hold). At most a tenth of either is used up, unless a server takes longer
+/// than that to reply.
 ///
 /// # How it waits
 /// The caller tries up to 32 members at a time, so free ones cost one round trip. If a member is busy, the caller waits
 /// in that member's queue. Meanwhile it keeps only the members whose names sort before the busy one, and other callers
-/// find those busy.
+/// see those as busy.
 ///
-/// After 50 to 100 ms, the caller releases the kept members too, because the busy member's holder may be waiting for
-/// one of them. The caller later starts again. To avoid always giving up too early, it then keeps its members for two
-/// to four times as long as it had to wait. It extends their fixed leases while it keeps them.
+/// After 50 to 100 ms, the caller releases those members too, because the busy member's holder may be waiting for one
+/// of them. The caller later starts again. To avoid always giving up too early, it then keeps its members for two to
+/// four times as long as it had to wait. It extends their fixed leases while it keeps them.
 ///
 /// Members with the same name are sorted by the addresses of their servers. If processes know a server by different
-/// names, they may disagree on that order. They are then slower under contention, but still served.
+/// names, they may disagree on that order. They are then slower under contention, but still make progress.
 #[derive(Clone, Debug, Default)]
 #[must_use = "a handle does nothing until it is locked"]
 #[doc(alias("RedissonMultiLock", "getMultiLock"))]
@@ -108,7 +110,7 @@ impl Keeper {
 }
 
 impl MultiLock {
-    /// Creates a multi lock without members.
+    /// Creates an empty multi lock.
     pub fn new() -> Self {
         Self::default()
     }
@@ -142,7 +144,7 @@ impl MultiLock {
 
     /// Sets how all members are stored, as [`Mutex::layout`] does for one.
     ///
-    /// Only ordinary mutexes support the plain layout. With another member, the calls return [`Error::Invalid`].
+    /// Only ordinary mutexes support the plain layout. With any other kind of member, calls return [`Error::Invalid`].
     ///
     /// # Examples
     /// ```
@@ -163,16 +165,16 @@ impl MultiLock {
     ///
     /// # Errors
     /// - The errors of [`Mutex::lock`], with the name that caused them.
-    /// - [`Error::Invalid`] for no names, too many, or a name that was added twice through the same keeper. No request
-    ///   is sent then.
+    /// - [`Error::Invalid`] if there are no names or too many, or if a name was added twice through the same keeper. No
+    ///   request is sent.
     /// - [`Error::Invalid`] if the same object was added twice through different keepers, even as a read lock or a
-    ///   permit. The call detects that when it finds a member busy that it holds itself. It needs the permission to
-    ///   inspect the name for this.
-    /// - [`Error::Closed`] if the call tries or awaits a member whose keeper is closed.
+    ///   permit. The call detects this when a busy member turns out to be held by the call itself, which requires
+    ///   permission to inspect the name.
+    /// - [`Error::Closed`] if the call tries to acquire or waits for a member whose keeper is closed.
     ///
     /// # Cancel safety
-    /// The caller leaves the queue. The members that it has acquired are released in the background, and so is any that
-    /// the server still grants. A future that is neither polled nor dropped keeps its members.
+    /// The caller leaves the queue. The members that it has acquired are released in the background, as are any that
+    /// the server grants later. A future that is neither polled nor dropped keeps its members.
     ///
     /// # Failover
     /// The call keeps waiting on the new master or leader. As with a single mutex, a promoted Redis replica or
@@ -185,16 +187,16 @@ impl MultiLock {
     /// Makes one attempt to acquire all members, without waiting for their holders.
     ///
     /// The call tries the first name alone, and then all the others. So if several callers want the same names, only
-    /// the winner of the first name goes on, and it succeeds. If their sets only overlap, each can take a name that
-    /// another needs, and they can all fail. Each of the two phases has its own response timeout.
+    /// the caller that gets the first name continues, and it succeeds. If their sets overlap only partly, each can take
+    /// a name that another needs, and they can all fail. Each of the two phases has its own response timeout.
     ///
     /// # Errors
     /// - [`Error::Busy`] with the first name that is held, and the other errors of [`lock`](Self::lock).
     /// - [`Error::Lost`] if a member was lost before the last one was acquired.
     ///
     /// # Cancel safety
-    /// The members that the caller has acquired are released in the background, and so is any that the server still
-    /// grants.
+    /// The members that the caller has acquired are released in the background, as are any that the server grants
+    /// later.
     pub async fn try_lock(&self) -> Result<MultiLockGuard, Error> {
         self.acquire(WaitTimeout::Try).await
     }
@@ -266,7 +268,7 @@ impl Holds for Vec<Arc<GuardInner>> {
 
 /// A held [`MultiLock`]. Dropping the guard releases all members and wakes their waiters.
 ///
-/// If one member is lost, the whole guard is lost, and its deadline is the earliest of theirs.
+/// If one member is lost, the whole guard is lost. The guard's deadline is the earliest of the members' deadlines.
 /// [`unlock`](Self::unlock) and dropping release the remaining members. `unlock` returns [`Error::Lost`] if any was
 /// lost, and [`Unlocked::Freed`] only if all were freed.
 ///
@@ -294,8 +296,8 @@ impl MultiLockGuard {
 
     /// The fencing token of `name`. Send it with every write to the resource that the name protects.
     ///
-    /// It is `None` if no member or several have that name, or if the member is a read lock or a permit. For the same
-    /// name on several stores, use [`tokens`](Self::tokens).
+    /// It is `None` if the name does not match exactly one member, or if the member is a read lock or a permit. For the
+    /// same name on several stores, use [`tokens`](Self::tokens).
     #[must_use]
     pub fn token_of(&self, name: impl AsRef<str>) -> Option<Token> {
         self.view().token_of(name)
@@ -306,8 +308,8 @@ impl MultiLockGuard {
         self.names().zip(self.0.iter().map(|guard| guard.token.checked()))
     }
 
-    /// The owner id of each name, in the same order. An owner id is enough to release its hold, so keep the ids out of
-    /// logs.
+    /// The owner id of each name, in the same order. Anyone who knows an owner id can release its hold, so keep the ids
+    /// out of logs.
     pub fn owners(&self) -> impl Iterator<Item = &str> {
         self.0.iter().map(|guard| guard.hold.owner().as_str())
     }

@@ -24,13 +24,14 @@ use crate::service::waiting::SPINNING;
 /// [hand-off budget](crate::KeeperBuilder::handoff_budget) lasts.
 ///
 /// # What it promises
-/// On a single server, no other caller holds the lock before the guard's deadline, provided that the server neither
-/// loses data nor steps its clock. After the deadline another caller may hold it. Code that can be paused must
+/// On a single server, no other caller holds the lock before the guard's deadline, provided that the server does not
+/// lose data and its clock does not jump. After the deadline another caller may hold it. Code that can be paused must
 /// therefore send the guard's [token](MutexGuard::token) with each write, and the resource must check it. After a
 /// **failover** to a replica that had not received the grant, the lock can be granted twice.
 ///
 /// On **etcd and ZooKeeper**, a grant survives the loss of any minority of the servers. On **PostgreSQL**, it survives
-/// a restart, and a failover to a synchronous standby if the old primary stays down until it is a standby.
+/// a restart. It also survives a failover to a synchronous standby, provided that the old primary comes back only as a
+/// standby.
 ///
 /// # Examples
 /// ```
@@ -93,9 +94,9 @@ impl Keeper {
     /// On Redis, the queue is shared with Redisson's fair lock.
     ///
     /// A waiter keeps its position however long it waits. A crashed process delays the others by one
-    /// [grace period](crate::KeeperBuilder::fair_grace), however many waiters it had. That is the time for which the
-    /// server keeps the entry of a silent waiter. [`Mutex::try_lock`] does not jump the queue. There is no local
-    /// hand-off, so every unlock sends a request.
+    /// [grace period](crate::KeeperBuilder::fair_grace), however many waiters it had. The grace period is how long the
+    /// server keeps the queue entry of an unresponsive waiter. [`Mutex::try_lock`] does not jump the queue. There is no
+    /// local hand-off, so every unlock sends a request.
     ///
     /// On PostgreSQL, etcd and ZooKeeper, a crashed waiter keeps its position until its
     /// [session](crate::guide::etcd_and_zookeeper#sessions) expires.
@@ -116,7 +117,7 @@ impl Keeper {
 
     /// Returns a handle to a mutex that waits by polling.
     ///
-    /// The pauses grow from 1 ms to 128 ms, with some jitter. Use [`Mutex::polling`] for other pauses.
+    /// The pauses grow from 1 ms to 128 ms, with some jitter. Use [`Mutex::polling`] to change them.
     ///
     /// Like Redisson's spin lock, it is meant for deployments without pub/sub. It is the same lock as the
     /// [`mutex`](Self::mutex) of this name, and polling and subscribed waiters take turns.
@@ -145,12 +146,12 @@ impl Mutex {
 
     hold_options!();
 
-    /// Sets how the lock is stored, which decides which libraries can share it.
+    /// Sets how the lock is stored, which determines which libraries can share it.
     ///
     /// All clients of a name must use the same layout. The default is the [keeper's](crate::KeeperBuilder::layout).
     ///
     /// Fair and fenced mutexes support only Redisson's layout. With another one, their calls return [`Error::Invalid`].
-    /// On PostgreSQL, etcd and ZooKeeper, calls in the plain layout fail with [`Error::Unsupported`].
+    /// On PostgreSQL, etcd and ZooKeeper, calls that use the plain layout fail with [`Error::Unsupported`].
     pub fn layout(mut self, layout: Layout) -> Self {
         self.queue = self.queue.in_layout(layout);
         self
@@ -158,23 +159,23 @@ impl Mutex {
 
     /// Acquires the lock, waiting until it is available.
     ///
-    /// **The lock is not re-entrant.** A task that calls this while it has a guard of the same lock waits for itself,
-    /// and without a [wait timeout](Self::max_wait) forever. To lock again, use a [`Scope`](crate::Scope).
-    /// The keeper logs a warning when a caller has waited for a whole lease behind one of its own holds.
+    /// **The lock is not re-entrant.** A task that calls this while holding the same lock waits for itself. Without a
+    /// [wait timeout](Self::max_wait), it waits forever. To lock again, use a [`Scope`](crate::Scope). The keeper logs
+    /// a warning when a caller has waited for a whole lease for a lock held through the same keeper.
     ///
     /// Take care if your own future can be cancelled while it has the guard. Cancelling drops the guard, and so
     /// releases the lock even if a database is still committing your write. In an HTTP handler, use
-    /// [`carry`](Self::carry) instead, which finishes the work under the lock even then.
+    /// [`carry`](Self::carry) instead, which finishes the work under the lock even if the caller is cancelled.
     ///
     /// # Errors
     /// - [`Error::TimedOut`] if the [wait timeout](Self::max_wait) is reached, or [`Error::Busy`] if that timeout is
     ///   zero.
-    /// - [`Error::AttemptsExhausted`] if the [attempts](crate::Polling::attempts) are limited, and used up first.
+    /// - [`Error::AttemptsExhausted`] if the [attempts](crate::Polling::attempts) are limited and run out first.
     /// - [`Error::Unreachable`] if the server does not reply within the wait timeout. Without a wait timeout, the call
     ///   gives up after [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
     /// - [`Error::WrongKind`] if the key holds another kind of object.
     /// - [`Error::Refused`] if the server replies with an error.
-    /// - [`Error::Invalid`] for the name or the lease, before any request is sent.
+    /// - [`Error::Invalid`] if the name or the lease is invalid. No request is sent.
     ///
     /// # Cancel safety
     /// The caller leaves the queue. If the server grants the lock anyway, the keeper releases it in the background.
@@ -203,17 +204,17 @@ impl Mutex {
         Ok(MutexGuard(self.queue.get()?.acquire(&request).await?))
     }
 
-    /// Whether any caller holds the lock now, in this process or another. This only reads.
+    /// Whether any caller holds the lock now, in this process or another. This call is read-only.
     ///
-    /// The result can be outdated when it arrives, so use [`try_lock`](Self::try_lock) to decide who works. The kind of
-    /// object is not checked, so other data under this name may count as a holder.
+    /// The result may be stale by the time it arrives, so use [`try_lock`](Self::try_lock) to decide who does the work.
+    /// The kind of object is not checked, so other data under this name may count as a holder.
     ///
     /// # Errors
     /// [`Error::Invalid`], [`Error::Unreachable`], [`Error::Refused`]. Like [`Keeper::inspect`], the call does not
     /// retry a failed request.
     ///
     /// # Cancel safety
-    /// Nothing changes.
+    /// Cancelling has no side effects.
     ///
     /// # Examples
     /// ```

@@ -112,10 +112,11 @@ macro_rules! lease_options {
             self
         }
 
-        /// Sets the maximum total time of a renewed hold.
+        /// Sets the maximum total time that a lock with a renewed lease can be held.
         ///
         /// This stops hung work from keeping the lock forever. By default there is no limit. The time must be well
-        /// above a round trip to the server. Below 10 ms, acquiring fails with [`Invalid`](crate::Error::Invalid).
+        /// above the round-trip time to the server. Below 10 ms, acquiring fails with
+        /// [`Invalid`](crate::Error::Invalid).
         #[doc(alias("lockAtMostFor"))]
         pub const fn max_hold(mut self, max_hold: std::time::Duration) -> Self {
             self.options.max_hold = Some(max_hold);

@@ -27,14 +27,14 @@ macro_rules! run_and_carry {
             $(#[$run_doc])*
             ///
             /// # Errors
-            #[doc = concat!("- The errors of [`Self::", stringify!($acquire), "`]. The work has not started then.")]
+            #[doc = concat!("- The errors of [`Self::", stringify!($acquire), "`]. The work is not started.")]
             /// - The work's own error.
             /// - Otherwise [`Error::Lost`] if the hold was lost before its release. Unfinished work is cancelled at its
             ///   current `.await`. Any part of the work, or all of it, may have taken effect.
             ///
             /// # Cancel safety
             /// The work is dropped, and then the hold is released in the background. A request or a child process that
-            /// the work has started may thus go on without the lock.
+            /// the work has started may therefore keep running without the lock.
             pub async fn $run<T, E, F>(&self, work: impl FnOnce($view) -> F) -> Result<T, E>
             where
                 F: Future<Output = Result<T, E>>,
@@ -48,13 +48,13 @@ macro_rules! run_and_carry {
             ///
             /// # Errors
             #[doc = concat!("The errors of [`Self::", stringify!($run), "`].")]
-            /// If a [closing](crate::Keeper::close) keeper admits no more work, the error is [`Error::Closed`].
+            /// If a [closing](crate::Keeper::close) keeper no longer accepts work, the error is [`Error::Closed`].
             ///
             /// # Panics
-            /// If the work panics, the hold is released and the panic continues in the caller.
+            /// If the work panics, the hold is released and the panic propagates to the caller.
             ///
             /// # Cancel safety
-            /// A waiting caller leaves the queue, and its work never starts. Work that has started runs to its end
+            /// A waiting caller leaves the queue, and its work never starts. Work that has started runs to completion
             /// under the hold, and its result is dropped. If the caller's runtime shuts down first, it drops the work,
             /// and a warning is logged.
             pub async fn $carry<T, E, F>(&self, work: impl FnOnce($view) -> F) -> Result<T, E>
@@ -80,7 +80,7 @@ run_and_carry! {
         ///
         /// The lock is released only after the work's future is dropped. If the server does not confirm the release
         /// within the response timeout, the call still returns the work's result, and the release is retried in the
-        /// background. Should that late release find the lock gone, the caller does not learn of the loss.
+        /// background. If that retry finds the lock gone, the loss is not reported to the caller.
         ///
         /// Work that blocks its thread cannot be cancelled, and must check [`HoldView::state`] itself.
         ///
@@ -99,7 +99,7 @@ run_and_carry! {
         ///
         /// Use this in an HTTP handler, whose future is dropped when the client disconnects. A guard in that future
         /// would release the lock while the database is still committing. This method waits for the lock in the
-        /// caller's future, and runs the work and the release in a task of their own.
+        /// caller's future, and runs the work and the release in a separate task.
         ///
         /// Work that locks the same name again waits for itself. To allow re-entry, write
         /// [`scope.lock(&mutex).await?.carry(..)`](crate::guide::redisson#re-entry), and move the scope into the work.
@@ -123,9 +123,9 @@ run_and_carry! {
         fn carry;
     }
     impl MultiLock, after lock, with HoldView<()> {
-        /// Like [`Mutex::run`], under all locks of the set. [`HoldView::token_of`] returns the token of each.
+        /// Like [`Mutex::run`], under all locks in the set. [`HoldView::token_of`] returns the token of each.
         fn run;
-        /// Like [`Mutex::carry`], under all locks of the set.
+        /// Like [`Mutex::carry`], under all locks in the set.
         fn carry;
     }
     impl AnyMutex, after lock, with HoldView {

@@ -24,8 +24,9 @@ const MIN_PAUSE: Duration = Duration::from_millis(1);
 /// On PostgreSQL, etcd and ZooKeeper, a release always wakes the next waiter. There the schedule only limits the wait,
 /// through [`attempts`](Self::attempts).
 ///
-/// On Redis, a caller that has joined an object's ticket queue must notice its turn. So its pauses are at most 200 ms.
-/// It joins once its process has found the object busy for a second, or at once if it is a writer behind readers.
+/// On Redis, pauses are capped at 200 ms once a caller has joined the object's ticket queue on the server, so that it
+/// does not miss its turn. A caller joins that queue after its process has found the object busy for a second. A writer
+/// that is blocked by readers joins immediately.
 ///
 /// # Examples
 /// ```
@@ -51,7 +52,7 @@ pub struct Polling {
 pub(crate) const SPINNING: Polling = Polling::every(Duration::from_millis(1)).growing(2.0, Duration::from_millis(128));
 
 impl Polling {
-    /// Polls every `pause`, which is raised to at least one millisecond.
+    /// Polls every `pause`, with a minimum of one millisecond.
     pub const fn every(pause: Duration) -> Self {
         Self {
             pause,
@@ -70,13 +71,13 @@ impl Polling {
 
     /// Limits the wait to the time that this many attempts take. At least one is always made.
     ///
-    /// The callers of one keeper share their requests, so the limit is a time: the sum of the pauses between the
-    /// attempts, with jitter. Four attempts every 200 ms take 600 to 660 ms. The call then waits for the reply to one
-    /// last attempt. If the object is still busy, or an earlier caller gets it, the call fails with
+    /// The callers of one keeper share their requests, so the limit is enforced as a duration: the sum of the pauses
+    /// between the attempts, with jitter. Four attempts every 200 ms take 600 to 660 ms. The call then waits for the
+    /// reply to one last attempt. If the object is still busy, or an earlier caller gets it, the call fails with
     /// [`Error::AttemptsExhausted`](crate::Error::AttemptsExhausted).
     ///
-    /// A shorter [wait timeout](crate::Mutex::max_wait) ends the call first. Set one to bound the wait for a silent
-    /// server too.
+    /// A shorter [wait timeout](crate::Mutex::max_wait) ends the call first. Set one to bound the wait for an
+    /// unresponsive server too.
     #[doc(alias("retry", "retries", "retryCount"))]
     pub const fn attempts(mut self, attempts: u32) -> Self {
         self.attempts = Some(attempts);

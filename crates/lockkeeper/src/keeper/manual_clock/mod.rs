@@ -68,7 +68,7 @@ struct ManualTime {
 }
 
 impl ManualClock {
-    /// Creates a clock at zero. Its clones share its time.
+    /// Creates a clock at zero. All clones share the same time.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -77,8 +77,8 @@ impl ManualClock {
     /// Moves the clock forward by `span`, and runs everything that becomes due.
     ///
     /// The clock stops at each renewal and timer on the way. Before it moves and before this call returns, it lets the
-    /// runtime's other tasks run until they wait. So a task that you have just spawned starts at the old time, and one
-    /// long advance has the effect of many short ones. A `span` of zero only lets the tasks run.
+    /// runtime's other tasks run until they are idle. So a task that you have just spawned starts at the old time, and
+    /// one long advance has the effect of many short ones. A `span` of zero only lets the tasks run.
     ///
     /// The clock does not wait for a task's I/O or tokio timers. After two seconds of real time, it also stops waiting
     /// for a task that never becomes idle. Concurrent advances do not add up, because each counts its `span` from the
@@ -92,7 +92,7 @@ impl ManualClock {
 
     /// Like [`advance`](Self::advance), for tests of [synchronous code](crate::Mutex::blocking_lock).
     ///
-    /// The clock waits for threads only while they are in a call of Lockkeeper.
+    /// The clock waits for threads only while they are inside a Lockkeeper call.
     ///
     /// # Errors
     /// [`Error::Invalid`] on a thread that runs async tasks.

@@ -18,12 +18,12 @@ use crate::service::waiting::Polling;
 ///
 /// It is compatible with Redisson's `RSemaphore`, so Java services can share the permits.
 ///
-/// On PostgreSQL, etcd and ZooKeeper, its calls fail with [`Error::Unsupported`], because its permits belong to no
+/// On PostgreSQL, etcd and ZooKeeper, its calls fail with [`Error::Unsupported`], because its permits are not tied to a
 /// session.
 ///
 /// **It is not crash safe.** Permits have no lease and no owner. If a process dies before releasing its permits, they
 /// are gone until you [add](Self::add_permits) them again. Releasing twice creates extra permits. Lockkeeper returns
-/// permits by itself only if their acquire has failed or was cancelled, and only if it can reach the server within a
+/// permits automatically only if the acquire call failed or was cancelled, and only if it can reach the server within a
 /// minute. Prefer [`Semaphore`](crate::Semaphore), whose permits are leased, unless you need to share an `RSemaphore`.
 ///
 /// Waiters take turns, but [`try_acquire`](Self::try_acquire) can overtake and starve them. On Redis, other processes
@@ -55,7 +55,7 @@ pub struct CountingSemaphore {
 }
 
 impl Keeper {
-    /// Returns a handle to the counting semaphore `name`, whose permits do not return after a crash.
+    /// Returns a handle to the counting semaphore `name`, whose permits are not recovered after a crash.
     ///
     /// # Examples
     /// ```
@@ -106,7 +106,7 @@ impl CountingSemaphore {
     ///   forgets that request soon afterwards, so a later retry could take the permits twice.
     /// - [`Error::WrongKind`] if the key holds another kind of object.
     /// - [`Error::Refused`] if the server replies with an error.
-    /// - [`Error::Invalid`] for the name or the number, before any request is sent.
+    /// - [`Error::Invalid`] if the name or the number of permits is invalid. No request is sent.
     ///
     /// A semaphore with leased permits counts as another kind of object.
     ///
@@ -186,7 +186,7 @@ impl CountingSemaphore {
         operations::add(&self.queue, permits.into()).await
     }
 
-    /// Like [`release`](Self::release), but only if the semaphore exists. Returns whether it did.
+    /// Like [`release`](Self::release), but only if the semaphore exists. Returns whether it existed.
     ///
     /// # Errors
     /// The errors of [`release`](Self::release).
@@ -209,10 +209,10 @@ impl CountingSemaphore {
         Ok(released.took_effect())
     }
 
-    /// Sets the number of permits unless the semaphore exists, and returns whether it did.
+    /// Sets the number of permits unless the semaphore exists, and returns whether the number was set.
     ///
     /// # Errors
-    /// - [`Error::Invalid`] for the name, or for more than 2^31 - 1 permits. No request is sent.
+    /// - [`Error::Invalid`] if the name is invalid or `permits` exceeds 2^31 - 1. No request is sent.
     /// - [`Error::WrongKind`] if the key holds another kind of object.
     /// - [`Error::Unreachable`] or [`Error::Refused`].
     ///
@@ -234,9 +234,9 @@ impl CountingSemaphore {
         operations::try_set(&self.queue, permits, Some(ttl)).await
     }
 
-    /// Adds up to 2^31 - 1 permits, or removes as many if `permits` is negative.
+    /// Adds up to 2^31 - 1 permits, or removes up to that many if `permits` is negative.
     ///
-    /// The available number may become negative. A semaphore that does not exist starts at zero.
+    /// The number of available permits may become negative. A semaphore that does not exist starts at zero.
     ///
     /// # Errors
     /// The errors of [`release`](Self::release).
@@ -247,7 +247,7 @@ impl CountingSemaphore {
         operations::add(&self.queue, permits).await
     }
 
-    /// Acquires all available permits, and returns their number.
+    /// Acquires all available permits, and returns how many there were.
     ///
     /// # Errors
     /// The errors of [`try_set_permits`](Self::try_set_permits). Check [`Error::effect`] before you retry, because the
@@ -265,7 +265,7 @@ impl CountingSemaphore {
     /// The errors of [`try_set_permits`](Self::try_set_permits).
     ///
     /// # Cancel safety
-    /// Nothing changes.
+    /// Cancelling has no side effects.
     pub async fn available_permits(&self) -> Result<i64, Error> {
         Ok(operations::count(&self.queue).await?.available)
     }

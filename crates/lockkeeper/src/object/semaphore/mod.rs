@@ -25,30 +25,30 @@ const MAX_HELD: u32 = 1_000;
 
 /// A distributed semaphore whose permits are leased.
 ///
-/// Declare the number of permits with [`permits`](Self::permits). A handle without a declaration uses the number on the
-/// server, and its callers wait if there is none. A held permit is renewed in the background like a lock. If its holder
-/// crashes, it becomes available when its lease expires. On Redis, the semaphore is compatible with Redisson's
+/// Declare the number of permits with [`permits`](Self::permits). Otherwise the handle uses the number on the server,
+/// and its callers wait if there is none. A held permit is renewed in the background like a lock. If its holder
+/// crashes, the permit becomes available when its lease expires. On Redis, the semaphore is compatible with Redisson's
 /// `RPermitExpirableSemaphore`, so Java services can share the permits.
 ///
-/// A number of permits is a `u32`. It is an `i64` only where it can be negative.
+/// Permit counts are `u32`, or `i64` where they can be negative.
 ///
 /// # Fairness
-/// Waiters take turns, so a call for many permits is not starved by later calls for few. It holds those up instead, as
-/// in tokio. **There is no strict arrival order.** [`try_acquire`](Self::try_acquire) and Redisson take any available
-/// permit, and a steady stream of such calls can starve a waiter.
+/// Waiters take turns, so a call for many permits is not starved by later calls for fewer. Those calls wait behind it
+/// instead, as in tokio. **There is no strict arrival order.** [`try_acquire`](Self::try_acquire) and Redisson take any
+/// available permit, and a steady stream of such calls can starve a waiter.
 ///
 /// # What it promises
-/// No more permits are held than were set, provided that holders respect their deadlines and the server neither loses
-/// data nor steps its clock. A lowered number takes full effect once enough permits are released. After a **failover**
-/// to a replica that had not received a grant, a permit can be granted twice. There are no fencing tokens, because
-/// permits are not exclusive.
+/// The number of held permits never exceeds the total, provided that holders respect their deadlines, the server does
+/// not lose data and its clock does not jump. Lowering the total takes full effect once enough permits are released.
+/// After a **failover** to a replica that had not received a grant, a permit can be granted twice. There are no fencing
+/// tokens, because permits are not exclusive.
 ///
 /// On **etcd and ZooKeeper**, a grant survives the loss of any minority of the servers. On **PostgreSQL**, it survives
 /// a restart, and a [safe failover](crate::guide::postgres#when-the-server-fails). On all three, a crashed holder's
-/// permits become available after its [lease](crate::guide::etcd_and_zookeeper#sessions). An attempt there first adds
-/// its permits, and removes them again if they exceed the total. So `acquired_permits` may briefly include the permits
-/// of an attempt that then finds the semaphore busy. On ZooKeeper, Curator's `InterProcessSemaphoreV2` can share the
-/// permits, and must be given the same total.
+/// permits become available when its [lease](crate::guide::etcd_and_zookeeper#sessions) expires. On these stores, an
+/// attempt to acquire first adds its permits, and removes them again if they exceed the total. So `acquired_permits`
+/// may briefly include the permits of an attempt that then finds the semaphore busy. On ZooKeeper, Curator's
+/// `InterProcessSemaphoreV2` can share the permits, and must be given the same total.
 ///
 /// # Examples
 /// ```
@@ -75,7 +75,7 @@ pub struct Semaphore {
 }
 
 impl Keeper {
-    /// Returns a handle to the semaphore `name`, whose leased permits return after a crash.
+    /// Returns a handle to the semaphore `name`, whose leased permits are recovered after a crash.
     ///
     /// # Examples
     /// ```
@@ -100,12 +100,12 @@ impl Semaphore {
     /// Declares the total number of permits, from 1 to 2^31 - 1.
     ///
     /// Each attempt to acquire through this handle sets the total on the server to this number, in the same request. So
-    /// the first acquire creates the semaphore, applies a changed number, or restores it after a data loss. A lower
-    /// total takes no permit from its holder. Callers then wait until fewer than `total` are held.
+    /// the first acquire creates the semaphore, applies a changed number, or restores it after data loss. Lowering the
+    /// total does not revoke held permits. Callers then wait until fewer than `total` are held.
     ///
-    /// This overwrites any number that is stored under the name, such as a counter of your application.
+    /// This overwrites any number that is stored under the name, such as one of your application's counters.
     ///
-    /// The declaration overrides [`set_permits`](Self::set_permits) and all other changes of the total. The
+    /// The declaration overrides [`set_permits`](Self::set_permits) and all other changes to the total. The
     /// [guide](crate::guide::semaphores#the-number-of-permits) covers clients that disagree, as in a rolling deploy.
     ///
     /// # Examples
@@ -132,8 +132,8 @@ impl Semaphore {
     ///   gives up after [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
     /// - [`Error::WrongKind`] if the key holds another kind of object.
     /// - [`Error::Refused`] if the server replies with an error.
-    /// - [`Error::Invalid`] before any request is sent: for the name, the lease, or a [declared total](Self::permits)
-    ///   that is out of range or less than the call asks for.
+    /// - [`Error::Invalid`] if the name or the lease is invalid, or if the [declared total](Self::permits) is out of
+    ///   range or less than the call asks for. No request is sent.
     ///
     /// # Cancel safety
     /// The caller leaves the queue. If the server grants the request anyway, the keeper releases the grant in the
@@ -145,7 +145,7 @@ impl Semaphore {
     /// Acquires 1 to 1000 permits at once, waiting until enough are available.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if `permits` is out of range, before any request is sent. Otherwise the errors of
+    /// [`Error::Invalid`] if `permits` is out of range, in which case no request is sent. Otherwise the errors of
     /// [`acquire`](Self::acquire).
     ///
     /// # Cancel safety
@@ -156,7 +156,7 @@ impl Semaphore {
 
     /// Makes one attempt to acquire a permit, without waiting for it.
     ///
-    /// Unlike tokio's, it takes an available permit even if other callers are waiting.
+    /// Unlike tokio's `try_acquire`, it takes an available permit even if other callers are waiting.
     ///
     /// # Errors
     /// [`Error::Busy`] if no permit is available, and the other errors of [`acquire`](Self::acquire). An unreachable
@@ -171,7 +171,7 @@ impl Semaphore {
     /// Makes one attempt to acquire 1 to 1000 permits at once, without waiting for them.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if `permits` is out of range, before any request is sent. Otherwise the errors of
+    /// [`Error::Invalid`] if `permits` is out of range, in which case no request is sent. Otherwise the errors of
     /// [`try_acquire`](Self::try_acquire).
     ///
     /// # Cancel safety
@@ -204,12 +204,12 @@ impl Semaphore {
         Ok(())
     }
 
-    /// Sets the number of permits unless the semaphore exists, and returns whether it did.
+    /// Sets the number of permits unless the semaphore exists, and returns whether the number was set.
     ///
     /// The semaphore stays on the server until it is [removed](Self::remove).
     ///
     /// # Errors
-    /// - [`Error::Invalid`] for the name, or for more than 2^31 - 1 permits. No request is sent.
+    /// - [`Error::Invalid`] if the name is invalid or `permits` exceeds 2^31 - 1. No request is sent.
     /// - [`Error::WrongKind`] if the key holds another kind of object.
     /// - [`Error::Unreachable`] or [`Error::Refused`].
     ///
@@ -236,7 +236,8 @@ impl Semaphore {
 
     /// Sets the total number of permits, including those that are held.
     ///
-    /// If more permits are held than the new total allows, the available number is negative until enough are released.
+    /// If more permits are held than the new total allows, the number of available permits is negative until enough are
+    /// released.
     ///
     /// # Errors
     /// The errors of [`try_set_permits`](Self::try_set_permits).
@@ -249,9 +250,9 @@ impl Semaphore {
         Ok(())
     }
 
-    /// Adds up to 2^31 - 1 permits, or removes as many if `permits` is negative.
+    /// Adds up to 2^31 - 1 permits, or removes up to that many if `permits` is negative.
     ///
-    /// The available number may become negative. A semaphore that does not exist starts at zero.
+    /// The number of available permits may become negative. A semaphore that does not exist starts at zero.
     ///
     /// # Errors
     /// The errors of [`try_set_permits`](Self::try_set_permits). Check [`Error::effect`] before you retry, because the
@@ -263,7 +264,7 @@ impl Semaphore {
         operations::add(&self.queue, permits).await
     }
 
-    /// Removes all available permits, and returns their number.
+    /// Removes all available permits, and returns how many there were.
     ///
     /// This lowers the total until permits are [added](Self::add_permits) or [set](Self::set_permits). Held permits are
     /// not affected, and become available when they are released.
@@ -279,14 +280,14 @@ impl Semaphore {
 
     /// Returns the number of available permits. It is negative if more are held than the total allows.
     ///
-    /// This reads the server's number, which is 0 until it is set. A total that [`permits`](Self::permits) declares is
-    /// stored only by the first acquire.
+    /// This reads the number stored on the server, which is 0 until it is set. A total that [`permits`](Self::permits)
+    /// declares is stored only by the first acquire.
     ///
     /// # Errors
     /// The errors of [`try_set_permits`](Self::try_set_permits).
     ///
     /// # Cancel safety
-    /// Nothing changes.
+    /// Cancelling has no side effects.
     pub async fn available_permits(&self) -> Result<i64, Error> {
         Ok(operations::count(&self.queue).await?.available)
     }
@@ -297,7 +298,7 @@ impl Semaphore {
     /// The errors of [`try_set_permits`](Self::try_set_permits).
     ///
     /// # Cancel safety
-    /// Nothing changes.
+    /// Cancelling has no side effects.
     pub async fn acquired_permits(&self) -> Result<u32, Error> {
         Ok(operations::count(&self.queue).await?.acquired)
     }
@@ -310,13 +311,13 @@ impl Semaphore {
     /// The errors of [`try_set_permits`](Self::try_set_permits).
     ///
     /// # Cancel safety
-    /// Nothing changes.
+    /// Cancelling has no side effects.
     pub async fn total_permits(&self) -> Result<i64, Error> {
         let permits = operations::count(&self.queue).await?;
         Ok(permits.available + i64::from(permits.acquired))
     }
 
-    /// Removes the semaphore with its held permits, and returns whether it existed.
+    /// Removes the semaphore along with its held permits, and returns whether it existed.
     ///
     /// Holders notice the loss at their next renewal. Waiters keep waiting until permits are set again.
     ///
@@ -367,7 +368,7 @@ impl SemaphorePermit {
 
     /// The permit ids in Redisson's format, 32 hexadecimal digits each.
     ///
-    /// An id is enough to release its permit, so keep it out of logs.
+    /// Anyone who knows an id can release its permit, so keep the ids out of logs.
     pub fn ids(&self) -> impl Iterator<Item = &str> {
         self.0.hold.owner().permits()
     }
