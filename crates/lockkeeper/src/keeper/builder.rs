@@ -130,9 +130,9 @@ impl KeeperBuilder {
     /// This time is the *grace period*. A crashed process delays the waiters behind it by about that long.
     ///
     /// A release may also hand the lock to a process that is stalled but still connected. A handed-off lock starts with
-    /// a third of the receiver's lease, so it blocks the others for that long. To bound that delay, a waiter does not
-    /// accept hand-offs if a third of its lease exceeds three grace periods. It then acquires the lock with a request
-    /// of its own.
+    /// a little over a third of the receiver's lease, at most 30 seconds, and blocks the others for that long. To bound
+    /// the delay, a waiter does not accept hand-offs if that time exceeds three grace periods. It then acquires the
+    /// lock with a request of its own.
     ///
     /// The default is 5 seconds. The value is clamped to between 2 seconds and a day.
     ///
