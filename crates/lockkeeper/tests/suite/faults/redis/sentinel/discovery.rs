@@ -2,7 +2,7 @@
 
 use lockkeeper::{Error, HoldState, Keeper, Lease};
 use lockkeeper_testkit::replicated::MASTER_NAME;
-use lockkeeper_testkit::{RedisServer, Relay, ReplicatedGroup, delayed, wait_until};
+use lockkeeper_testkit::{Proxy, RedisServer, Relay, ReplicatedGroup, delayed, wait_until};
 use redis::cmd;
 
 use crate::fixture::sentinel::{SOON, keeper, soon};
@@ -243,4 +243,23 @@ async fn the_sentinels_get_no_connection_for_each_attempt_on_a_dead_master() {
     // A stall can cost one for the caller and one for the renewal.
     let opened = sentinel.accepted() - before;
     assert_in_time!(opened <= 2, "{opened} connections");
+}
+
+/// The retired sentinel keeps running, as it would for other masters, so the subscription to it stays open.
+#[test(stores, multi_thread)]
+async fn a_retired_sentinels_address_is_followed_to_its_successor() {
+    let group = ReplicatedGroup::builder().replicas(0).start().await;
+    let retired = &group.sentinels()[0];
+    let listed = Proxy::start(retired.address());
+    let url = format!("redis+sentinel://{}/{MASTER_NAME}", listed.address());
+    let keeper = Keeper::connect(&url).await.unwrap();
+    wait_until("the subscription", SOON, async || listed.requests_of("SUBSCRIBE") > 0).await;
+
+    listed.set_upstream(group.sentinels()[1].address());
+    let () = retired.query(cmd("SENTINEL").arg("REMOVE").arg(MASTER_NAME)).await;
+    let _: u64 = group.nodes()[0]
+        .query(cmd("CLIENT").arg(&["KILL", "TYPE", "normal"]))
+        .await;
+
+    drop(keeper.mutex("a").lock().await.unwrap());
 }
