@@ -4,7 +4,7 @@
 //! processes, and a [`table`] shows the resulting [`figure`]s. The [`chart`] draws the main ones. [`growth`]
 //! measures Lockkeeper alone, with ever larger [`crowd`]s and an ever longer [`history`].
 //!
-//! The lines of [`objects`] have tables of their own (see [`readme`]), from which the [`object_chart`] is drawn.
+//! The lines of [`objects`] have tables of their own (see [`readme`]), and so do those of the [`object_chart`].
 
 mod arena;
 mod chart;
@@ -63,6 +63,10 @@ struct Arguments {
     #[arg(long)]
     objects: bool,
 
+    /// Run only the workloads of `objects.svg`, each in turns of exactly `--turn`. With `--write`, also draw it.
+    #[arg(long, conflicts_with_all = ["objects", "chart"])]
+    object_chart: bool,
+
     /// Run only these contenders.
     #[arg(long, value_delimiter = ',')]
     contenders: Vec<Contender>,
@@ -79,7 +83,7 @@ struct Arguments {
     #[arg(long, value_name = "DURATION", default_value = "35s", value_parser = humantime::parse_duration)]
     jvm_warm_up: Duration,
 
-    /// Also write the results into `dev/bench/RESULTS.md`, and draw `objects.svg`. A full run also draws `chart.svg`.
+    /// Also write the results into `dev/bench/RESULTS.md`. A full run also draws `chart.svg`.
     #[arg(long, conflicts_with_all = ["only", "contenders"])]
     write: bool,
 
@@ -113,7 +117,9 @@ fn main() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("a runtime can be made");
     let mut chart = Chart::default();
-    let parts: &[Part] = if arguments.objects {
+    let parts: &[Part] = if arguments.object_chart {
+        &[Part::ObjectChart]
+    } else if arguments.objects {
         &[Part::Objects]
     } else {
         &[Part::Stores, Part::Objects]
@@ -133,10 +139,10 @@ fn main() {
         }
     }
 
-    if arguments.write {
+    if arguments.write && arguments.object_chart {
         draw_objects();
     }
-    if arguments.chart || arguments.write && arguments.stores.is_empty() && !arguments.objects {
+    if arguments.chart || arguments.write && arguments.stores.is_empty() && parts.contains(&Part::Stores) {
         fs::write(CHART, chart.draw()).expect("the chart is writable");
         readme::write_summary(&(chart.summary() + "\n"));
     }
@@ -153,8 +159,8 @@ async fn measure_on(deployment: Deployment, part: Part, arguments: &Arguments, c
             && (!arguments.chart || Chart::needs(deployment, name))
             && (arguments.only.is_empty() || arguments.only.iter().any(|only| only == name))
     };
-    let lines: Vec<_> = part
-        .lines()
+    let all_lines = part.lines();
+    let lines: Vec<_> = all_lines
         .iter()
         .filter(|line| is_selected(line.name, line.deployments))
         .collect();

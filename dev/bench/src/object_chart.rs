@@ -2,6 +2,8 @@
 //!
 //! The values are read from `RESULTS.md`, so the chart can be redrawn without measuring.
 
+use std::slice;
+
 use crate::contender::Contender::{self, Lockkeeper, Redisson, Rslock};
 use crate::figure::Figure::{LongestWait, Rate, WakeTime};
 use crate::line::Line;
@@ -74,6 +76,18 @@ const LONGEST_BAR: f64 = 175.0;
 const LINE_HEIGHT: f64 = 18.0;
 const ROW_HEIGHT: f64 = 48.0;
 
+/// What to measure for the chart: each row's workload with its one peer, all in turns of the same length.
+pub(crate) fn lines() -> Vec<Line> {
+    ROWS.iter()
+        .map(|row| Line {
+            deployments: &row.workload().deployments[..1],
+            peers: Some(slice::from_ref(&row.peer)),
+            turn_factor: 1,
+            ..*row.workload()
+        })
+        .collect()
+}
+
 /// The chart as SVG. A figure that the tables lack has no bar.
 pub(crate) fn draw() -> String {
     let mut shapes = heading(0.0, 0.0, ["On Redis", "each pair of bars has its own scale"]);
@@ -96,7 +110,7 @@ impl ChartRow {
 
     fn draw(&self, top: f64) -> String {
         let line = self.workload();
-        let tables = read_section(&Part::Objects.section(line.deployments[0]));
+        let tables = read_section(&Part::ObjectChart.section(line.deployments[0]));
         let contenders = [Lockkeeper, self.peer];
 
         let mut shapes = rule(top, WIDTH) + &heading(0.0, top, self.heading);

@@ -6,6 +6,7 @@ use std::fs;
 use std::ops::Range;
 
 use crate::line::{LINES, Line};
+use crate::object_chart;
 use crate::objects::OBJECT_LINES;
 use crate::server::Deployment;
 
@@ -21,13 +22,16 @@ pub(crate) enum Part {
     Stores,
     /// Every object, on Redis.
     Objects,
+    /// The workloads that `objects.svg` shows. They are few enough for long turns.
+    ObjectChart,
 }
 
 impl Part {
-    pub(crate) const fn lines(self) -> &'static [Line] {
+    pub(crate) fn lines(self) -> Vec<Line> {
         match self {
-            Self::Stores => LINES,
-            Self::Objects => OBJECT_LINES,
+            Self::Stores => LINES.to_vec(),
+            Self::Objects => OBJECT_LINES.to_vec(),
+            Self::ObjectChart => object_chart::lines(),
         }
     }
 
@@ -35,6 +39,7 @@ impl Part {
         match self {
             Self::Stores => format!("{deployment:?}"),
             Self::Objects => format!("Objects on {deployment:?}"),
+            Self::ObjectChart => format!("Chart on {deployment:?}"),
         }
     }
 }
@@ -80,8 +85,8 @@ mod tests {
     #[test]
     fn only_the_tables_of_one_section_are_replaced() {
         let mut sections = BTreeSet::new();
-        for part in [Part::Stores, Part::Objects] {
-            let deployments = part.lines().iter().flat_map(|line| line.deployments);
+        for part in [Part::Stores, Part::Objects, Part::ObjectChart] {
+            let deployments = part.lines().into_iter().flat_map(|line| line.deployments);
             sections.extend(deployments.map(|&deployment| part.section(deployment)));
         }
 
