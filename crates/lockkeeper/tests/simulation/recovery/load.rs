@@ -147,11 +147,11 @@ fn run(
         let measured_from = arrival + WARM_UP + DISTURBANCE_LENGTH + settling_time;
         while arrival < measured_from + MEASURED_TIME {
             sleep_until(arrival).await;
-            let (process, demand) = deployment.draw_call(&mut random);
+            let call = deployment.draw_call(&mut random);
             if arrival < measured_from {
-                deployment.start_call(process, demand);
+                deployment.start_call(call);
             } else {
-                spawn_local(Rc::clone(&deployment).measure_call(process, demand));
+                spawn_local(Rc::clone(&deployment).measure_call(call));
             }
 
             // Exponentially distributed gaps make the arrivals independent of each other.
@@ -182,6 +182,13 @@ impl Process {
             waiting,
         }
     }
+}
+
+struct Call {
+    process: Process,
+    demand: Demand,
+    /// Chooses the call's permits or names. If those differed between two runs, calls could collide in only one.
+    seed: u64,
 }
 
 /// The servers and the processes of one run, all with the default settings.
@@ -215,27 +222,31 @@ impl Deployment {
         }
     }
 
-    fn draw_call(&self, random: &mut fastrand::Rng) -> (Process, Demand) {
+    fn draw_call(&self, random: &mut fastrand::Rng) -> Call {
         let process = random.choice(&self.processes).unwrap();
         let demand = random.choice(&self.workload.demands).unwrap();
-        (process.clone(), *demand)
+        Call {
+            process: process.clone(),
+            demand: *demand,
+            seed: random.u64(..),
+        }
     }
 
-    fn start_call(self: &Rc<Self>, process: Process, demand: Demand) {
+    fn start_call(self: &Rc<Self>, call: Call) {
         let deployment = Rc::clone(self);
         spawn_local(async move {
-            if let Ok(guard) = deployment.acquire(&process, demand).await {
+            if let Ok(guard) = deployment.acquire(&call).await {
                 deployment.work(guard).await;
             }
         });
     }
 
-    async fn measure_call(self: Rc<Self>, process: Process, demand: Demand) {
-        let group = (process.waiting, demand);
+    async fn measure_call(self: Rc<Self>, call: Call) {
+        let group = (call.process.waiting, call.demand);
         let called = Instant::now();
         self.service.borrow_mut().entry(group).or_default().calls += 1;
 
-        let Ok(guard) = self.acquire(&process, demand).await else {
+        let Ok(guard) = self.acquire(&call).await else {
             return;
         };
 
@@ -246,19 +257,21 @@ impl Deployment {
         self.work(guard).await;
     }
 
-    async fn acquire(&self, process: &Process, demand: Demand) -> Result<Guard, Error> {
+    async fn acquire(&self, call: &Call) -> Result<Guard, Error> {
         let workload = &self.workload;
         let turn = Turn {
-            wait: demand.max_wait.map_or(Wait::Unlimited, Wait::Within),
-            polling: match process.waiting {
+            wait: call.demand.max_wait.map_or(Wait::Unlimited, Wait::Within),
+            polling: match call.process.waiting {
                 Waiting::PollsEvery(pause) => Some(Polling::every(pause)),
                 Waiting::Subscribes | Waiting::LacksChannels => None,
             },
             lease: Lease::renewed(workload.lease),
-            reads: demand.reads,
+            reads: call.demand.reads,
             ..Turn::working(workload.work)
         };
-        Guard::acquire(&process.keeper, workload.store, workload.object, &turn).await
+
+        fastrand::seed(call.seed);
+        Guard::acquire(&call.process.keeper, workload.store, workload.object, &turn).await
     }
 
     async fn work(&self, guard: Guard) {
@@ -278,8 +291,8 @@ impl Deployment {
             Disturbance::Burst => {
                 let mut random = fastrand::Rng::new();
                 for _ in 0..DISTURBANCE_LENGTH.as_micros() / self.workload.interval.as_micros() {
-                    let (process, demand) = self.draw_call(&mut random);
-                    self.start_call(process, demand);
+                    let call = self.draw_call(&mut random);
+                    self.start_call(call);
                 }
             }
             Disturbance::KilledWaiters => {
@@ -299,17 +312,21 @@ impl Deployment {
 
     async fn wait_until_killed(self: Rc<Self>, demand: Demand) {
         let process = Process::start(&self.network, &self.servers, Waiting::Subscribes);
-        let patient = Demand {
-            max_wait: None,
-            ..demand
+        let call = Call {
+            process,
+            demand: Demand {
+                max_wait: None,
+                ..demand
+            },
+            seed: fastrand::u64(..),
         };
 
         tokio::select! {
             biased;
-            Ok(guard) = self.acquire(&process, patient) => drop(guard.unlock().await),
+            Ok(guard) = self.acquire(&call) => drop(guard.unlock().await),
             () = async {
                 sleep(DISTURBANCE_LENGTH / 3).await;
-                process.link.crash();
+                call.process.link.crash();
             } => {}
         }
     }

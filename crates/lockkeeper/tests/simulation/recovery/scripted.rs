@@ -167,6 +167,32 @@ fn waiters_without_signals_work_off_a_backlog(waiting: Waiting) {
     assert!(comparison.has_recovered(), "{comparison:#?}");
 }
 
+/// One collision costs these callers seconds, so the comparison fails unless both of its runs make the same calls.
+#[test]
+fn slow_pollers_of_a_semaphore_work_off_a_backlog() {
+    let workload = Workload {
+        store: world::Store::Redis,
+        object: Object::Semaphore,
+        processes: vec![Waiting::PollsEvery(ms(2_200)); 4],
+        demands: vec![Demand {
+            reads: false,
+            max_wait: None,
+        }],
+        interval: ms(275),
+        work: ms(50),
+        lease: secs(5),
+    };
+
+    let comparisons: Vec<_> = (0..40)
+        .filter_map(|seed| Comparison::of(&workload, Disturbance::LongHold, seed))
+        .collect();
+
+    assert!(comparisons.len() >= 20, "too few runs were healthy");
+    for comparison in comparisons {
+        assert!(comparison.has_recovered(), "{comparison:#?}");
+    }
+}
+
 #[test(paused)]
 async fn a_reader_that_is_killed_while_it_waits_costs_only_one_short_write() {
     let redis = SimulatedRedis::new(Layout::Redisson);
