@@ -149,7 +149,8 @@ fn main() {
 }
 
 fn draw_objects() {
-    fs::write(OBJECT_CHART, object_chart::draw()).expect("the chart is writable");
+    let chart = object_chart::draw(|deployment| readme::read_section(&Part::ObjectChart.section(deployment)));
+    fs::write(OBJECT_CHART, chart).expect("the chart is writable");
 }
 
 /// Runs the selected workloads of one part on one deployment.

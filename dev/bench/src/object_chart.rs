@@ -8,7 +8,7 @@ use crate::contender::Contender::{self, Lockkeeper, Redisson, Rslock};
 use crate::figure::Figure::{LongestWait, Rate, WakeTime};
 use crate::line::Line;
 use crate::objects::OBJECT_LINES;
-use crate::readme::{Part, read_section};
+use crate::server::Deployment;
 use crate::svg::{GREY, Panel, colour, document, rule, text};
 use crate::table::printed_result;
 
@@ -89,14 +89,14 @@ pub(crate) fn lines() -> Vec<Line> {
 }
 
 /// The chart as SVG. A figure that the tables lack has no bar.
-pub(crate) fn draw() -> String {
+pub(crate) fn draw(tables_of: impl Fn(Deployment) -> String) -> String {
     let mut shapes = heading(0.0, 0.0, ["On Redis", "each pair of bars has its own scale"]);
     shapes += &heading(RATE_X, 0.0, ["Locks per second", "more is better →"]);
     shapes += &heading(WAIT_X, 0.0, ["Longest wait, ms", "← less is better"]);
 
     let mut top = ROW_HEIGHT;
     for row in ROWS {
-        shapes += &row.draw(top);
+        shapes += &row.draw(top, &tables_of(row.workload().deployments[0]));
         top += ROW_HEIGHT;
     }
     document(WIDTH, top, &shapes)
@@ -108,16 +108,15 @@ impl ChartRow {
         line.expect("the chart shows a known line")
     }
 
-    fn draw(&self, top: f64) -> String {
+    fn draw(&self, top: f64, tables: &str) -> String {
         let line = self.workload();
-        let tables = read_section(&Part::ObjectChart.section(line.deployments[0]));
         let contenders = [Lockkeeper, self.peer];
 
         let mut shapes = rule(top, WIDTH) + &heading(0.0, top, self.heading);
         for (contender, y) in contenders.into_iter().zip(baselines(top)) {
             shapes += &text(LIBRARY_X, y, colour(contender), "normal", contender.title());
             for (x, figure) in [(RATE_X, Rate), (WAIT_X, LongestWait), (WAIT_X, WakeTime)] {
-                let value = |contender| printed_result(&tables, line.title, contender, figure);
+                let value = |contender| printed_result(tables, line.title, contender, figure);
                 let panel = Panel {
                     x,
                     longest_bar: LONGEST_BAR,
