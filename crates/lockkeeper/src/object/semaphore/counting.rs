@@ -179,11 +179,14 @@ impl CountingSemaphore {
     pub async fn release(&self, permits: u32) -> Result<(), Error> {
         checked(permits)?;
         // Report an invalid name even for zero permits.
-        self.queue.get()?;
+        let queue = self.queue.get()?;
         if permits == 0 {
             return Ok(());
         }
-        operations::add(&self.queue, permits.into()).await
+
+        operations::add(&self.queue, permits.into()).await?;
+        queue.permits_released();
+        Ok(())
     }
 
     /// Like [`release`](Self::release), but only if the semaphore exists. Returns whether it existed.
@@ -196,7 +199,7 @@ impl CountingSemaphore {
     pub async fn release_if_exists(&self, permits: u32) -> Result<bool, Error> {
         checked(permits)?;
         // Report an invalid name even for zero permits.
-        self.queue.get()?;
+        let queue = self.queue.get()?;
         if permits == 0 {
             return Ok(false);
         }
@@ -206,6 +209,9 @@ impl CountingSemaphore {
             if_there: true,
         };
         let released = self.queue.operate(action, "releasing permits").await?;
+        if released.took_effect() {
+            queue.permits_released();
+        }
         Ok(released.took_effect())
     }
 

@@ -167,6 +167,34 @@ fn waiters_without_signals_work_off_a_backlog(waiting: Waiting) {
     assert!(comparison.has_recovered(), "{comparison:#?}");
 }
 
+#[test(paused)]
+async fn one_poll_of_a_counting_semaphore_serves_all_waiting_callers() {
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let polling = redis.client().counting_semaphore("a").polling(Polling::every(secs(1)));
+    let start = Instant::now();
+
+    let mut callers = Vec::new();
+    for number in 0..10 {
+        let polling = polling.clone();
+        callers.push(spawn(async move {
+            polling.acquire().await.unwrap();
+            sleep(ms(20)).await;
+            if number % 2 == 0 {
+                polling.release(1).await.unwrap();
+            } else {
+                assert!(polling.release_if_exists(1).await.unwrap());
+            }
+        }));
+    }
+    sleep(ms(100)).await;
+    redis.client().counting_semaphore("a").release(1).await.unwrap();
+
+    for caller in callers {
+        caller.await.unwrap();
+    }
+    assert!(start.elapsed() < secs(2), "{:?}", start.elapsed());
+}
+
 /// One collision costs these callers seconds, so the comparison fails unless both of its runs make the same calls.
 #[test]
 fn slow_pollers_of_a_semaphore_work_off_a_backlog() {

@@ -37,6 +37,12 @@ impl QueueState {
         }
     }
 
+    /// Handles the release of a counting semaphore's permits, which belong to no hold.
+    pub(crate) fn permits_released(&mut self) {
+        self.continue_cohort();
+        self.wake_dispatcher();
+    }
+
     /// How long the last cohort has had the object, if `waiter` has arrived too late for it.
     ///
     /// That counts as waiting, so the poller after a long cohort takes a ticket. If it ignored the ticket queue too,
