@@ -11,7 +11,7 @@ use lockkeeper::{MutexGuard, Unlocked};
 
 use super::access::{assert_denied, with_user};
 use super::*;
-use crate::fixture::{LONG_TIMEOUT, RelayedNamespace};
+use crate::fixture::{LONG_TIMEOUT, RelayedNamespace, ms};
 
 /// How many requests a keeper has in flight. Further calls wait for a reply to one of them.
 const SENDERS: u64 = 8;
@@ -58,10 +58,20 @@ async fn all_transactions(server: &Ensemble) -> u64 {
     transactions_with(server, "").await
 }
 
+/// Delays the first replies to `calls`. A server that replies as fast as the callers start would get only small groups.
+async fn with_late_replies<T>(namespace: &RelayedNamespace, calls: impl Future<Output = T>) -> T {
+    namespace.relay.hold_replies();
+    let release = async {
+        tokio::time::sleep(ms(100)).await;
+        namespace.relay.release();
+    };
+    tokio::join!(calls, release).0
+}
+
 #[test(timed)]
 async fn locks_and_unlocks_share_transactions_and_a_busy_name_costs_no_resend() {
     let namespace = RelayedNamespace::on(Store::Etcd).await;
-    let keeper = namespace.keeper().await;
+    let keeper = namespace.relayed(LASTING).await;
     let other = namespace.keeper().await;
     open_session(&keeper, Lease::default()).await.unlock().await.unwrap();
 
@@ -70,7 +80,7 @@ async fn locks_and_unlocks_share_transactions_and_a_busy_name_costs_no_resend() 
         let _held = other.mutex(&names[ODD]).lock().await.unwrap();
 
         let before = keeper.round_trips();
-        let mut results = try_lock_all(&keeper, &names).await;
+        let mut results = with_late_replies(&namespace, try_lock_all(&keeper, &names)).await;
         let lock_requests = keeper.round_trips() - before;
 
         let busy = results.remove(ODD);
@@ -81,7 +91,7 @@ async fn locks_and_unlocks_share_transactions_and_a_busy_name_costs_no_resend() 
 
         // With the busy result removed, these two guards are its neighbours.
         let was_busy_name_in_a_group = guards[ODD - 1].token() == guards[ODD].token();
-        unlock_all(guards).await;
+        with_late_replies(&namespace, unlock_all(guards)).await;
 
         let requests_without_groups = CALLERS as u64 * 2;
         was_busy_name_in_a_group && keeper.round_trips() - before <= requests_without_groups / 3
