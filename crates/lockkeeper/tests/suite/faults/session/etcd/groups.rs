@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::future::join_all;
 use lockkeeper::{MutexGuard, Unlocked};
+use lockkeeper_testkit::Relay;
 
 use super::access::{assert_denied, with_user};
 use super::*;
@@ -59,11 +60,11 @@ async fn all_transactions(server: &Ensemble) -> u64 {
 }
 
 /// Delays the first replies to `calls`. A server that replies as fast as the callers start would get only small groups.
-async fn with_late_replies<T>(namespace: &RelayedNamespace, calls: impl Future<Output = T>) -> T {
-    namespace.relay.hold_replies();
+async fn with_late_replies<T>(relay: &Relay, calls: impl Future<Output = T>) -> T {
+    relay.hold_replies();
     let release = async {
         tokio::time::sleep(ms(100)).await;
-        namespace.relay.release();
+        relay.release();
     };
     tokio::join!(calls, release).0
 }
@@ -80,7 +81,7 @@ async fn locks_and_unlocks_share_transactions_and_a_busy_name_costs_no_resend() 
         let _held = other.mutex(&names[ODD]).lock().await.unwrap();
 
         let before = keeper.round_trips();
-        let mut results = with_late_replies(&namespace, try_lock_all(&keeper, &names)).await;
+        let mut results = with_late_replies(&namespace.relay, try_lock_all(&keeper, &names)).await;
         let lock_requests = keeper.round_trips() - before;
 
         let busy = results.remove(ODD);
@@ -91,7 +92,7 @@ async fn locks_and_unlocks_share_transactions_and_a_busy_name_costs_no_resend() 
 
         // With the busy result removed, these two guards are its neighbours.
         let was_busy_name_in_a_group = guards[ODD - 1].token() == guards[ODD].token();
-        with_late_replies(&namespace, unlock_all(guards)).await;
+        with_late_replies(&namespace.relay, unlock_all(guards)).await;
 
         let requests_without_groups = CALLERS as u64 * 2;
         was_busy_name_in_a_group && keeper.round_trips() - before <= requests_without_groups / 3
@@ -106,14 +107,15 @@ async fn locks_and_unlocks_share_transactions_and_a_busy_name_costs_no_resend() 
 async fn a_forbidden_name_is_refused_and_costs_the_others_one_resend() {
     let server = with_user(&["row", "lockkeeper_"]).await;
     etcdctl(&server, "auth enable");
-    let [keeper] = keepers(&format!("etcd://shop:hunter2@{}", server.address(0))).await;
+    let relay = server.relay(0);
+    let [keeper] = keepers(&format!("etcd://shop:hunter2@{}", relay.address())).await;
     open_session(&keeper, Lease::default()).await.unlock().await.unwrap();
 
     wait_until("a group with the forbidden name", LONG_TIMEOUT, async || {
         let before = keeper.round_trips();
         let denied = transactions_with(&server, "Denied").await;
 
-        let mut results = try_lock_all(&keeper, &new_names()).await;
+        let mut results = with_late_replies(&relay, try_lock_all(&keeper, &new_names())).await;
         // At worst, a refused group is followed by one request for each caller.
         assert!(keeper.round_trips() - before <= CALLERS as u64 + 1);
         assert_denied(&results.remove(ODD).unwrap_err(), "readwrite");
@@ -128,10 +130,12 @@ async fn a_forbidden_name_is_refused_and_costs_the_others_one_resend() {
 #[test(timed)]
 async fn a_group_beyond_the_limit_of_the_server_fails_no_call() {
     let server = Ensemble::builder(Store::Etcd).option("max-txn-ops", 16).start().await;
-    let [keeper] = keepers(&server.url()).await;
+    let relay = server.relay(0);
+    let [keeper] = keepers(&server.url_of(&[relay.address()])).await;
 
     wait_until("a refused group", LONG_TIMEOUT, async || {
-        unlock_all(unwrap_all(try_lock_all(&keeper, &new_names()).await)).await;
+        let results = with_late_replies(&relay, try_lock_all(&keeper, &new_names())).await;
+        unlock_all(unwrap_all(results)).await;
         transactions_with(&server, "InvalidArgument").await > 0
     })
     .await;
