@@ -124,6 +124,7 @@ pub(crate) fn checked_max_hold(max_hold: Duration) -> Result<Duration, InputErro
 }
 
 impl Default for Lease {
+    /// A renewed lease of 30 seconds, regardless of the [keeper's default](crate::KeeperBuilder::default_lease).
     fn default() -> Self {
         Self::renewed(DEFAULT_LEASE)
     }
