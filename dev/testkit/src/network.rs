@@ -16,6 +16,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use nix::unistd::Gid;
 
+const ADVICE: &str = "this test changes the network, and needs namespaces of its own: run it with .ci/packets";
+
 /// Completed once this process has proved that its namespace is private.
 static ENTERED: Once = Once::new();
 
@@ -71,8 +73,27 @@ impl Network {
         self.add_rule("peers", &format!("ct mark {group} drop"));
     }
 
-    /// Stops dropping packets. The rules that remain only tell the peers' connections from the clients'.
+    /// Stops dropping packets.
     pub fn heal(&self) {
+        self.replace_rules("");
+    }
+
+    /// Stops dropping packets, and from the same moment counts the connections that `server` accepts.
+    pub fn heal_and_count_connections(&self, server: SocketAddr) {
+        let accepts = format!("tcp sport {} tcp flags & syn == syn", server.port());
+        self.replace_rules(&format!("add rule ip {} sent {accepts} counter", self.table));
+    }
+
+    /// The count since [`heal_and_count_connections`](Self::heal_and_count_connections).
+    #[must_use]
+    pub fn counted_connections(&self) -> u64 {
+        let rules = run("nft", &["list", "table", "ip", &self.table]);
+        let count = rules.split_whitespace().skip_while(|word| *word != "packets").nth(1);
+        count.and_then(|count| count.parse().ok()).expect("a counter")
+    }
+
+    /// Leaves only the rules that tell the peers' connections from the clients', and then runs a `further` command.
+    fn replace_rules(&self, further: &str) {
         let table = &self.table;
         let clients = Gid::effective();
         let rules = format!(
@@ -82,7 +103,8 @@ impl Network {
             add chain ip {table} arrived {{ type filter hook input priority 0; }}
             add chain ip {table} peers
             add rule ip {table} sent tcp flags == syn meta skgid != {clients} ct mark 0 ct mark set 1
-            add rule ip {table} arrived ct mark != 0 goto peers"
+            add rule ip {table} arrived ct mark != 0 goto peers
+            {further}"
         );
         run("nft", &[&rules]);
     }
@@ -98,10 +120,13 @@ impl Network {
 
     /// Drops the packets from and to these addresses that meet an nftables condition.
     fn drop_client_packets(&self, addresses: &[SocketAddr], condition: &str) {
-        let ports: Vec<_> = addresses.iter().map(|address| address.port().to_string()).collect();
-        let ports = ports.join(", ");
-        for end in ["sport", "dport"] {
-            self.add_rule("arrived", &format!("tcp {end} {{ {ports} }} {condition} drop"));
+        let pairs: Vec<_> = addresses
+            .iter()
+            .map(|at| format!("{} . {}", at.ip(), at.port()))
+            .collect();
+        let pairs = pairs.join(", ");
+        for end in ["ip saddr . tcp sport", "ip daddr . tcp dport"] {
+            self.add_rule("arrived", &format!("{end} {{ {pairs} }} {condition} drop"));
         }
     }
 
@@ -124,16 +149,19 @@ pub(crate) fn give_own_group(server: &mut Command) {
 
 /// A new namespace differs from that of the process which started this one, and none of its interfaces is up.
 fn assert_namespace_is_new() {
-    const ADVICE: &str = "this test drops packets, and needs a network namespace of its own: run it with .ci/packets";
-
-    let own = fs::read_link("/proc/self/ns/net").expect(ADVICE);
-    let parents = fs::read_link(format!("/proc/{}/ns/net", parent_id())).expect(ADVICE);
-    assert!(own != parents, "{ADVICE}");
+    assert_own_namespace("net");
     assert!(run("ip", &["link", "show", "up"]).is_empty(), "{ADVICE}");
 }
 
+/// Asserts that this process does not share this kind of namespace with the one that started it.
+pub(crate) fn assert_own_namespace(kind: &str) {
+    let own = fs::read_link(format!("/proc/self/ns/{kind}")).expect(ADVICE);
+    let parents = fs::read_link(format!("/proc/{}/ns/{kind}", parent_id())).expect(ADVICE);
+    assert!(own != parents, "{ADVICE}");
+}
+
 /// Returns what a program prints, and panics if it fails.
-fn run(program: &str, arguments: &[&str]) -> String {
+pub(crate) fn run(program: &str, arguments: &[&str]) -> String {
     let output = Command::new(program).args(arguments).output();
     match output {
         Ok(output) if output.status.success() => String::from_utf8_lossy(&output.stdout).into_owned(),

@@ -42,7 +42,10 @@ struct Controls {
     to_swallow: usize,
     /// How many of the next connections are closed at once.
     to_refuse: usize,
+    /// How long each new connection waits before it is relayed.
+    connection_delay: Duration,
     /// How often each of these was called.
+    forgettings: u64,
     cuts: u64,
     strandings: u64,
     releases: u64,
@@ -129,6 +132,17 @@ impl Relay {
     /// Closes the next `count` connections at once, like a server that is restarting.
     pub fn refuse_connections(&self, count: usize) {
         self.change(|controls| controls.to_refuse = count);
+    }
+
+    /// Lets each new connection wait before its first bytes are relayed, as in a queue of TLS handshakes.
+    pub fn delay_new_connections(&self, delay: Duration) {
+        self.change(|controls| controls.connection_delay = delay);
+    }
+
+    /// Silences all open connections for good, and lets new connections work.
+    pub fn forget_connections(&self) {
+        self.change(|controls| controls.forgettings += 1);
+        self.release();
     }
 
     /// How many connections the clients have opened.
@@ -243,6 +257,9 @@ async fn serve(mut client: TcpStream, server: SocketAddr, state: Arc<State>) -> 
             .send_modify(|controls| controls.to_swallow = first.to_swallow - 1);
     }
 
+    if !first.connection_delay.is_zero() {
+        tokio::time::sleep(first.connection_delay).await;
+    }
     let mut server = connect(server).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
@@ -261,6 +278,7 @@ async fn serve(mut client: TcpStream, server: SocketAddr, state: Arc<State>) -> 
         }
         releases = now.releases;
 
+        silent |= now.forgettings != first.forgettings;
         silent |= now.jam.is_some_and(|text| contains(&requests, text));
         if let Some(Trigger { text, holds_requests }) = now.trigger
             && contains(&requests, text)

@@ -3,6 +3,7 @@
 mod certificates;
 #[cfg(target_os = "linux")]
 mod connection_pace;
+mod handshakes;
 mod kubernetes;
 mod lost_replies;
 pub(crate) mod redis;

@@ -1,92 +1,73 @@
 //! Hundreds of keepers reconnect at once, to a server on which each TLS handshake takes milliseconds.
 
-use std::time::Duration;
+use lockkeeper_testkit::{Network, setting};
+use tokio::time::{Instant, sleep};
 
-use lockkeeper::Keeper;
-use lockkeeper_testkit::{Authority, Need, Network, RedisServer, setting, wait_until};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
-
-use super::{ClientFault, DEFAULT_LEASE};
-use crate::fixture::HOUR;
-
-const HOLDS_PER_KEEPER: usize = 4;
+use super::one_server::ServerKind::{self, Etcd, Postgres, Redis};
+use super::one_server::{Encryption, OneServer};
+use super::workload::{Activity, Workload};
+use super::{DEFAULT_LEASE, SHORT_CUT};
 
 /// The most connections of one kind that a keeper may open, on average.
 const MAX_CONNECTIONS: u64 = 4;
 
-#[derive(Clone, Copy, Debug)]
-enum Activity {
-    Idle,
-    /// Each keeper also waits for one lock, and tries another once a second.
-    Busy,
+#[derive(Clone, Copy)]
+enum FleetFault {
+    Cut,
+    /// The server restarts during the cut, so no TLS session can be resumed.
+    Restart,
 }
 
-async fn wait_and_try(keeper: Keeper, number: u64) {
-    let awaited = keeper.mutex(format!("{}:0", number.saturating_sub(1))).max_wait(HOUR);
-    let trying = async {
-        loop {
-            drop(keeper.mutex(format!("free:{number}")).try_lock().await);
-            sleep(Duration::from_secs(1)).await;
-        }
-    };
-    drop(tokio::join!(awaited.lock(), trying));
-}
-
-/// Reports when the server has come back, which matters for a fleet that is too large to keep its holds.
-async fn wait_until_responsive(server: &RedisServer) {
-    let began = Instant::now();
-    wait_until("a quick reply", 3 * DEFAULT_LEASE, async || {
-        timeout(Duration::from_secs(1), connections_so_far(server)).await
-    })
-    .await;
-    note!("the server is responsive after a further {:.0?}", began.elapsed());
-}
-
-async fn connections_so_far(server: &RedisServer) -> u64 {
-    let count = server.info_field("stats", "total_connections_received").await;
-    count.parse().unwrap()
-}
-
-#[test(packets = [Activity::Idle, Activity::Busy], multi_thread)]
-async fn a_fleet_with_tls_keeps_its_holds_through_a_cut(activity: Activity) {
-    Need::Tls.require();
-    Need::OpenSsl.require();
+async fn assert_fleet_keeps_its_holds(kind: ServerKind, activity: Activity, fault: FleetFault) {
     let network = Network::private();
-    let authority = Authority::new();
-    let server = RedisServer::builder()
-        .tls(&authority.issue_rsa(&["127.0.0.1"]), &authority)
-        .config("tls-auth-clients", "no")
-        .start();
-    let url = format!("rediss://{}?{}", server.tls_address(), authority.parameter());
+    let server = OneServer::start(kind, Encryption::Tls).await;
+    let url = server.url_at(&server.address().to_string());
 
-    let keepers = setting("LOCKKEEPER_KEEPERS").unwrap_or(150);
-    let mut guards = Vec::new();
-    let mut callers = JoinSet::new();
+    // PostgreSQL starts a process for each connection.
+    let usual_size = if matches!(kind, Postgres) { 50 } else { 150 };
+    let keepers = setting("LOCKKEEPER_KEEPERS").unwrap_or(usual_size);
+    let mut workload = Workload::default();
     for number in 0..keepers {
-        let keeper = Keeper::connect(&url).await.unwrap();
-        for hold in 0..HOLDS_PER_KEEPER {
-            guards.push(keeper.mutex(format!("{number}:{hold}")).lock().await.unwrap());
-        }
-        if matches!(activity, Activity::Busy) {
-            callers.spawn(wait_and_try(keeper, number));
-        }
+        workload.add_keeper(&url, &number.to_string(), activity).await;
     }
-    let before = connections_so_far(&server).await;
 
-    ClientFault::ShortCut.inject(&network, &[server.tls_address()]).await;
-    sleep(DEFAULT_LEASE).await;
+    // A restart ends only when the server can be reached, so another task must end the cut.
+    let address = server.address();
+    network.cut_clients(&[address]);
+    let healing = tokio::spawn(async move {
+        sleep(SHORT_CUT).await;
+        network.heal_and_count_connections(address);
+        (network, Instant::now())
+    });
+    if matches!(fault, FleetFault::Restart) {
+        server.restart().await;
+    }
+    let (network, ended) = healing.await.unwrap();
+    sleep(SHORT_CUT + DEFAULT_LEASE).await;
 
-    let lost = guards.iter().filter(|guard| guard.remaining().is_zero()).count();
-    note!("{lost} of {} holds were lost", guards.len());
-    wait_until_responsive(&server).await;
-    let opened = connections_so_far(&server).await - before;
-    note!("{keepers} keepers have opened {opened} connections");
+    let outcome = workload.outcome_since(ended);
+    let opened = network.counted_connections();
+    note!("{keepers} keepers have opened {opened} connections: {outcome:.1?}");
 
     let kinds = match activity {
         Activity::Idle => 1,
         Activity::Busy => 3,
     };
-    assert!(opened <= keepers * kinds * MAX_CONNECTIONS);
-    assert_eq!(lost, 0);
+    assert!((1..=keepers * kinds * MAX_CONNECTIONS).contains(&opened));
+    assert_eq!(outcome.lost_holds, 0);
+}
+
+#[test(packets, multi_thread)]
+async fn an_idle_fleet_keeps_its_holds_through_a_cut() {
+    assert_fleet_keeps_its_holds(Redis, Activity::Idle, FleetFault::Cut).await;
+}
+
+#[test(packets = [Redis, Etcd, Postgres], multi_thread)]
+async fn a_busy_fleet_keeps_its_holds_through_a_cut(kind: ServerKind) {
+    assert_fleet_keeps_its_holds(kind, Activity::Busy, FleetFault::Cut).await;
+}
+
+#[test(packets = [Redis, Etcd, Postgres], multi_thread)]
+async fn a_busy_fleet_keeps_its_holds_through_a_restart(kind: ServerKind) {
+    assert_fleet_keeps_its_holds(kind, Activity::Busy, FleetFault::Restart).await;
 }

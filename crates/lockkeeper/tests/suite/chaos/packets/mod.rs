@@ -3,7 +3,10 @@
 mod clients;
 mod deployment;
 mod fleet;
+mod one_server;
+mod outages;
 mod peers;
+mod workload;
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,0 +1,146 @@
+//! What a TLS handshake costs the server: which curve it uses, and whether it resumes a session.
+
+use std::fs;
+use std::io::Read;
+use std::net::TcpListener;
+use std::sync::{Arc, Mutex};
+
+use lockkeeper::{Error, Keeper};
+use lockkeeper_testkit::{Authority, Certificates, Need, RedisServer, wait_until};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{HandshakeKind, NamedGroup, ServerConfig, ServerConnection, StreamOwned};
+
+use crate::fixture::LONG_TIMEOUT;
+
+#[derive(Clone, Copy, Debug)]
+struct Handshake {
+    is_resumed: bool,
+    group: NamedGroup,
+}
+
+/// A server that records its handshakes, and closes each connection at its first request.
+struct RecordingServer {
+    url: String,
+    handshakes: Arc<Mutex<Vec<Handshake>>>,
+    _authority: Authority,
+}
+
+impl RecordingServer {
+    fn start() -> Self {
+        #[allow(deprecated, reason = "like OpenSSL 3.0, ring has no post-quantum algorithms")]
+        let provider = rustls::crypto::ring::default_provider();
+        let authority = Authority::new();
+        let identity = authority.issue(&["127.0.0.1"]);
+        let certificate = CertificateDer::from_pem_file(identity.certificate()).unwrap();
+        let config = ServerConfig::builder_with_provider(Arc::new(provider))
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(vec![certificate], PrivateKeyDer::from_pem_file(identity.key()).unwrap());
+        let config = Arc::new(config.unwrap());
+
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let handshakes = Arc::<Mutex<Vec<_>>>::default();
+        let recorded = Arc::clone(&handshakes);
+        std::thread::spawn(move || {
+            for socket in listener.incoming().flatten() {
+                let mut stream = StreamOwned::new(ServerConnection::new(Arc::clone(&config)).unwrap(), socket);
+                if stream.read_exact(&mut [0]).is_ok() {
+                    recorded.lock().unwrap().push(Handshake {
+                        is_resumed: stream.conn.handshake_kind() == Some(HandshakeKind::Resumed),
+                        group: stream.conn.negotiated_key_exchange_group().unwrap().name(),
+                    });
+                }
+            }
+        });
+
+        Self {
+            url: format!("rediss://{address}?connect-timeout=20s&{}", authority.parameter()),
+            handshakes,
+            _authority: authority,
+        }
+    }
+
+    /// Lets a new keeper retry until the server has seen `count` handshakes for which `is_wanted` holds.
+    async fn wait_for_handshakes(&self, count: usize, is_wanted: fn(&Handshake) -> bool) {
+        let keeper = Keeper::connect_lazy(&self.url).unwrap();
+        let calling = tokio::spawn(async move { keeper.inspect("a").await });
+
+        wait_until("the handshakes", LONG_TIMEOUT, async || {
+            self.handshakes
+                .lock()
+                .unwrap()
+                .iter()
+                .copied()
+                .filter(is_wanted)
+                .count()
+                >= count
+        })
+        .await;
+        calling.abort();
+    }
+}
+
+#[test(wire)]
+async fn a_handshake_uses_a_cheap_curve() {
+    let server = RecordingServer::start();
+    server.wait_for_handshakes(1, |_| true).await;
+    assert_eq!(server.handshakes.lock().unwrap()[0].group, NamedGroup::X25519);
+}
+
+#[test(wire)]
+async fn a_keeper_resumes_only_its_own_sessions() {
+    let server = RecordingServer::start();
+    server.wait_for_handshakes(3, |handshake| handshake.is_resumed).await;
+
+    // Each of the two keepers begins with a full handshake.
+    server.wait_for_handshakes(2, |handshake| !handshake.is_resumed).await;
+}
+
+/// A keeper that has sessions with a Redis server, which has this `tls-session-caching`.
+async fn keeper_with_sessions(caching: &str) -> (Keeper, RedisServer, Certificates) {
+    Need::Tls.require();
+    let tls = Certificates::new(&["127.0.0.1"]);
+    let builder = RedisServer::builder().config("tls-session-caching", caching);
+    let server = builder.tls(&tls.server, &tls.authority).start();
+
+    let url = format!(
+        "rediss://{}?connect-timeout=20s&{}",
+        server.tls_address(),
+        tls.parameters()
+    );
+    (Keeper::connect(&url).await.unwrap(), server, tls)
+}
+
+async fn reconnect(keeper: &Keeper, server: &RedisServer) -> Result<(), Error> {
+    let _: u64 = server
+        .query(redis::cmd("CLIENT").arg(&["KILL", "TYPE", "normal"]))
+        .await;
+    keeper.inspect("a").await.map(drop)
+}
+
+/// A resumed handshake shows no certificate, so the keeper must forget its sessions.
+#[test(stores)]
+async fn a_removed_authority_is_no_longer_trusted() {
+    let (keeper, server, tls) = keeper_with_sessions("yes").await;
+    let trusted = fs::read(tls.authority.file()).unwrap();
+    reconnect(&keeper, &server).await.unwrap();
+
+    fs::copy(Authority::new().file(), tls.authority.file()).unwrap();
+    let rejected = reconnect(&keeper, &server).await;
+    assert!(matches!(rejected, Err(Error::Tls { .. })), "{rejected:?}");
+
+    fs::write(tls.authority.file(), trusted).unwrap();
+    reconnect(&keeper, &server).await.unwrap();
+}
+
+/// Such a Redis still issues tickets. If it checks client certificates, it aborts each handshake that presents one.
+#[test(stores)]
+async fn a_server_without_session_caching_fails_no_call() {
+    let (keeper, server, _tls) = keeper_with_sessions("no").await;
+    for _ in 0..5 {
+        reconnect(&keeper, &server).await.unwrap();
+    }
+}
