@@ -223,6 +223,12 @@ pub(crate) struct Backoff {
     next: Duration,
 }
 
+impl Default for Backoff {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl Backoff {
     pub(crate) const fn between(min: Duration, max: Duration) -> Self {
         Self { min, max, next: min }

@@ -6,16 +6,15 @@
 
 use std::future::ready;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until};
 
-use crate::base::timeouts::Backoff;
+use super::pace::{AttemptSuccess, ConnectAttempt, ConnectPace, ConnectUrgency};
 use crate::base::{lock, task};
 use crate::engine::StepError;
 
@@ -63,29 +62,29 @@ impl<C: Reusable> IdleConnections<C> {
         lock(&self.connections).clear();
     }
 
-    /// Waits for an idle connection, and meanwhile starts `open` on `runtime` whenever the `gate` allows it.
+    /// Waits for an idle connection, and meanwhile starts `open` on `runtime` whenever the `pace` allows it.
     ///
     /// It fails as soon as an attempt of any caller fails. An attempt outlives this future, and its connection then
     /// serves a later caller. So `open` needs a timeout.
     pub(crate) async fn take_or_open(
         self: &Arc<Self>,
-        gate: &Arc<ConnectGate>,
-        interval: Duration,
+        pace: &Arc<ConnectPace>,
+        urgency: ConnectUrgency,
         runtime: &Handle,
         open: impl Fn() -> BoxFuture<'static, Result<C, StepError>>,
     ) -> Result<C, StepError> {
         let mut own_attempts = FuturesUnordered::new();
-        let mut last_error = gate.last_error.subscribe();
+        let mut last_error = pace.last_error();
         loop {
             let added = self.added.notified();
             if let Some(connection) = self.take() {
                 return Ok(connection);
             }
 
-            let due = match gate.try_begin(interval) {
-                Ok(began) => {
-                    own_attempts.push(self.start(gate, began, runtime, open()));
-                    began + interval
+            let due = match pace.try_begin(urgency, None) {
+                Ok(attempt) => {
+                    own_attempts.push(self.start(attempt, runtime, open()));
+                    Instant::now() + urgency.interval()
                 }
                 Err(due) => due,
             };
@@ -104,119 +103,32 @@ impl<C: Reusable> IdleConnections<C> {
     /// Starts an attempt. Its connection goes to the returned receiver, so that no other kind of request takes it.
     fn start(
         self: &Arc<Self>,
-        gate: &Arc<ConnectGate>,
-        began: Instant,
+        attempt: ConnectAttempt,
         runtime: &Handle,
         opening: BoxFuture<'static, Result<C, StepError>>,
     ) -> oneshot::Receiver<C> {
         let (sender, receiver) = oneshot::channel();
         let this = Arc::clone(self);
-        let gate = Arc::clone(gate);
-        let superseded = Arc::clone(&gate.connected).notified_owned();
-
-        task::spawn(runtime, async move {
-            let opened = tokio::select! {
-                biased;
-                opened = opening => opened,
-                () = superseded => return,
-            };
-            match opened {
-                Ok(connection) => {
-                    if let Err(unwanted) = sender.send(connection) {
-                        this.put(unwanted);
-                    }
-                    gate.note_success();
-                }
-                Err(error) => gate.note_failure(began, error),
+        let connecting = async move {
+            if let Err(unwanted) = sender.send(opening.await?) {
+                this.put(unwanted);
             }
-        });
-        receiver
-    }
-}
-
-/// Lets the attempts to connect for one kind of request begin one after another.
-#[derive(Debug)]
-pub(crate) struct ConnectGate {
-    state: Mutex<GateState>,
-    /// Gets a value at the end of each attempt, which wakes the callers.
-    last_error: watch::Sender<Option<StepError>>,
-    /// Cancels the other attempts when one succeeds.
-    connected: Arc<Notify>,
-}
-
-#[derive(Debug)]
-struct GateState {
-    latest: LatestAttempt,
-    backoff: Backoff,
-}
-
-#[derive(Debug, PartialEq, Eq)]
-enum LatestAttempt {
-    Succeeded,
-    Running { began: Instant },
-    Failed { at: Instant, backoff: Duration },
-}
-
-impl Default for ConnectGate {
-    fn default() -> Self {
-        Self {
-            state: Mutex::new(GateState {
-                latest: LatestAttempt::Succeeded,
-                backoff: Backoff::new(),
-            }),
-            last_error: watch::Sender::new(None),
-            connected: Arc::default(),
-        }
-    }
-}
-
-impl ConnectGate {
-    /// Counts a new attempt as running, and returns its start. The error says when one may begin.
-    fn try_begin(&self, interval: Duration) -> Result<Instant, Instant> {
-        let mut state = lock(&self.state);
-        let now = Instant::now();
-        let due = match state.latest {
-            LatestAttempt::Succeeded => now,
-            LatestAttempt::Running { began } => began + interval,
-            // A short lease would run out during the whole backoff.
-            LatestAttempt::Failed { at, backoff } => at + backoff.min(interval / 4),
+            Ok(AttemptSuccess::Connected)
         };
-        if now < due {
-            return Err(due);
-        }
 
-        state.latest = LatestAttempt::Running { began: now };
-        Ok(now)
-    }
-
-    fn note_success(&self) {
-        let mut state = lock(&self.state);
-        state.latest = LatestAttempt::Succeeded;
-        state.backoff.reset();
-        self.connected.notify_waiters();
-        self.last_error.send_replace(None);
-    }
-
-    /// Ignores the failure if a later attempt has begun, because that one may still succeed.
-    fn note_failure(&self, began: Instant, error: StepError) {
-        let mut state = lock(&self.state);
-        if state.latest == (LatestAttempt::Running { began }) {
-            state.latest = LatestAttempt::Failed {
-                at: Instant::now(),
-                backoff: state.backoff.next(),
-            };
-            self.last_error.send_replace(Some(error));
-        }
+        task::spawn(runtime, attempt.run(connecting));
+        receiver
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use futures_util::FutureExt;
     use tokio::time::{sleep, timeout};
 
     use super::*;
-    use crate::base::timeouts::CONNECT_INTERVAL;
 
     impl Reusable for () {
         fn is_closed(&self) -> bool {
@@ -227,7 +139,7 @@ mod tests {
     /// A pool on a server that takes a fixed time to accept each connection.
     struct SlowPool {
         idle: Arc<IdleConnections<()>>,
-        gate: Arc<ConnectGate>,
+        pace: Arc<ConnectPace>,
         connect_time: Duration,
         created: Instant,
         /// The second in which each attempt began.
@@ -238,7 +150,7 @@ mod tests {
         fn connecting_in(seconds: u64) -> Self {
             Self {
                 idle: IdleConnections::new(4),
-                gate: Arc::default(),
+                pace: Arc::default(),
                 connect_time: Duration::from_secs(seconds),
                 created: Instant::now(),
                 attempts: Mutex::default(),
@@ -251,7 +163,9 @@ mod tests {
                 sleep(self.connect_time).map(Ok).boxed()
             };
             let runtime = Handle::current();
-            let taking = self.idle.take_or_open(&self.gate, CONNECT_INTERVAL, &runtime, open);
+            let taking = self
+                .idle
+                .take_or_open(&self.pace, ConnectUrgency::Ordinary, &runtime, open);
             timeout(Duration::from_secs(seconds), taking).await.is_ok()
         }
     }
@@ -291,7 +205,10 @@ mod tests {
         let runtime = Handle::current();
 
         for _ in 0..20 {
-            let calls = (0..10).map(|_| pool.idle.take_or_open(&pool.gate, CONNECT_INTERVAL, &runtime, refuse));
+            let calls = (0..10).map(|_| {
+                pool.idle
+                    .take_or_open(&pool.pace, ConnectUrgency::Ordinary, &runtime, refuse)
+            });
             assert!(task::join_all(calls).await.iter().all(Result::is_err));
         }
 

@@ -24,7 +24,7 @@ use super::config::KubernetesConfig;
 use super::transport::{ApiReply, ApiRequest, ApiTraffic, ApiTransport};
 use crate::base::task;
 use crate::base::timeouts::{CONNECT_INTERVAL, MAX_REQUEST_TIMEOUT, MIN_POLL_PAUSE};
-use crate::connect::{ConnectGate, HostAddress, HostSearch, IdleConnections, Reusable};
+use crate::connect::{ConnectPace, ConnectUrgency, HostAddress, HostSearch, IdleConnections, Reusable};
 use crate::engine::{Cause, StepError};
 use crate::error::Effect;
 
@@ -43,8 +43,8 @@ pub(crate) struct HttpTransport {
     idle: Arc<IdleConnections<SendRequest<String>>>,
     /// Limits the requests in flight. There is one semaphore for each [`ApiTraffic`].
     slots: [Semaphore; 3],
-    /// There is one gate for each [`ApiTraffic`] too.
-    gates: [Arc<ConnectGate>; 3],
+    /// There is one pace for each [`ApiTraffic`] too.
+    paces: [Arc<ConnectPace>; 3],
 }
 
 impl Reusable for SendRequest<String> {
@@ -85,7 +85,7 @@ impl HttpTransport {
             config: Arc::new(config),
             idle: IdleConnections::new(3 * MAX_REQUESTS),
             slots: [const { Semaphore::const_new(MAX_REQUESTS) }; 3],
-            gates: Default::default(),
+            paces: Default::default(),
         }
     }
 
@@ -155,15 +155,21 @@ impl HttpTransport {
 
     /// Takes an idle connection that is still open, or opens a new one.
     async fn connection(&self, traffic: ApiTraffic, timeout: Duration) -> Result<SendRequest<String>, Cause> {
-        let interval = match traffic {
+        let urgency = match traffic {
             // Behind a load balancer, the next attempt may reach a healthy server in time to save the term.
-            ApiTraffic::Leader => (timeout / 2).clamp(MIN_POLL_PAUSE, CONNECT_INTERVAL),
-            ApiTraffic::Watch | ApiTraffic::Other => CONNECT_INTERVAL,
+            ApiTraffic::Leader => {
+                let interval = (timeout / 2).clamp(MIN_POLL_PAUSE, CONNECT_INTERVAL);
+                ConnectUrgency::Renewal {
+                    interval,
+                    max_backoff: interval / 4,
+                }
+            }
+            ApiTraffic::Watch | ApiTraffic::Other => ConnectUrgency::Ordinary,
         };
-        let gate = &self.gates[traffic as usize];
+        let pace = &self.paces[traffic as usize];
         let open = || connect(Arc::clone(&self.config)).boxed();
 
-        let taken = self.idle.take_or_open(gate, interval, &Handle::current(), open).await;
+        let taken = self.idle.take_or_open(pace, urgency, &Handle::current(), open).await;
         taken.map_err(|error| error.cause)
     }
 }

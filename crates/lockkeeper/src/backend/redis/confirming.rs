@@ -9,7 +9,6 @@
 //! would not be safe, because a failover may promote a disconnected replica, which lacks the write.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -20,7 +19,7 @@ use super::pool::Pool;
 use super::server::Server;
 use super::steps::needs_confirmation;
 use crate::base::dns::lookup_note;
-use crate::connect::ConnectGate;
+use crate::connect::{ConnectPace, ConnectUrgency};
 use crate::engine::{Cause, Step, StepError};
 
 /// How many acquire requests may wait for replicas at the same time. Further ones are queued.
@@ -42,14 +41,14 @@ pub(super) struct ConfirmingPool {
 pub(super) struct PoolShare {
     /// A step needs a permit (a *slot*) before it may take a connection.
     slots: Semaphore,
-    gate: Arc<ConnectGate>,
+    pace: Arc<ConnectPace>,
 }
 
 impl PoolShare {
     fn new(slots: usize) -> Self {
         Self {
             slots: Semaphore::new(slots),
-            gate: Arc::default(),
+            pace: Arc::default(),
         }
     }
 }
@@ -75,18 +74,18 @@ impl ConfirmingPool {
         }
     }
 
-    /// Waits for a slot, and then for an idle or a new connection. `interval` is the step's connect interval.
+    /// Waits for a slot, and then for an idle or a new connection.
     pub(super) async fn checkout<'a>(
         &'a self,
         share: &'a PoolShare,
-        interval: Duration,
+        urgency: ConnectUrgency,
         until: Instant,
     ) -> Result<PoolCheckout<'a>, StepError> {
         let began = Instant::now();
         let checkout = async {
             // Acquiring fails only on a closed semaphore, and this one is never closed. So `slot` is always `Some`.
             let slot = share.slots.acquire().await.ok();
-            let connection = self.pool.take_or_open(&share.gate, interval).await?;
+            let connection = self.pool.take_or_open(&share.pace, urgency).await?;
             Ok(self.wrap(connection, slot))
         };
 
@@ -105,10 +104,16 @@ impl ConfirmingPool {
     pub(super) async fn checkout_new(
         &self,
         share: &PoolShare,
-        interval: Duration,
+        urgency: ConnectUrgency,
     ) -> Result<PoolCheckout<'_>, StepError> {
         self.pool.idle.clear();
-        Ok(self.wrap(self.pool.take_or_open(&share.gate, interval).await?, None))
+        Ok(self.wrap(self.pool.take_or_open(&share.pace, urgency).await?, None))
+    }
+
+    /// Forgets the failures and the overload of the old master after a failover.
+    pub(super) fn reset(&self) {
+        self.acquires.pace.reset();
+        self.renewals.pace.reset();
     }
 
     const fn wrap<'a>(&'a self, connection: Connection, slot: Option<SemaphorePermit<'a>>) -> PoolCheckout<'a> {

@@ -17,7 +17,7 @@ use tokio::task::AbortHandle;
 
 use super::config::RedisConfig;
 use super::refusal::not_connected;
-use crate::connect::{HostAddress, HostSearch};
+use crate::connect::{ConnectPace, HostAddress, HostSearch};
 use crate::engine::StepError;
 
 /// The address of a server. Behind sentinels, a failover *retires* the endpoint of the old master.
@@ -62,6 +62,7 @@ impl Drop for DriverConnection {
 pub(super) fn connect<'a>(
     target: &'a RedisConfig,
     deployment: &'a RedisConfig,
+    pace: Option<&'a ConnectPace>,
     on_push: PushHandler,
 ) -> BoxFuture<'a, Result<DriverConnection, StepError>> {
     let settings = AsyncConnectionConfig::new()
@@ -91,7 +92,8 @@ pub(super) fn connect<'a>(
         };
 
         let settings = &settings;
-        let attempt = |address| async move { open(target, &address, settings.clone()).await.map_err(failed) }.boxed();
+        let attempt =
+            |address| async move { open(target, &address, pace, settings.clone()).await.map_err(failed) }.boxed();
         HostSearch::of(&hosts).run(attempt).await
     })
 }
@@ -100,9 +102,10 @@ pub(super) fn connect<'a>(
 async fn open(
     target: &RedisConfig,
     address: &HostAddress,
+    pace: Option<&ConnectPace>,
     settings: AsyncConnectionConfig,
 ) -> RedisResult<DriverConnection> {
-    let stream = address.open(target.options.tls.as_ref()).await?;
+    let stream = address.open_for(pace, target.options.tls.as_ref()).await?;
     let (multiplexed, task) =
         MultiplexedConnection::new_with_config(&target.driver_settings(), stream, settings).await?;
     let task = Some(tokio::spawn(task.boxed()).abort_handle());

@@ -26,11 +26,10 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::confirming::{ConfirmingPool, PoolCheckout, PoolShare};
 use super::connection::Connection;
-use super::pace::ConnectUrgency;
 use super::reconnecting::{Checkout, ReconnectingConnection};
 use super::{inspect, renewal, steps};
-use crate::base::timeouts::hedge_delay;
-use crate::connect::Race;
+use crate::base::timeouts::{connect_interval, hedge_delay};
+use crate::connect::{ConnectUrgency, Race};
 use crate::engine::{
     Action, Answer, BarrierAction, Cause, ForceRelease, Freshness, Inspect, ReleaseReply, Released, Reply, Step,
     StepError,
@@ -219,11 +218,12 @@ impl<'a> HedgedStep<'a> {
             }
             _ => None,
         };
-        let max_backoff = self.delay;
-        lease.map_or(ConnectUrgency::Ordinary, |lease| ConnectUrgency::Renewal {
-            lease,
-            max_backoff,
-        })
+        let Some(interval) = lease.map(connect_interval) else {
+            return ConnectUrgency::Ordinary;
+        };
+
+        let max_backoff = self.delay.min(interval / 4);
+        ConnectUrgency::Renewal { interval, max_backoff }
     }
 
     /// Waits for a connection.
@@ -235,8 +235,8 @@ impl<'a> HedgedStep<'a> {
         let urgency = self.urgency();
         if let Some((pool, share)) = self.confirming {
             return Ok(StepConnection::Pooled(Box::new(match silent {
-                None => pool.checkout(share, urgency.interval(), self.until).await?,
-                Some(_) => pool.checkout_new(share, urgency.interval()).await?,
+                None => pool.checkout(share, urgency, self.until).await?,
+                Some(_) => pool.checkout_new(share, urgency).await?,
             })));
         }
 

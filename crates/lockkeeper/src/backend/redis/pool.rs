@@ -6,7 +6,6 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
@@ -15,7 +14,7 @@ use super::connection::Connection;
 use super::server::Server;
 use crate::backend::keeper_ended;
 use crate::base::task::run_on;
-use crate::connect::{ConnectGate, IdleConnections, Reusable};
+use crate::connect::{ConnectPace, ConnectUrgency, IdleConnections, Reusable};
 use crate::engine::StepError;
 
 /// Connections that are used by one caller at a time.
@@ -44,22 +43,22 @@ impl Pool {
     /// See [`IdleConnections::take_or_open`].
     pub(super) async fn take_or_open(
         &self,
-        gate: &Arc<ConnectGate>,
-        interval: Duration,
+        pace: &Arc<ConnectPace>,
+        urgency: ConnectUrgency,
     ) -> Result<Connection, StepError> {
         self.idle
-            .take_or_open(gate, interval, &self.keeper, || self.opening())
+            .take_or_open(pace, urgency, &self.keeper, || self.opening(Arc::clone(pace)))
             .await
     }
 
-    fn opening(&self) -> BoxFuture<'static, Result<Connection, StepError>> {
+    fn opening(&self, pace: Arc<ConnectPace>) -> BoxFuture<'static, Result<Connection, StepError>> {
         let server = Arc::clone(&self.server);
-        Box::pin(async move { Connection::open(&server).await })
+        Box::pin(async move { Connection::open(&server, &pace).await })
     }
 
     /// Opens a connection at once.
     pub(super) async fn open(&self) -> Result<Connection, StepError> {
-        let opening = run_on(&self.keeper, self.opening());
+        let opening = run_on(&self.keeper, self.opening(Arc::default()));
         // The outer error means that the keeper's runtime has shut down. No step was sent, so it had no effect.
         opening.await.map_err(|_| StepError::none(keeper_ended().cause))?
     }

@@ -7,7 +7,7 @@
 //! - It is silent. The server may only be slow, so the old connection is pinged while a new one is opened. The one that
 //!   responds first is kept.
 //!
-//! [`pace`](super::pace) says when an attempt may start.
+//! Its [`ConnectPace`] says when an attempt may start.
 
 use std::ops::Deref;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
@@ -16,15 +16,13 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::connection::Connection;
-use super::pace::{ConnectUrgency, ReconnectPace, RunningAttempt};
 use super::server::Server;
 use crate::base::task::spawn;
 use crate::base::timeouts::NO_REPLY_AFTER;
-use crate::connect::Race;
+use crate::connect::{AttemptSuccess, ConnectPace, ConnectUrgency, Race, SilentConnection};
 use crate::engine::{Cause, StepError};
 
 type ConnectResult = Result<Arc<Connection>, StepError>;
@@ -38,20 +36,13 @@ pub(super) struct ReconnectingConnection {
     pub(super) server: Arc<Server>,
     pub(super) runtime: Handle,
     state: RwLock<ReconnectState>,
-    /// The error of the last attempt, if that failed.
-    ///
-    /// The channel also wakes the callers that wait for a connection. So a value is sent at the end of each attempt,
-    /// and after a failover, even if that value is `None` again.
-    last_error: watch::Sender<Option<StepError>>,
-    /// Cancels the other attempts when one succeeds. After a cut, each would cost the server a handshake.
-    connected: Arc<Notify>,
+    pace: Arc<ConnectPace>,
 }
 
 struct ReconnectState {
     connection: Option<Arc<Connection>>,
     /// Shows whether a `probe` task is pinging the connection, so that no second one starts. That task owns the `Arc`.
     probe: Weak<()>,
-    pace: ReconnectPace,
 }
 
 impl ReconnectState {
@@ -68,10 +59,8 @@ impl ReconnectingConnection {
             state: RwLock::new(ReconnectState {
                 connection: None,
                 probe: Weak::new(),
-                pace: ReconnectPace::new(),
             }),
-            last_error: watch::Sender::new(None),
-            connected: Arc::default(),
+            pace: Arc::default(),
         })
     }
 
@@ -111,7 +100,7 @@ impl ReconnectingConnection {
     ) -> BoxFuture<'_, ConnectResult> {
         Box::pin(async move {
             let began = Instant::now();
-            let mut last_error = self.last_error.subscribe();
+            let mut last_error = self.pace.last_error();
             loop {
                 if let Some(connection) = self.current().filter(|connection| Some(connection.id) != silent) {
                     return Ok(connection);
@@ -121,7 +110,7 @@ impl ReconnectingConnection {
 
                 // Give up at the timeout. Give up at once if the last attempt has failed, and the next one would start
                 // too late for this caller.
-                let is_hopeless = due > until && self.read().pace.has_failed();
+                let is_hopeless = due > until && self.pace.has_failed();
                 if is_hopeless || Instant::now() >= until {
                     // The error of the last attempt says more than a timeout.
                     let silence = Cause::no_reply("connection", self.server.description(), until - began);
@@ -143,7 +132,7 @@ impl ReconnectingConnection {
     /// Whether there is neither an open connection nor a running attempt.
     pub(super) fn is_down(&self) -> bool {
         let state = self.read();
-        state.open_connection().is_none() && !state.pace.is_connecting()
+        state.open_connection().is_none() && !self.pace.is_connecting()
     }
 
     /// Drops the connection to the old master after a failover, and forgets its errors.
@@ -151,8 +140,7 @@ impl ReconnectingConnection {
         let mut state = self.write();
         // A connection to a former master counts as closed, so this drops it. One to the new master is kept.
         state.connection = state.open_connection();
-        state.pace.forget_failures();
-        self.last_error.send_replace(None);
+        self.pace.reset();
     }
 
     /// Starts an attempt to connect if the pace allows it, unless there is an open connection other than `silent`.
@@ -166,45 +154,32 @@ impl ReconnectingConnection {
         if current.as_ref().is_some_and(|current| Some(current.id) != silent) {
             return Instant::now();
         }
-        let attempt = match state
-            .pace
-            .try_begin(urgency, current.as_deref(), self.server.overload())
-        {
+        let attempt = match self.pace.try_begin(urgency, current.as_deref().map(as_silent)) {
             Ok(attempt) => attempt,
             Err(due) => return due,
         };
 
         let this = Arc::downgrade(self);
         let server = Arc::clone(&self.server);
-        let superseded = Arc::clone(&self.connected).notified_owned();
+        let pace = Arc::clone(&self.pace);
+        let connecting = async move {
+            let connection = connect_beside(current, &server, &pace).await?;
+            Ok(this
+                .upgrade()
+                .map_or(AttemptSuccess::Connected, |this| this.store(&connection)))
+        };
+
         // The attempt has its own task, so a caller that times out does not cancel it for the others.
-        spawn(&self.runtime, async move {
-            let result = tokio::select! {
-                biased;
-                () = superseded => return,
-                result = connect_beside(current, &server) => result,
-            };
-            if let Some(this) = this.upgrade() {
-                this.finish_attempt(attempt, result);
-            }
-        });
+        spawn(&self.runtime, attempt.run(connecting));
         Instant::now() + urgency.interval()
     }
 
-    /// Stores the result of an attempt, and wakes the callers that wait for it.
-    fn finish_attempt(&self, attempt: RunningAttempt, result: ConnectResult) {
-        let mut state = self.write();
-        match &result {
-            Ok(connection) => {
-                state.pace = match state.connection.replace(Arc::clone(connection)) {
-                    Some(previous) if previous.id == connection.id => ReconnectPace::after_late_reply(connection),
-                    _ => ReconnectPace::new(),
-                };
-                self.connected.notify_waiters();
-            }
-            Err(error) => state.pace.note_failure(attempt, error),
+    /// Makes the result of an attempt the current connection.
+    fn store(&self, connection: &Arc<Connection>) -> AttemptSuccess {
+        match self.write().connection.replace(Arc::clone(connection)) {
+            Some(previous) if previous.id == connection.id => AttemptSuccess::LateReply(as_silent(connection)),
+            _ => AttemptSuccess::Connected,
         }
-        self.last_error.send_replace(result.err());
     }
 
     /// Pings a connection in the background, and starts to replace it if it stays silent.
@@ -233,10 +208,16 @@ impl ReconnectingConnection {
     }
 }
 
+fn as_silent(connection: &Connection) -> SilentConnection {
+    SilentConnection {
+        replies: connection.replies(),
+    }
+}
+
 /// Opens a new connection, and pings the `silent` one meanwhile. Returns the one that responds first.
 ///
 /// So a server that is only slow keeps its connection.
-async fn connect_beside(silent: Option<Arc<Connection>>, server: &Arc<Server>) -> ConnectResult {
+async fn connect_beside(silent: Option<Arc<Connection>>, server: &Arc<Server>, pace: &ConnectPace) -> ConnectResult {
     let replies = silent.as_ref().map(|silent| silent.replies());
 
     // The race numbers its candidates, and starts them all at once. Candidate 0 is the silent connection, if there is
@@ -248,7 +229,9 @@ async fn connect_beside(silent: Option<Arc<Connection>>, server: &Arc<Server>) -
         // Send a ping instead of waiting for the reply to the unanswered request. That request's caller may have given
         // up, and its late reply would then be discarded without being counted in `replies`.
         Some(silent) if candidate == 0 => silent.ping().map(|()| Ok(Ok(Arc::clone(silent)))).boxed(),
-        _ => Connection::open(server).map(|opened| Ok(opened.map(Arc::new))).boxed(),
+        _ => Connection::open(server, pace)
+            .map(|opened| Ok(opened.map(Arc::new)))
+            .boxed(),
     };
     let race = Race::staggered(Duration::ZERO).run(1 + usize::from(silent.is_some()), attempt);
     let result = race.await.expect("the last candidate always has a result");

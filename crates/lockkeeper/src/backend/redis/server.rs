@@ -3,12 +3,10 @@
 //! A [`Server`] has the configuration, finds the current address, and collects what the connections learn about the
 //! server. [`ServerOffset`] estimates the server's clock, which the client needs to give each request a use-by.
 
-use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Once};
 
 use tokio::sync::{Notify, watch};
-use tokio::time::Instant;
 
 use super::config::RedisConfig;
 use super::contention::Contention;
@@ -29,7 +27,7 @@ pub(super) struct Server {
     pub(super) uptime: Uptime,
     pub(super) contention: Contention,
     /// How long the last attempt to connect took. After a slow attempt, the next one gets a longer timeout.
-    pub(super) connect_pace: ReplyPace,
+    pub(super) connect_time: ReplyPace,
     /// Whether the last attempt to connect has failed.
     pub(super) has_failed_to_connect: AtomicBool,
     /// Notified when a connection breaks that carries steps, as opposed to subscriptions.
@@ -58,7 +56,7 @@ impl Server {
             clock,
             uptime: Uptime::default(),
             contention: Contention::new(),
-            connect_pace: ReplyPace::new(),
+            connect_time: ReplyPace::new(),
             has_failed_to_connect: AtomicBool::new(false),
             disconnections: Arc::default(),
             cluster: None,
@@ -88,16 +86,6 @@ impl Server {
             Some(master) => self.config.clone().announcing(&master.config).server(),
             None => self.config.server(),
         }
-    }
-
-    /// The time for which the server counts as overloaded, if its latest TLS handshake was slow.
-    ///
-    /// Meanwhile the keeper waits for the connections and attempts that it has, instead of adding further ones.
-    pub(super) fn overload(&self) -> Option<Range<Instant>> {
-        let master = self.sentinels().and_then(|sentinels| sentinels.last_endpoint());
-        let config = master.as_ref().map_or(&self.config, |master| &master.config);
-        let (host, port) = config.host_and_port()?;
-        config.options.tls.as_ref()?.handshakes.overload(host, port)
     }
 
     pub(super) fn failovers(&self) -> Option<watch::Receiver<u64>> {

@@ -23,7 +23,7 @@ use redis::{PushInfo, PushKind, ServerError, Value};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::connection::Connection;
 use super::reply::text;
@@ -33,7 +33,8 @@ use crate::backend::recipes::script::PubSubKind;
 use crate::base::random::{HashMap, HashSet};
 use crate::base::task::spawn;
 use crate::base::timeouts::{Backoff, PING_INTERVAL};
-use crate::engine::{Cause, Channel, SignalChange, SignalTable};
+use crate::connect::{ConnectPace, ConnectUrgency};
+use crate::engine::{Cause, Channel, SignalChange, SignalTable, StepError};
 use crate::error::Refusal;
 
 /// The maximum number of subscription changes in one pipeline.
@@ -42,7 +43,7 @@ const MAX_BATCH: usize = 500;
 /// Starts the subscriber task, and returns the table in which waiters subscribe.
 ///
 /// The task connects when the first channel is used, and ends when the table is dropped.
-pub(super) fn start(server: &Arc<Server>, keeper: &Handle) -> Arc<SignalTable> {
+pub(super) fn start(server: &Arc<Server>, pace: &Arc<ConnectPace>, keeper: &Handle) -> Arc<SignalTable> {
     let (sender, changes) = mpsc::unbounded_channel();
     // The table reports its changes to the task. Sending fails only after the keeper's runtime has shut down. That
     // error can be ignored: the affected subscription just never becomes live.
@@ -51,7 +52,7 @@ pub(super) fn start(server: &Arc<Server>, keeper: &Handle) -> Arc<SignalTable> {
     let subscriber = Subscriber {
         server: Arc::clone(server),
         changes,
-        backoff: Backoff::new(),
+        pace: Arc::clone(pace),
         wanted: HashMap::default(),
         dirty: HashSet::default(),
         subscribed: HashSet::default(),
@@ -66,7 +67,7 @@ pub(super) fn start(server: &Arc<Server>, keeper: &Handle) -> Arc<SignalTable> {
 struct Subscriber {
     server: Arc<Server>,
     changes: UnboundedReceiver<SignalChange>,
-    backoff: Backoff,
+    pace: Arc<ConnectPace>,
     /// The channels in use, which are those with at least one subscription in the table.
     wanted: HashMap<Arc<str>, Arc<Channel>>,
     /// The channels for which `wanted` and `subscribed` may differ.
@@ -99,39 +100,45 @@ impl Subscriber {
                 self.apply(change);
             }
 
-            let pushes = Arc::new(PushState::default());
-            let handler = Arc::clone(&pushes);
-            let table = table.clone();
-            let on_push = Box::new(move |push| handler.handle(&push, &table));
-
-            // A replica relays most messages, but the master does not see its subscribers. The master would take this
-            // process for crashed, and skip it in remote hand-offs.
-            if let Ok(connection) = Connection::open_with_pushes(&self.server, on_push).await
-                && connection.require_master().is_ok()
-            {
-                tokio::select! {
-                    _ = self.serve(&connection, &pushes) => {}
-                    () = pushes.broken.notified() => {}
-                    () = connection.endpoint.retired.wait() => {}
-                }
-                if self.changes.is_closed() {
-                    return;
-                }
-
-                for channel in self.wanted.values() {
-                    channel.set_live(false);
-                }
-                tracing::debug!(server = %self.server.config.server(), "the signal connection was lost");
-            } else {
-                tracing::debug!(server = %self.server.config.server(), "no signal connection");
+            let mut resets = self.pace.last_error();
+            match self.pace.try_begin(ConnectUrgency::Signals, None) {
+                // The attempt lasts as long as its connection, so a server that closes each one also gets a backoff.
+                Ok(attempt) => attempt.fail(self.connect_and_serve(table.clone()).await),
+                Err(due) => drop(timeout_at(due, resets.changed()).await),
             }
-
-            // The waiters poll meanwhile, so an overloaded server can first serve the connections that renew.
-            if let Some(overload) = self.server.overload() {
-                sleep_until(overload.end).await;
-            }
-            sleep(self.backoff.next()).await;
         }
+    }
+
+    /// Opens one connection, and serves it until it fails or the table is dropped.
+    async fn connect_and_serve(&mut self, table: Weak<SignalTable>) -> StepError {
+        let pushes = Arc::new(PushState::default());
+        let handler = Arc::clone(&pushes);
+        let on_push = Box::new(move |push| handler.handle(&push, &table));
+        let opened = Connection::open_with_pushes(&self.server, &self.pace, on_push).await;
+
+        // A replica relays most messages, but the master does not see its subscribers. The master would take this
+        // process for crashed, and skip it in remote hand-offs.
+        let connection = match opened.and_then(|connection| connection.require_master().map(|()| connection)) {
+            Ok(connection) => connection,
+            Err(error) => {
+                tracing::debug!(server = %self.server.config.server(), "no signal connection");
+                return error;
+            }
+        };
+
+        tokio::select! {
+            _ = self.serve(&connection, &pushes) => {}
+            () = pushes.broken.notified() => {}
+            () = connection.endpoint.retired.wait() => {}
+        }
+
+        for channel in self.wanted.values() {
+            channel.set_live(false);
+        }
+        if !self.changes.is_closed() {
+            tracing::debug!(server = %self.server.config.server(), "the signal connection was lost");
+        }
+        StepError::not_sent("the signal connection has ended")
     }
 
     fn apply_pending_changes(&mut self) {
@@ -162,7 +169,7 @@ impl Subscriber {
             let batch = self.next_batch();
             if !batch.is_empty() {
                 self.send_batch(connection, pushes, batch).await?;
-                self.backoff.reset();
+                self.pace.reset_backoff();
                 continue;
             }
 

@@ -6,15 +6,18 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::{AlertDescription, CertificateError, ClientConfig, RootCertStore};
+use rustls::{AlertDescription, CertificateError, ClientConfig, NamedGroup, RootCertStore};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
+use super::resumption::TlsMaterial;
 use super::verifier::ServerVerifier;
 use super::{CertificateCheck, ClientIdentity, TlsSettings};
 use crate::connect::ServerStream;
@@ -27,24 +30,48 @@ impl TlsSettings {
     /// fails before the first connection.
     pub(crate) fn check(&self) -> Result<(), Error> {
         // Skip the system's root certificates. They are slow to load, and this check does not need them.
-        self.config_with(Vec::new).map(drop)
+        self.build_config(&self.read_material(Vec::new)?).map(drop)
     }
 
-    /// Performs the handshake, and verifies the server's certificate for `host` or the configured name.
-    pub(in crate::connect) async fn encrypt(
+    /// Opens a stream and encrypts it, with an earlier session if possible. Also returns how long the handshake took.
+    pub(in crate::connect) async fn connect<F: Future<Output = io::Result<TcpStream>>>(
         &self,
         host: &str,
-        port: u16,
+        open_tcp: impl Fn() -> F,
+    ) -> io::Result<(ServerStream, Duration)> {
+        let mut stream = open_tcp().await?;
+        let material = self.read_material(system_roots).map_err(io::Error::other)?;
+
+        if let Some(config) = self.cache.get(&material) {
+            match self.handshake(config, host, stream).await {
+                // Some servers abort a handshake with a session that they have issued themselves. Redis does with
+                // `tls-session-caching no`, if it checks client certificates.
+                Err(error) if error.kind() != io::ErrorKind::TimedOut => self.cache.clear(),
+                result => return result,
+            }
+            stream = open_tcp().await?;
+        }
+
+        let config = Arc::new(self.build_config(&material).map_err(io::Error::other)?);
+        let opened = self.handshake(Arc::clone(&config), host, stream).await?;
+        self.cache.set(material, config);
+        Ok(opened)
+    }
+
+    /// Verifies the server's certificate for `host` or the configured name.
+    async fn handshake(
+        &self,
+        config: Arc<ClientConfig>,
+        host: &str,
         stream: TcpStream,
-    ) -> io::Result<ServerStream> {
+    ) -> io::Result<(ServerStream, Duration)> {
         let name = ServerName::try_from(self.server_name.as_deref().unwrap_or(host).to_owned());
         let name = name.map_err(|_| io::Error::other(rustls::Error::from(CertificateError::NotValidForName)))?;
-        let connector = TlsConnector::from(Arc::new(self.client_config().map_err(io::Error::other)?));
 
         let began = Instant::now();
-        let stream = connector.connect(name, stream).await?;
-        self.handshakes.note(host, port, began.elapsed());
-        Ok(Box::new(stream))
+        let stream = TlsConnector::from(config).connect(name, stream).await?;
+        self.has_spoken_tls.store(true, Ordering::Relaxed);
+        Ok((Box::new(stream), began.elapsed()))
     }
 
     /// Whether a provider is available, without which no connection can use TLS.
@@ -53,31 +80,40 @@ impl TlsSettings {
         provider().is_ok()
     }
 
-    /// Builds the rustls configuration for a new connection, from the current contents of the files.
+    /// Builds a rustls configuration for one connection to PostgreSQL, which cannot resume sessions.
+    #[cfg(feature = "postgres")]
     pub(crate) fn client_config(&self) -> Result<ClientConfig, Error> {
-        self.config_with(|| rustls_native_certs::load_native_certs().certs)
+        self.build_config(&self.read_material(system_roots)?)
     }
 
-    /// Builds the rustls configuration.
+    /// Reads the current certificates and key.
     ///
     /// `system_roots` loads the root certificates of the operating system. It is called only if the server's
     /// certificate is to be checked, and the settings have no file of trusted certificates (the URL's `tls-ca`).
-    fn config_with(&self, system_roots: fn() -> Vec<CertificateDer<'static>>) -> Result<ClientConfig, Error> {
+    fn read_material(&self, system_roots: fn() -> Vec<CertificateDer<'static>>) -> Result<TlsMaterial, Error> {
         let trusted = match &self.ca {
             Some(ca) => certificates(ca)?,
             None if self.certificate_check == CertificateCheck::None => Vec::new(),
             None => system_roots(),
         };
+        let identity = match &self.identity {
+            Some(files) => Some((certificates(&files.certificate)?, private_key(&files.key)?)),
+            None => None,
+        };
+        Ok(TlsMaterial { trusted, identity })
+    }
+
+    fn build_config(&self, material: &TlsMaterial) -> Result<ClientConfig, Error> {
         let provider = provider()?;
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(trusted.iter().cloned());
+        roots.add_parsable_certificates(material.trusted.iter().cloned());
         if let Some(ca) = self.ca.as_ref().filter(|_| roots.is_empty()) {
             return Err(unusable(ca, "no valid certificate in PEM format"));
         }
 
         let verifier = ServerVerifier {
             check: self.certificate_check,
-            trusted,
+            trusted: material.trusted.clone(),
             roots,
             algorithms: provider.signature_verification_algorithms,
         };
@@ -88,12 +124,9 @@ impl TlsSettings {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
 
-        let mut config = match &self.identity {
-            Some(ClientIdentity { certificate, key: file }) => {
-                // The parser's error is dropped, because its message may quote the private key.
-                let key = PrivateKeyDer::from_pem_slice(&read(file)?);
-                let key = key.map_err(|_| unusable(file, "no private key in PEM format"))?;
-                let config = builder.with_client_auth_cert(certificates(certificate)?, key);
+        let mut config = match self.identity.as_ref().zip(material.identity.as_ref()) {
+            Some((ClientIdentity { certificate, .. }, (chain, key))) => {
+                let config = builder.with_client_auth_cert(chain.clone(), key.clone_key());
                 config.map_err(|error| {
                     let advice = version_advice(&error, "extendedKeyUsage=clientAuth");
                     unusable(certificate, &advice.unwrap_or_else(|| error.to_string()))
@@ -145,11 +178,23 @@ fn provider() -> Result<Arc<CryptoProvider>, Error> {
     ];
 
     let installed = CryptoProvider::get_default().cloned();
-    let provider = installed.or_else(|| built_in.first().map(|provider| Arc::new(provider())));
+    let provider = installed.or_else(|| built_in.first().map(|provider| Arc::new(with_p384_last(provider()))));
     provider.ok_or_else(|| invalid(
         "TLS has no cryptography provider: call rustls's CryptoProvider::install_default before connecting, or enable \
          Lockkeeper's cargo feature \"tls\" or \"tls-ring\"",
     ))
+}
+
+/// With the curve P-384, a handshake costs a server with OpenSSL 3.0 more than twice as much as with X25519.
+fn with_p384_last(mut provider: CryptoProvider) -> CryptoProvider {
+    provider
+        .kx_groups
+        .sort_by_key(|group| group.name() == NamedGroup::secp384r1);
+    provider
+}
+
+fn system_roots() -> Vec<CertificateDer<'static>> {
+    rustls_native_certs::load_native_certs().certs
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, Error> {
@@ -158,6 +203,11 @@ fn read(file: &Path) -> Result<Vec<u8>, Error> {
 
 fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     Ok(CertificateDer::pem_slice_iter(&read(file)?).flatten().collect())
+}
+
+fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, Error> {
+    // The parser's error is dropped, because its message may quote the private key.
+    PrivateKeyDer::from_pem_slice(&read(file)?).map_err(|_| unusable(file, "no private key in PEM format"))
 }
 
 fn unusable(file: &Path, problem: &str) -> Error {
@@ -221,5 +271,12 @@ mod tests {
         let provider = super::provider().unwrap();
         let groups: Vec<_> = provider.kx_groups.iter().map(|group| group.name()).collect();
         assert_eq!(groups.contains(&NamedGroup::X25519MLKEM768), cfg!(feature = "tls"));
+    }
+
+    #[test]
+    fn p384_is_offered_last_and_a_post_quantum_group_first() {
+        let groups = &super::provider().unwrap().kx_groups;
+        assert_eq!(groups[0].name() == NamedGroup::X25519MLKEM768, cfg!(feature = "tls"));
+        assert_eq!(groups.last().unwrap().name(), NamedGroup::secp384r1);
     }
 }

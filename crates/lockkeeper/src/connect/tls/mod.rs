@@ -9,14 +9,15 @@
 
 #[cfg(feature = "tls-no-provider")]
 mod encryption;
-mod history;
+#[cfg(feature = "tls-no-provider")]
+mod resumption;
 #[cfg(feature = "tls-no-provider")]
 mod verifier;
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use self::history::HandshakeHistory;
 use super::url::{UrlParameters, invalid, missing_feature};
 use crate::error::Error;
 
@@ -70,7 +71,10 @@ pub(crate) struct TlsSettings {
     pub(crate) certificate_check: CertificateCheck,
     /// The store's URL scheme without TLS, such as `redis`. Error messages use it.
     plain_scheme: &'static str,
-    pub(crate) handshakes: Arc<HandshakeHistory>,
+    /// Whether a handshake with any of the servers has completed.
+    has_spoken_tls: Arc<AtomicBool>,
+    #[cfg(feature = "tls-no-provider")]
+    cache: Arc<resumption::ConfigCache>,
 }
 
 impl TlsSettings {
@@ -123,13 +127,15 @@ impl TlsSettings {
             alpn: None,
             certificate_check: CertificateCheck::IssuerAndName,
             plain_scheme,
-            handshakes: Arc::default(),
+            has_spoken_tls: Arc::default(),
+            #[cfg(feature = "tls-no-provider")]
+            cache: Arc::default(),
         })
     }
 
     /// The end of the message for a handshake that got no reply. It is empty once the servers have spoken TLS.
     pub(crate) fn unanswered_note(&self) -> String {
-        if self.handshakes.has_any() {
+        if self.has_spoken_tls.load(Ordering::Relaxed) {
             return String::new();
         }
         format!(" (if this port has no TLS, {})", self.plain_text_advice())
@@ -155,12 +161,11 @@ impl TlsSettings {
         Err(missing_feature("tls"))
     }
 
-    pub(super) async fn encrypt(
+    pub(super) async fn connect<F>(
         &self,
         _: &str,
-        _: u16,
-        _: tokio::net::TcpStream,
-    ) -> std::io::Result<super::ServerStream> {
+        _: impl Fn() -> F,
+    ) -> std::io::Result<(super::ServerStream, std::time::Duration)> {
         Err(std::io::Error::other(missing_feature("tls")))
     }
 

@@ -1,22 +1,23 @@
-//! What a TLS handshake costs the server: which curve it uses, and whether it resumes a session.
+//! TLS handshakes: when they resume a session, and whom a slow one delays.
 
 use std::fs;
-use std::io::Read;
+use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use lockkeeper::{Error, Keeper};
-use lockkeeper_testkit::{Authority, Certificates, Need, RedisServer, wait_until};
+use lockkeeper_testkit::{Authority, Certificates, Need, RedisServer, Relay, wait_until};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{HandshakeKind, NamedGroup, ServerConfig, ServerConnection, StreamOwned};
+use rustls::{HandshakeKind, ServerConfig, ServerConnection, StreamOwned};
 
 use crate::fixture::LONG_TIMEOUT;
 
-#[derive(Clone, Copy, Debug)]
-struct Handshake {
-    is_resumed: bool,
-    group: NamedGroup,
+#[derive(Clone, Copy, PartialEq)]
+enum Handshake {
+    Full,
+    Resumed,
 }
 
 /// A server that records its handshakes, and closes each connection at its first request.
@@ -28,7 +29,7 @@ struct RecordingServer {
 
 impl RecordingServer {
     fn start() -> Self {
-        #[allow(deprecated, reason = "like OpenSSL 3.0, ring has no post-quantum algorithms")]
+        #[allow(deprecated, reason = "ring has no post-quantum algorithms, but is quick to build")]
         let provider = rustls::crypto::ring::default_provider();
         let authority = Authority::new();
         let identity = authority.issue(&["127.0.0.1"]);
@@ -47,10 +48,13 @@ impl RecordingServer {
         std::thread::spawn(move || {
             for socket in listener.incoming().flatten() {
                 let mut stream = StreamOwned::new(ServerConnection::new(Arc::clone(&config)).unwrap(), socket);
-                if stream.read_exact(&mut [0]).is_ok() {
-                    recorded.lock().unwrap().push(Handshake {
-                        is_resumed: stream.conn.handshake_kind() == Some(HandshakeKind::Resumed),
-                        group: stream.conn.negotiated_key_exchange_group().unwrap().name(),
+                // The flush sends the session tickets.
+                if stream.read_exact(&mut [0]).and_then(|()| stream.flush()).is_ok() {
+                    let is_resumed = stream.conn.handshake_kind() == Some(HandshakeKind::Resumed);
+                    recorded.lock().unwrap().push(if is_resumed {
+                        Handshake::Resumed
+                    } else {
+                        Handshake::Full
                     });
                 }
             }
@@ -63,40 +67,31 @@ impl RecordingServer {
         }
     }
 
-    /// Lets a new keeper retry until the server has seen `count` handshakes for which `is_wanted` holds.
-    async fn wait_for_handshakes(&self, count: usize, is_wanted: fn(&Handshake) -> bool) {
+    /// Lets a new keeper retry until the server has seen `count` handshakes of this kind.
+    async fn wait_for_handshakes(&self, count: usize, kind: Handshake) {
         let keeper = Keeper::connect_lazy(&self.url).unwrap();
         let calling = tokio::spawn(async move { keeper.inspect("a").await });
 
-        wait_until("the handshakes", LONG_TIMEOUT, async || {
+        let seen = || {
             self.handshakes
                 .lock()
                 .unwrap()
                 .iter()
-                .copied()
-                .filter(is_wanted)
+                .filter(|seen| **seen == kind)
                 .count()
-                >= count
-        })
-        .await;
+        };
+        wait_until("the handshakes", LONG_TIMEOUT, async || seen() >= count).await;
         calling.abort();
     }
 }
 
 #[test(wire)]
-async fn a_handshake_uses_a_cheap_curve() {
-    let server = RecordingServer::start();
-    server.wait_for_handshakes(1, |_| true).await;
-    assert_eq!(server.handshakes.lock().unwrap()[0].group, NamedGroup::X25519);
-}
-
-#[test(wire)]
 async fn a_keeper_resumes_only_its_own_sessions() {
     let server = RecordingServer::start();
-    server.wait_for_handshakes(3, |handshake| handshake.is_resumed).await;
+    server.wait_for_handshakes(3, Handshake::Resumed).await;
 
     // Each of the two keepers begins with a full handshake.
-    server.wait_for_handshakes(2, |handshake| !handshake.is_resumed).await;
+    server.wait_for_handshakes(2, Handshake::Full).await;
 }
 
 /// A keeper that has sessions with a Redis server, which has this `tls-session-caching`.
@@ -143,4 +138,25 @@ async fn a_server_without_session_caching_fails_no_call() {
     for _ in 0..5 {
         reconnect(&keeper, &server).await.unwrap();
     }
+}
+
+/// The overload after the slow handshake outlasts the time for which a call retries.
+#[test(timed, multi_thread)]
+async fn a_slow_handshake_does_not_delay_the_keepers_other_connections() {
+    Need::Tls.require();
+    let tls = Certificates::new(&["127.0.0.1"]);
+    let server = RedisServer::builder().tls(&tls.server, &tls.authority).start();
+    let relay = Relay::start(server.tls_address());
+    let keeper = Keeper::connect_lazy(&format!("rediss://{}?{}", relay.address(), tls.parameters())).unwrap();
+    keeper.inspect("a").await.unwrap();
+
+    // Another runtime has a connection of its own.
+    relay.delay_new_connections(Duration::from_millis(1_500));
+    let clone = keeper.clone();
+    let inspect = move || tokio::runtime::Runtime::new().unwrap().block_on(clone.inspect("a"));
+    tokio::task::spawn_blocking(inspect).await.unwrap().unwrap();
+
+    relay.delay_new_connections(Duration::ZERO);
+    relay.forget_connections();
+    keeper.inspect("a").await.unwrap();
 }

@@ -13,6 +13,7 @@ use crate::backend::redis::connecting_error;
 use crate::backend::redis::reply::{host_and_port, is_master};
 use crate::backend::redis::server::Server;
 use crate::base::clock::SystemClock;
+use crate::connect::ConnectPace;
 use crate::error::Error;
 
 /// A connection that sends only what its caller asks for, apart from the few commands that set up every connection.
@@ -24,7 +25,10 @@ pub(crate) struct AdminConnection(Connection);
 impl AdminConnection {
     pub(crate) async fn open(config: &RedisConfig) -> Result<Self, Error> {
         let server = Arc::new(Server::new(config.clone(), Arc::new(SystemClock)));
-        Connection::open(&server).await.map(Self).map_err(connecting_error)
+        Connection::open(&server, &ConnectPace::default())
+            .await
+            .map(Self)
+            .map_err(connecting_error)
     }
 
     /// The server at the other end. Behind sentinels, that is the current master.

@@ -108,7 +108,7 @@ impl Sentinels {
 
         let command = cmd("SUBSCRIBE").arg(FAILOVER_CHANNEL).clone();
         let subscribing = async {
-            let mut driver = connect(sentinel, &self.config, Box::new(on_push)).await.ok()?;
+            let mut driver = connect(sentinel, &self.config, None, Box::new(on_push)).await.ok()?;
             let reply = driver.multiplexed.send_packed_command(&command).await.ok()?;
             (!matches!(reply, Value::ServerError(_))).then_some(driver)
         };

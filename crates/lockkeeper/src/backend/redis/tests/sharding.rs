@@ -54,7 +54,7 @@ impl Client {
 
     /// Runs a probe.
     async fn sharding(&self) -> Sharding {
-        Connection::open(&self.engine.server)
+        Connection::open(&self.engine.server, &crate::connect::ConnectPace::default())
             .await
             .unwrap()
             .probe()
