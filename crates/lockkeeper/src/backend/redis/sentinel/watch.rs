@@ -30,6 +30,8 @@ const MAX_LOOKUPS: u32 = 30;
 enum SubscriptionEnd {
     NeverBegan,
     ConnectionLost,
+    /// The sentinel may have missed a failover. Its connection serves the lookups until the next one is subscribed.
+    MayBeStale,
 }
 
 impl Sentinels {
@@ -81,7 +83,7 @@ impl Sentinels {
         let mut backoff = Backoff::new();
         loop {
             match self.subscribe(&sentinel).await {
-                SubscriptionEnd::ConnectionLost => backoff.reset(),
+                SubscriptionEnd::ConnectionLost | SubscriptionEnd::MayBeStale => backoff.reset(),
                 SubscriptionEnd::NeverBegan => {
                     tracing::debug!(sentinel = %sentinel.server(), "cannot subscribe to a sentinel");
                 }
@@ -90,7 +92,7 @@ impl Sentinels {
         }
     }
 
-    /// Subscribes to one sentinel, and notes its announcements for as long as the connection lasts.
+    /// Subscribes to one sentinel, and notes its announcements until the connection must be replaced.
     async fn subscribe(self: &Arc<Self>, sentinel: &RedisConfig) -> SubscriptionEnd {
         let disconnected = Arc::new(Notify::new());
         let sentinels = Arc::downgrade(self);
@@ -113,10 +115,11 @@ impl Sentinels {
             (!matches!(reply, Value::ServerError(_))).then_some(driver)
         };
         let subscribed = timeout_unless_resolving(self.query_timeout(), || sentinel.server(), subscribing).await;
-        let Ok(Some(mut driver)) = subscribed else {
+        let Ok(Some(driver)) = subscribed else {
             return SubscriptionEnd::NeverBegan;
         };
-        lock(&self.subscriptions).insert(sentinel.server(), driver.multiplexed.clone());
+        let mut connection = driver.multiplexed.clone();
+        lock(&self.subscriptions).insert(sentinel.server(), driver);
 
         // A failover may have been announced before the subscription took effect, so look up the master again.
         self.recheck.notify_one();
@@ -124,16 +127,26 @@ impl Sentinels {
         // A connection can also die silently, as when a firewall drops it. So ping the sentinel regularly, and treat a
         // missing reply like a reported disconnection.
         while timeout(PING_INTERVAL, disconnected.notified()).await.is_err() {
-            let reply = timeout(
-                self.query_timeout(),
-                driver.multiplexed.send_packed_command(&cmd("PING")),
-            )
-            .await;
+            if self.may_be_stale() {
+                return SubscriptionEnd::MayBeStale;
+            }
+
+            let reply = timeout(self.query_timeout(), connection.send_packed_command(&cmd("PING"))).await;
             if !matches!(reply, Ok(Ok(_))) {
                 break;
             }
         }
+
+        lock(&self.subscriptions).remove(&sentinel.server());
         SubscriptionEnd::ConnectionLost
+    }
+
+    /// Whether the URL's only sentinel reports a master that fails.
+    ///
+    /// That sentinel may have missed a failover, and no other outvotes it. But its address may lead to several, as a
+    /// Kubernetes Service does, so a new connection can reach one that knows the new master.
+    fn may_be_stale(&self) -> bool {
+        self.members.len() == 1 && self.last_endpoint().is_some_and(|master| master.is_failing())
     }
 }
 

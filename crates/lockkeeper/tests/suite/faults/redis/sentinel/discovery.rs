@@ -232,7 +232,8 @@ async fn a_distant_majority_gets_the_connect_timeout_and_a_silent_sentinel_delay
 async fn the_sentinels_get_no_connection_for_each_attempt_on_a_dead_master() {
     let group = ReplicatedGroup::builder().replicas(0).down_after(SOON).start().await;
     let sentinel = Relay::start(group.sentinels()[0].address());
-    let url = format!("redis+sentinel://{}/{MASTER_NAME}", sentinel.address());
+    let other = group.sentinels()[1].address();
+    let url = format!("redis+sentinel://{},{other}/{MASTER_NAME}", sentinel.address());
     let keeper = Keeper::connect(&url).await.unwrap();
     let _renewed = keeper.mutex("held").lock().await.unwrap();
     let before = sentinel.accepted();

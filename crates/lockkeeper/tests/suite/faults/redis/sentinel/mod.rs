@@ -5,4 +5,5 @@ mod clocks;
 mod confirmed;
 mod discovery;
 mod failover;
+mod one_address;
 mod permissions;
