@@ -4,7 +4,7 @@
 //! are held in our cluster. So each new connection reads `CLUSTER SLOTS` in its handshake, and compares the nodes in
 //! the reply with those that the keeper knows.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::sync::Mutex;
 
 use redis::Value;
@@ -15,9 +15,6 @@ use super::reply::{HostAndPort, number, text};
 use crate::base::lock;
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
-
-/// How many ids of former nodes are remembered.
-const MAX_FORMER_NODES: usize = 64;
 
 /// One node in a reply to `CLUSTER SLOTS`.
 pub(super) struct ListedNode<'a> {
@@ -85,28 +82,15 @@ pub(super) struct KnownNodes(Mutex<Membership>);
 #[derive(Default)]
 struct Membership {
     nodes: ClusterNodes,
-    /// The ids that earlier maps of this cluster had, the latest first. A map leaves out a replica while it is down.
-    former_ids: VecDeque<Option<String>>,
     /// Whether another cluster has replied since the keeper last read a map of its own.
     has_met_other_cluster: bool,
 }
 
 impl KnownNodes {
     pub(super) fn replace(&self, nodes: &ClusterNodes) {
-        let is_related = self.is_same_cluster(nodes) || self.has_former_node(nodes);
-        let known = &mut *lock(&self.0);
-        for id in known.nodes.ids.difference(&nodes.ids) {
-            known.former_ids.push_front(id.clone());
-        }
-        known.former_ids.truncate(if is_related { MAX_FORMER_NODES } else { 0 });
-
+        let mut known = lock(&self.0);
         known.nodes.clone_from(nodes);
         known.has_met_other_cluster = false;
-    }
-
-    /// Whether one of `nodes` was once in this cluster. That is weak evidence, because it may have joined another.
-    pub(super) fn has_former_node(&self, nodes: &ClusterNodes) -> bool {
-        lock(&self.0).former_ids.iter().any(|id| nodes.ids.contains(id))
     }
 
     pub(super) fn addresses(&self) -> Vec<HostAndPort> {

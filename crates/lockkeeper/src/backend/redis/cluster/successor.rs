@@ -13,10 +13,7 @@ use crate::backend::redis::RedisConfig;
 use crate::backend::redis::membership::KnownNodes;
 use crate::backend::redis::reply::HostAndPort;
 
-/// Returns a map of the known cluster if any of its nodes replies.
-///
-/// Otherwise it returns the map of more than half of the `seeds`, or else a seed's map that has a former node. That
-/// node may have come back unnoticed as a replica, and be the only survivor now.
+/// Returns a map of the known cluster if any of its nodes has one, or else the map of more than half of the `seeds`.
 pub(super) async fn find(template: &RedisConfig, known: &KnownNodes, seeds: &[HostAndPort]) -> Option<SlotMap> {
     let mut nodes = [&known.addresses(), seeds].concat();
     nodes.sort_unstable();
@@ -39,7 +36,6 @@ pub(super) async fn find(template: &RedisConfig, known: &KnownNodes, seeds: &[Ho
             .filter(|other| other.nodes.is_same_cluster(&map.nodes))
             .count()
     };
-    let winner = others.iter().position(|map| 2 * votes(map) > seeds.len());
-    let winner = winner.or_else(|| others.iter().position(|map| known.has_former_node(&map.nodes)))?;
+    let winner = others.iter().position(|map| 2 * votes(map) > seeds.len())?;
     Some(others.swap_remove(winner))
 }

@@ -1,5 +1,6 @@
 //! A keeper stays away from a *stranger* at a former node's address, but follows its own cluster through any change.
 
+use std::fs;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -116,22 +117,32 @@ async fn a_former_replica_outweighs_a_stranger_at_the_only_seed(stranger: Strang
     assert_finds_it_busy(&quiet, "a").await;
 }
 
-/// The keeper sees each of the two nodes only while the other is gone, so its last two maps share no node.
-#[test(stores, multi_thread)]
-async fn a_former_node_is_followed_if_it_is_the_only_survivor() {
+/// Restarts a dead master with its id and its slots, as a cluster of its own.
+fn restart_without_peers(node: &RedisServer) {
+    let file = node.folder().join("nodes.conf");
+    let saved = fs::read_to_string(&file).unwrap();
+    let own_line = saved.lines().find(|line| line.contains("myself")).unwrap();
+    fs::write(file, format!("{own_line}\n")).unwrap();
+    node.restart_empty();
+}
+
+#[test(timed, multi_thread)]
+async fn a_seed_that_has_left_for_another_cluster_is_not_followed() {
     let cluster = replicated_cluster(1).await;
-    let first = cluster.master(0);
-    let second = cluster.replica(0);
-    let url = format!("{},{}", cluster.url(), second.address());
+    let former = cluster.master(0);
+    let promoted = cluster.replica(0);
+    let url = format!("{},{}", cluster.url(), promoted.address());
     let keeper = keeper_that_knows_the_replica(&cluster, &url).await;
     lock_and_fail_over(&cluster, "held").await;
-    assert_locks_on(&keeper, "a", second).await;
+    assert_finds_it_busy(&keeper, "held").await;
 
-    // The restarted node lists no replica from which it has heard nothing.
-    second.kill();
-    first.restart_empty();
+    promoted.kill();
+    restart_without_peers(former);
 
-    assert_locks_on(&keeper, "b", first).await;
+    // A restarted master refuses requests for its first two seconds.
+    let error = keeper.mutex("held").max_wait(ms(4_000)).lock().await.unwrap_err();
+    assert!(error.is_retryable(), "{error:?}");
+    assert_eq!(former.calls("evalsha").await, 0);
 }
 
 #[test(timed, multi_thread)]
