@@ -1,4 +1,4 @@
-//! Pgpool-II in front of a primary and its standby.
+//! Pgpool-II in front of a primary, with or without a standby.
 
 use std::fs::{self, File};
 use std::net::SocketAddr;
@@ -32,6 +32,24 @@ impl Pgpool {
     ///
     /// If it does not start, with its log or with advice on installing it.
     pub async fn start(primary: &PostgresServer, standby: &PostgresServer) -> Self {
+        Self::launch(&[primary, standby], "", &[]).await
+    }
+
+    /// Starts a pooler that keeps its only server through a restart. `logins` has users and their passwords.
+    ///
+    /// # Panics
+    ///
+    /// As [`start`](Self::start).
+    pub async fn without_failover(server: &PostgresServer, logins: &[(&str, &str)]) -> Self {
+        Self::launch(
+            &[server],
+            "backend_flag0 = 'DISALLOW_TO_FAILOVER'\nfailover_on_backend_error = off",
+            logins,
+        )
+        .await
+    }
+
+    async fn launch(servers: &[&PostgresServer], more_settings: &str, logins: &[(&str, &str)]) -> Self {
         crate::lanes::before_a_server_starts(super::is_balancer_available);
         let program = find_program("pgpool").expect("Pgpool-II; run .ci/stores to install it");
         let address = free_address();
@@ -44,14 +62,20 @@ impl Pgpool {
             "backend_clustering_mode = 'streaming_replication'\nlisten_addresses = '127.0.0.1'\nport = {port}\n\
              socket_dir = '{path}'\nunix_socket_directories = '{path}'\nlogdir = '{path}'\nwork_dir = '{path}'\n\
              pcp_listen_addresses = ''\npcp_socket_dir = '{path}'\npid_file_name = '{path}/pid'\n\
-             sr_check_user = 'postgres'\n"
+             sr_check_user = 'postgres'\n{more_settings}\n"
         );
-        for (index, server) in [primary, standby].into_iter().enumerate() {
+        for (index, server) in servers.iter().enumerate() {
             let port = server.address().port();
             settings += &format!(
                 "backend_hostname{index} = '127.0.0.1'\nbackend_port{index} = {port}\nbackend_weight{index} = 1\n"
             );
         }
+
+        let mut passwords = String::new();
+        for (user, password) in logins {
+            passwords += &format!("{user}:TEXT{password}\n");
+        }
+        fs::write(folder.path().join("pool_passwd"), passwords).expect("the folder is writable");
 
         let mut command = Command::new(&program);
         for (option, name, text) in [("-f", "pgpool.conf", &*settings), ("-F", "pcp.conf", "")] {

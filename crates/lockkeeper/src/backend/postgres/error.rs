@@ -36,11 +36,20 @@ const OUT_OF_MEMORY: &str = "53200";
 const TOO_MANY_CONNECTIONS: &str = "53300";
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 const CANNOT_CONNECT_NOW: &str = "57P03";
+const INTERNAL_ERROR: &str = "XX000";
 
 // The codes that Lockkeeper's own SQL raises.
 const EARLIER_FLUSH_PENDING: &str = "LK002";
 const UNTRUSTED_SCHEMA: &str = "LK003";
 const SUBSCRIBERS_NOT_READY: &str = "LK004";
+
+/// Parts of the messages with which Pgpool-II rejects a user or a password.
+const PGPOOL_LOGIN_FAILURES: [&str; 4] = [
+    "authentication failed",
+    "authentication with pgpool failed",
+    "failed authentication against",
+    "failed to authenticate with backend",
+];
 
 /// Converts the failure of a request to `server`, or of connecting to it.
 pub(super) fn to_error(config: &PostgresConfig, server: &str, error: &tokio_postgres::Error) -> StepError {
@@ -64,9 +73,12 @@ pub(super) fn to_error(config: &PostgresConfig, server: &str, error: &tokio_post
     // The driver has no error codes for its own failures, so they are recognized by their text.
     match &*text {
         "password missing" => denied("put it into the URL, or set PGPASSWORD"),
+        // The driver also reports this if the reply to its request for TLS is an error.
         "server does not support TLS" => {
             let advice = settings.map(TlsSettings::plain_text_advice).unwrap_or_default();
-            StepError::none(Cause::Tls(TlsFault::NotTls, format!("{server}: {text}; {advice}")))
+            let detail =
+                format!("{server}: {text}, or is a Pgpool-II with no free connection; if it lacks TLS, {advice}");
+            StepError::none(Cause::Tls(TlsFault::NotTls, detail))
         }
         _ if error.to_string().starts_with("authentication") => {
             denied("use a password or a client certificate, and check channel_binding")
@@ -95,7 +107,7 @@ fn of_server(config: &PostgresConfig, server: &str, error: &DbError) -> StepErro
     let none = StepError::none;
     let possible = StepError::possible;
 
-    // PgBouncer uses one code for all its errors, so they are told apart by their text.
+    // PgBouncer and Pgpool-II each use one code for their own errors, so they are told apart by their text.
     let code = match code {
         PROTOCOL_VIOLATION if text.contains("authentication failed") || text.starts_with("no such user") => {
             INVALID_PASSWORD
@@ -103,6 +115,7 @@ fn of_server(config: &PostgresConfig, server: &str, error: &DbError) -> StepErro
         PROTOCOL_VIOLATION if text.starts_with("no such database") => INVALID_CATALOG_NAME,
         PROTOCOL_VIOLATION if text.starts_with("no more connections") => TOO_MANY_CONNECTIONS,
         PROTOCOL_VIOLATION if text.starts_with("unsupported startup parameter") => FEATURE_NOT_SUPPORTED,
+        INTERNAL_ERROR if PGPOOL_LOGIN_FAILURES.iter().any(|part| text.contains(part)) => INVALID_PASSWORD,
         code => code,
     };
 
@@ -160,6 +173,8 @@ fn of_server(config: &PostgresConfig, server: &str, error: &DbError) -> StepErro
             none(refused(Refusal::Unsupported, "check the URL and the pooler"))
         }
         DISK_FULL | OUT_OF_MEMORY => possible(refused(Refusal::OutOfMemory, "free disk space or memory on the server")),
+        // Pgpool-II and Supabase's pooler report an outage with this code. A true internal error is retried too.
+        INTERNAL_ERROR => possible(Cause::Unreachable(format!("{server}: {text}"))),
         // These classes of codes are transient: connection failures, rollbacks such as after a deadlock, a lack of
         // resources, and interventions such as a shutdown.
         _ if ["08", "40", "53", "57"].iter().any(|class| code.starts_with(class)) => {

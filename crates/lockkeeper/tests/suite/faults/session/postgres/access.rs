@@ -132,7 +132,12 @@ async fn a_certificate_that_is_its_own_authority_still_expires() {
 async fn a_server_without_tls_is_rejected_only_on_request() {
     let url = namespace().await.url();
     quiet(&with_parameters(&url, "sslmode=prefer")).await;
-    assert_tls_fault(try_connect(&with_parameters(&url, "sslmode=require")).await, "not TLS");
+
+    let required = try_connect(&with_parameters(&url, "sslmode=require")).await;
+
+    // The driver reports the error of a full Pgpool-II in the same way.
+    assert!(format!("{required:?}").contains("Pgpool-II"), "{required:?}");
+    assert_tls_fault(required, "not TLS");
 }
 
 #[test(stores, multi_thread)]

@@ -12,6 +12,7 @@ mod failover;
 mod fence;
 mod installing;
 mod looking;
+mod pgpool;
 mod roles;
 mod schema;
 mod teams;
