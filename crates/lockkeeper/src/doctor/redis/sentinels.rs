@@ -46,10 +46,10 @@ pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
     // A sentinel's quorum is how many sentinels must agree that the master is down before a failover starts.
     let quorum = views.iter().map(|view| view.quorum).max().unwrap_or(0);
 
-    // A sentinel that has refused the query is running, so it counts too.
-    let reachable = views.len() + survey.refused;
-    if reachable < quorum {
-        let found = format!("only {reachable} of the sentinels replied, but their quorum is {quorum}");
+    // Only a silent sentinel counts as down. One that the URL does not list was never asked.
+    let running = total - survey.silent.len();
+    if running < quorum {
+        let found = format!("the quorum is {quorum}, but at most {running} of the sentinels can vote");
         out.add(Serious, "sentinels-quorum", &found)
             .why("No failover can happen. If the master fails, no lock is granted until it returns.")
             .remedy("Restart the missing sentinels, or set the quorum to a majority of the sentinels.");

@@ -5,7 +5,10 @@ use std::time::{Duration, SystemTime};
 use lockkeeper::doctor::{Diagnosis, Severity, Verdict};
 use lockkeeper::{Error, Keeper, Refusal};
 use lockkeeper_testkit::managed::WITHHELD_COMMANDS;
-use lockkeeper_testkit::{ManagedRedis, RedisFeature, RedisServer, Restriction, independent_masters, with_parameters};
+use lockkeeper_testkit::replicated::MASTER_NAME;
+use lockkeeper_testkit::{
+    ManagedRedis, RedisFeature, RedisServer, ReplicatedGroup, Restriction, independent_masters, with_parameters,
+};
 
 use super::cluster::tolerant_cluster;
 use crate::fixture::proxied_redis::CLOCK_KEY;
@@ -362,4 +365,15 @@ async fn stand_ins_for_rented_redis_work(restriction: Restriction) {
     assert_eq!(severity(&report, "sharded").is_some(), is_sharded, "{report:#?}");
     assert!(report.worst() < Some(Severity::Serious), "{report:#?}");
     assert_all_keys_expire(redis.servers()).await;
+}
+
+#[test(stores, multi_thread)]
+async fn sentinels_that_the_url_does_not_list_do_not_count_as_down() {
+    let group = ReplicatedGroup::builder().replicas(0).start().await;
+    let url = format!("redis+sentinel://{}/{MASTER_NAME}", group.sentinels()[0].address());
+
+    let report = diagnose(&url).await;
+
+    assert_eq!(severity(&report, "sentinels-quorum"), None, "{report:#?}");
+    assert_eq!(severity(&report, "sentinels-unnamed"), Some(Severity::Warning));
 }
