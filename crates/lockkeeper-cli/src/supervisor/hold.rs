@@ -17,7 +17,7 @@ pub enum HoldStatus {
     },
     /// The lock is lost. The command gets SIGTERM at once.
     Lost {
-        /// When the command gets SIGKILL. It is in the past if the lock may already have another holder.
+        /// When the command gets SIGKILL, unless the last `Held` status has named an earlier moment.
         kill_at: Moment,
     },
 }

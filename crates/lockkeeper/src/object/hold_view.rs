@@ -127,7 +127,8 @@ impl<T> HoldView<T> {
 
     /// The minimum time that the lock stays on the server after the deadline.
     ///
-    /// Cancelled work must stop within this time. It is zero if the server reported the hold as gone.
+    /// Cancelled work must stop within this time. It counts from the deadline, so a paused process that notices the
+    /// loss late has less of it left. It is zero if the server reported the hold as gone.
     #[must_use]
     pub fn margin(&self) -> Duration {
         self.holds.iter().map(SingleView::margin).min().unwrap_or_default()

@@ -11,4 +11,5 @@ mod passwords;
 mod running;
 mod several;
 mod showing;
+mod stalls;
 mod timeouts;
