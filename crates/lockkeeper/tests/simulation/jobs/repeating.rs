@@ -169,6 +169,24 @@ async fn an_outage_that_costs_a_frequent_job_a_time_is_logged(store: Store) {
 }
 
 #[test(paused, model = STORES)]
+async fn a_frequent_job_does_not_take_a_failing_server_for_a_slow_one(store: Store) {
+    for fault in [Fault::RefuseConnection, Fault::Refuse(Refusal::NotReady)] {
+        let service = Service::on(store);
+        let warnings = Warnings::collect();
+        let repeating = service.repeat(service.replica("*/5 * * * * *").job, secs(1), Ok(()));
+
+        sleep(secs(9)).await;
+        service.fleet.network.on(Matcher::requests()).inject(fault);
+        sleep(secs(12)).await;
+        repeating.abort();
+
+        assert_eq!(warnings.count("missed a scheduled time"), 2);
+        assert_eq!(warnings.count("slow"), 0);
+        assert_eq!(warnings.count("did not reply"), 0);
+    }
+}
+
+#[test(paused, model = STORES)]
 async fn a_hung_run_is_logged_once_and_its_standby_warns_only_of_an_outage(store: Store) {
     let service = Service::on(store);
     let warnings = Warnings::collect();
