@@ -1,10 +1,10 @@
-//! What `run` prints while it waits, and `--verbose`, `--quiet` and `--busy-code`.
+//! What `run` prints while it waits, `--verbose`, `--quiet` and `--busy-code`, and what `unlock` must not print.
 
 use std::time::{Duration, Instant};
 
 use lockkeeper_testkit::{RedisFeature, RedisServer};
 
-use super::fixture::{Background, code, run, show, wait_for};
+use super::fixture::{Background, code, run, show, stderr, stdout, wait_for};
 use crate::exit;
 
 #[test(timed)]
@@ -117,4 +117,37 @@ fn a_server_that_freezes_late_in_the_wait_is_not_busy() {
     }
 
     server.thaw();
+}
+
+#[test(wire = ["--force", "--mark"])]
+fn unlock_hides_the_password_of_a_url_that_is_given_as_the_name(option: &str) {
+    let server = RedisServer::builder()
+        .user("guest", "on >secret ~other:* +@all")
+        .start();
+    let without_permission = format!("--url=redis://guest:secret@{}", server.address());
+
+    for name in [
+        "redis://:canary@host",
+        "redis://:canary\"@host:no-port\r",
+        "redis://:canary\"}@host",
+        "postgres://app@host/shop?password=canary",
+    ] {
+        for variant in ["--", "--json", &without_permission] {
+            let output = run(&server, &["unlock", option, variant, name]);
+            let printed = stdout(&output) + &stderr(&output);
+            assert!(!printed.contains("canary"), "{printed}");
+        }
+    }
+}
+
+#[test(wire = [("redis://:canary@host", "redis://host"), ("https://host/page", "https://host/page")])]
+async fn unlock_frees_a_name_that_is_a_url((name, shown): (&str, &str)) {
+    let server = RedisServer::start();
+    let keeper = lockkeeper::Keeper::connect(&server.url()).await.unwrap();
+    let _guard = keeper.mutex(name).lock().await.unwrap();
+
+    let output = run(&server, &["unlock", "--force", name]);
+
+    assert!(stdout(&output).starts_with(&format!("{shown} freed")), "{output:?}");
+    assert!(!keeper.inspect(name).await.unwrap().is_held());
 }
