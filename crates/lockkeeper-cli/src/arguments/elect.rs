@@ -13,7 +13,8 @@ it leaves behind are stopped. Then lockkeeper resigns, and campaigns again one s
 same environment variables as with run; LOCKKEEPER_TOKEN is the number of the term.
 
 A setup mistake, such as a missing permission, is fatal only if lockkeeper has not yet become the leader or seen \
-another leader. Later errors are printed and retried. If the server is down, even at startup, lockkeeper waits for it.
+another leader. Later errors are printed and retried. If the server is down, even at startup, lockkeeper waits for \
+it. It reports when the server is available again, even with --quiet.
 
 After SIGTERM, SIGINT or SIGQUIT, lockkeeper exits once COMMAND has exited. SIGHUP, SIGUSR1 and SIGUSR2 are only \
 forwarded, so that a service can reload. A standby ignores them. SIGHUP stops lockkeeper only after its terminal has \

@@ -154,18 +154,28 @@ async fn report_waiting(keeper: &Keeper, request: &LockRequest) -> Infallible {
     loop {
         sleep(REPORT_AFTER).await;
 
-        let failure = keeper.take_last_failure();
+        let failure = keeper.take_last_failure("waiting");
         match find_blocked(keeper, names, REPORT_AFTER).await {
             // `acquire_locks` has already reported the missing permits.
             Ok(found) if lacks_permits(request, &found) => {}
-            Ok(found) => match obstacle(request, &found).or(failure.as_ref().map(Error::to_string)) {
-                Some(reason) => print_error(format_args!("waiting for {}: {reason}", request.describe(&found.name))),
-                // The lock is changing hands, or the server is slow. The next inspection will show more.
-                None => continue,
-            },
+            Ok(found) => {
+                let reason = match (obstacle(request, &found), failure) {
+                    (Some(obstacle), _) => obstacle,
+                    (None, Some(failure)) => {
+                        request.outage.note_failure();
+                        failure.to_string()
+                    }
+                    // The lock is changing hands, or the server is slow. The next inspection will show more.
+                    (None, None) => continue,
+                };
+                print_error(format_args!("waiting for {}: {reason}", request.describe(&found.name)));
+            }
             Err(error) => {
                 let names = names.join("\", \"");
                 let error = failure.unwrap_or(error);
+                if exit_for(&error) == Exit::Unreachable {
+                    request.outage.note_failure();
+                }
                 print_error(format_args!("waiting for \"{names}\": {UNREADABLE}: {error}"));
             }
         }

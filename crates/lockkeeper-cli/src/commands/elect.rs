@@ -5,9 +5,10 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Error, LossReason};
+use lockkeeper::{Error, LossReason, Unlocked};
 
 use super::holder::{Held, Holder};
+use super::outage::Outage;
 use super::request::{LockRequest, LockType};
 use super::run::failed;
 use super::server::resolve;
@@ -39,7 +40,11 @@ pub(super) fn elect(arguments: &ElectArguments) -> Exit {
         Err(problem) => return failed(problem),
     };
 
-    let campaign = Campaign { arguments, server };
+    let campaign = Campaign {
+        arguments,
+        server,
+        outage: Outage::default(),
+    };
     loop {
         match campaign.next(&mut supervisor) {
             AfterTerm::Term => {}
@@ -56,6 +61,7 @@ pub(super) fn elect(arguments: &ElectArguments) -> Exit {
 struct Campaign<'a> {
     arguments: &'a ElectArguments,
     server: Server,
+    outage: Outage,
 }
 
 impl Campaign<'_> {
@@ -86,15 +92,35 @@ impl Campaign<'_> {
             Err(problem) => AfterTerm::End(failed(problem)),
         };
 
-        let is_unconfirmed = match holder.finish() {
-            Some(Ok(_)) => false,
-            Some(Err(Error::Lost { reason, .. })) => reason == LossReason::GoneOnServer,
-            _ => true,
-        };
-        if was_held && !was_lost && is_unconfirmed {
-            print_error("the server did not confirm the resignation; the term will expire with its lease");
+        let resigned = holder.finish();
+        if was_held && !was_lost {
+            self.report_resignation(resigned);
         }
         next
+    }
+
+    /// Prints why a resignation has failed, if it has. `resigned` is the result of [`Holder::finish`].
+    fn report_resignation(&self, resigned: Option<Result<Unlocked, Error>>) {
+        let reason = match resigned {
+            Some(Err(
+                error @ Error::Lost {
+                    reason: LossReason::GoneOnServer,
+                    ..
+                },
+            )) => {
+                return print_error(format_args!(
+                    "the command may have overlapped with another leader: {error}"
+                ));
+            }
+            Some(Ok(_) | Err(Error::Lost { .. })) => return,
+            Some(Err(error)) => error.to_string(),
+            None => "timed out waiting for the reply".to_owned(),
+        };
+
+        self.outage.note_failure();
+        print_error(format_args!(
+            "the server did not confirm the resignation, so the term will expire with its lease: {reason}"
+        ));
     }
 
     /// Runs the command for one term, and decides whether to campaign again.
@@ -114,10 +140,13 @@ impl Campaign<'_> {
 
         print_verbose(self.arguments.work.verbosity, &ended.termination);
         if ended.lost {
+            let loss = held.hold.loss();
+            if matches!(loss, LossReason::RenewalFailed(_)) {
+                self.outage.note_failure();
+            }
             print_error(format_args!(
-                "the leadership of {} was lost, so the command was stopped: {}",
-                held.environment.quoted_names(),
-                held.hold.loss()
+                "the leadership of {} was lost, so the command was stopped: {loss}",
+                held.environment.quoted_names()
             ));
         }
 
@@ -146,6 +175,7 @@ impl Campaign<'_> {
             wait: None,
             max_hold: self.arguments.work.max_hold,
             verbosity: self.arguments.work.verbosity,
+            outage: self.outage.clone(),
         }
     }
 }

@@ -8,11 +8,11 @@ use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use lockkeeper::{Error, HoldState, HoldView, LossReason, Unlocked};
+use lockkeeper::{Error, HoldState, HoldView, Keeper, LossReason, Unlocked};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::acquisition::{Acquired, acquire};
+use super::acquisition::{Acquired, Release, acquire};
 use super::contention::AcquireError;
 use super::request::LockRequest;
 use super::server::REPLY_TIMEOUT;
@@ -52,7 +52,8 @@ impl Hold for SupervisedHold {
         let is_lost = matches!(self.0.state(), HoldState::Lost(_));
 
         // After the deadline, the key lives on the server for the margin at most, so SIGKILL must come within that
-        // margin. The time at which a lost lock was lost is unknown, so the same calculation serves for both states.
+        // margin. A lost hold has no remaining time, however long ago its deadline was. Its `kill_at` is therefore only
+        // an upper bound, and the supervisor keeps an earlier one.
         let stop_at = now.after(self.0.remaining());
         let kill_at = stop_at.after(self.0.margin().mul_f64(0.8));
         if is_lost {
@@ -186,7 +187,7 @@ async fn hold(
 
             let names: Vec<_> = acquired.names.iter().map(|held| held.name.as_str()).collect();
             let names = names.join("\", \"");
-            let (released, until) = hold_until_finished(acquired, waker, promise, finished).await;
+            let (released, until) = hold_until_finished(&keeper, acquired, waker, promise, finished).await;
             if released.is_ok() {
                 print_verbose(verbosity, format_args!("released \"{names}\""));
             }
@@ -223,6 +224,7 @@ async fn hold(
 ///
 /// Returns the result of the release and the deadline for closing the keeper.
 async fn hold_until_finished(
+    keeper: &Keeper,
     acquired: Acquired,
     waker: Waker,
     promise: Promise<Result<Held, AcquireError>>,
@@ -260,8 +262,22 @@ async fn hold_until_finished(
 
     // Resigning waits until all views of the term are dropped, so drop this one first.
     drop(acquired.view);
-    let released = tokio::time::timeout_at(until, (acquired.release)(false)).await;
+    (release_by(until, keeper, &name, acquired.release).await, until)
+}
+
+/// Releases the lock. If that is not confirmed by `until`, the error says why the latest request has failed.
+async fn release_by(until: Instant, keeper: &Keeper, name: &str, release: Release) -> Result<Unlocked, Error> {
+    // An earlier failure says nothing about the release.
+    drop(keeper.take_last_failure("releasing"));
+
+    let released = tokio::time::timeout_at(until, release(false)).await;
     let released =
         released.unwrap_or_else(|_| Err(Error::release_unconfirmed(name, "timed out waiting for the reply")));
-    (released, until)
+
+    match (released, keeper.take_last_failure("releasing")) {
+        (Err(Error::ReleaseUnconfirmed { name, .. }), Some(failure)) => {
+            Err(Error::release_unconfirmed(name, failure.to_string()))
+        }
+        (released, _) => released,
+    }
 }

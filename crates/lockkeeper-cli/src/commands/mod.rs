@@ -5,7 +5,7 @@
 //! - `request.rs` describes the locks to acquire.
 //! - `holder.rs` is the thread that holds them, and `acquisition.rs` makes its library calls.
 //! - `contention.rs` explains why a lock is busy.
-//! - `timeouts.rs` and `login.rs` retry after errors.
+//! - `timeouts.rs` and `login.rs` retry after errors, and `outage.rs` tracks when those have ended.
 
 #[cfg(target_os = "linux")]
 mod acquisition;
@@ -23,6 +23,8 @@ mod listing;
 #[cfg(target_os = "linux")]
 mod login;
 mod manual;
+#[cfg(target_os = "linux")]
+mod outage;
 #[cfg(target_os = "linux")]
 mod request;
 #[cfg(target_os = "linux")]

@@ -5,6 +5,7 @@ use std::time::Duration;
 use lockkeeper::Lease;
 use tokio::time::Instant;
 
+use super::outage::Outage;
 use super::server::REPLY_TIMEOUT;
 use crate::arguments::{Schedule, Verbosity};
 
@@ -18,6 +19,7 @@ pub(super) struct LockRequest {
     pub(super) wait: Option<Duration>,
     pub(super) max_hold: Option<Duration>,
     pub(super) verbosity: Verbosity,
+    pub(super) outage: Outage,
 }
 
 /// The kind of lock, with the options that are specific to it.

@@ -4,6 +4,7 @@
 //! thread. This file connects the two, and chooses the exit code.
 
 use super::holder::{Held, Holder};
+use super::outage::Outage;
 use super::request::{LockRequest, LockType};
 use super::server::resolve;
 use super::{print_error, print_verbose};
@@ -134,6 +135,7 @@ fn request(arguments: &RunArguments) -> LockRequest {
         wait: arguments.wait,
         max_hold: arguments.work.max_hold,
         verbosity: arguments.work.verbosity,
+        outage: Outage::default(),
     }
 }
 

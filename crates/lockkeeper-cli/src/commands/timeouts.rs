@@ -66,8 +66,9 @@ fn no_reply_to_connecting(server: &Server) -> Error {
 pub(super) async fn connect_within(server: &Server, request: &mut LockRequest) -> Result<Keeper, Error> {
     // In two cases the acquisition connects and retries by itself. A job's time depends on when its call starts, so
     // the call must not wait for a connection. A former leader has already connected successfully.
-    if let LockType::Job { .. } | LockType::Leadership { has_led: true, .. } = request.lock_type {
-        return connect_lazily(server);
+    let has_led = matches!(request.lock_type, LockType::Leadership { has_led: true, .. });
+    if request.is_job() || has_led {
+        return connect_lazily(server, has_led);
     }
 
     let started = Instant::now();
@@ -101,6 +102,7 @@ where
         }
 
         let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+        request.outage.note_failure();
         retries.wait_after(&error, left).await;
         last = Some(error);
 
@@ -120,6 +122,7 @@ mod tests {
 
     use super::*;
     use crate::arguments::Verbosity;
+    use crate::commands::outage::Outage;
 
     const SECOND: Duration = Duration::from_secs(1);
 
@@ -130,6 +133,7 @@ mod tests {
             lease: Lease::renewed(30 * SECOND),
             wait,
             max_hold: None,
+            outage: Outage::default(),
             verbosity: Verbosity {
                 verbose: false,
                 quiet: false,

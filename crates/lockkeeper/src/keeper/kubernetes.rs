@@ -15,7 +15,7 @@ impl KeeperBuilder {
         mut self,
         mut config: KubernetesConfig,
     ) -> Result<(Keeper, Arc<KubernetesEngine>), Error> {
-        self.add_credentials(&mut config.options);
+        self.apply_to(&mut config.options);
         config.check()?;
 
         let (executor, clock) = self.start()?;

@@ -81,7 +81,7 @@ impl KeeperBuilder {
     /// options.
     pub(crate) fn redis_deployment(&self, mut deployment: Deployment) -> Result<Deployment, Error> {
         for node in deployment.nodes() {
-            self.add_credentials(&mut node.options);
+            self.apply_to(&mut node.options);
             node.options.check(&node.server(), node.is_local())?;
             node.process = self.process;
         }

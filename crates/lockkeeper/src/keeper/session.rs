@@ -60,7 +60,7 @@ impl KeeperBuilder {
         mut config: SessionConfig,
         new_ensemble: impl FnOnce(&SessionConfig, Arc<dyn Clock>) -> Result<E, Error>,
     ) -> Result<SessionKeeper<E>, Error> {
-        self.add_credentials(&mut config.options);
+        self.apply_to(&mut config.options);
         config.check()?;
 
         let (executor, clock) = self.start()?;

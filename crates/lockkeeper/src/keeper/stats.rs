@@ -39,14 +39,14 @@ pub struct Stats {
 }
 
 impl Keeper {
-    /// Returns the latest transient error of any request, and clears it.
+    /// Takes the latest error of a background release, or transient error of a call. `doing` is for its message.
     ///
-    /// **Unstable:** public only for the CLI, which uses it to say why a call is still waiting.
+    /// **Unstable:** public only for the CLI, which uses it to say why a call is still waiting or was not confirmed.
     #[doc(hidden)]
     #[must_use]
-    pub fn take_last_failure(&self) -> Option<crate::Error> {
+    pub fn take_last_failure(&self, doing: &'static str) -> Option<crate::Error> {
         let failure = crate::base::lock(&self.core.last_failure).take()?;
-        Some(failure.into_nameless_error("waiting"))
+        Some(failure.into_nameless_error(doing))
     }
 
     /// Returns the counters of this keeper and its clones. This needs no metrics recorder.

@@ -5,7 +5,7 @@ use lockkeeper::{Candidacy, Error, Keeper, Refusal};
 use tokio::time::sleep;
 
 use crate::fixture::fleet::{Fleet, STORES, Store};
-use crate::fixture::{RESPONSE_TIMEOUT, SteeredClock, ms, secs, soon, timed};
+use crate::fixture::{RESPONSE_TIMEOUT, SteeredClock, ms, secs, soon, timed, within_an_hour};
 
 fn stand(keeper: &Keeper) -> Candidacy {
     keeper.election("jobs").stand().unwrap()
@@ -19,6 +19,28 @@ async fn has_leader_after(seconds: u32, candidates: &[Candidacy]) -> bool {
         assert!(leaders() <= 1, "two holders: {candidates:?}");
     }
     leaders() == 1
+}
+
+/// The CLI reports the end of an outage when a standby was served after its latest error.
+#[test(paused, model = STORES)]
+async fn a_standby_counts_as_served_only_after_the_outage(store: Store) {
+    let fleet = Fleet::on(store);
+    let mut leader = stand(&fleet.keeper());
+    leader.changed().await.unwrap();
+    let (link, keeper) = fleet.process(Keeper::builder());
+    let standby = stand(&keeper);
+    sleep(secs(1)).await;
+
+    link.partition();
+    drop(within_an_hour(standby.next_error()).await);
+    for _ in 0..30 {
+        sleep(secs(1)).await;
+        assert_eq!(standby.time_since_served(), None);
+    }
+
+    link.heal();
+    sleep(secs(15)).await;
+    assert!(standby.time_since_served().unwrap() <= secs(15));
 }
 
 /// A single campaign gives up after ten seconds, and each of these outages lasts longer.

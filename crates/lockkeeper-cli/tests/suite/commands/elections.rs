@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use lockkeeper_testkit::RedisServer;
+use lockkeeper_testkit::{Authority, RedisServer};
 use nix::sys::signal::Signal;
 
 use super::fixture::{Background, Program, code, lockkeeper, run, show, wait_for, wait_for_subscriber};
@@ -11,6 +11,11 @@ use crate::exit;
 fn candidate(server: &RedisServer, options: &[&str], name: &str) -> Background {
     let options = [options, &["--candidate", name]].concat();
     Background::start_as(server, "elect", &options, &["jobs"])
+}
+
+async fn send(server: &RedisServer, line: &str) {
+    let words: Vec<_> = line.split(' ').collect();
+    server.query::<()>(redis::Cmd::new().arg(words)).await;
 }
 
 #[test(wire)]
@@ -220,26 +225,105 @@ async fn a_later_refusal_ends_neither_the_leader_nor_a_standby(fault: Fault) {
         ),
     };
     let server = RedisServer::start();
-    let send = async |line: &str| {
-        let words: Vec<_> = line.split(' ').collect();
-        server.query::<()>(redis::Cmd::new().arg(words)).await;
-    };
     let leader = candidate(&server, &[], "one").wait_for_start();
     let standby = candidate(&server, &[], "two");
     wait_for("the wait", || standby.errors().contains("waiting for"));
 
     // The term ends, and both campaign again: the standby because it has lost its subscription.
-    send(begin).await;
-    send("FLUSHALL").await;
-    send("CLIENT KILL TYPE pubsub").await;
+    send(&server, begin).await;
+    send(&server, "FLUSHALL").await;
+    send(&server, "CLIENT KILL TYPE pubsub").await;
     leader.finish_command();
     for candidate in [&leader, &standby] {
         let is_retry = |line: &str| line.contains(refusal) && line.ends_with("retrying");
         wait_for("a retry", || candidate.errors().lines().any(is_retry));
     }
 
-    send(end).await;
+    send(&server, end).await;
     standby.wait_for_start();
+}
+
+#[track_caller]
+fn wait_for_last_line(candidate: &Background, text: &str) {
+    wait_for(text, || {
+        candidate
+            .errors()
+            .lines()
+            .last()
+            .is_some_and(|line| line.contains(text))
+    });
+}
+
+#[test(timed)]
+async fn a_standby_reports_each_outage_and_its_end() {
+    let server = RedisServer::start();
+    let _leader = candidate(&server, &["--lease", "10m"], "one").wait_for_start();
+    let standby = candidate(&server, &[], "two");
+    wait_for_last_line(&standby, "the leader is");
+
+    for _ in 0..2 {
+        // The standby campaigns again when it loses its subscription.
+        send(&server, "ACL SETUSER default resetkeys").await;
+        send(&server, "CLIENT KILL TYPE pubsub").await;
+        wait_for_last_line(&standby, "retrying");
+
+        send(&server, "ACL SETUSER default allkeys").await;
+        wait_for_last_line(&standby, "available again; standing by");
+    }
+}
+
+#[test(stores)]
+fn a_quiet_candidate_reports_that_the_server_has_started() {
+    let server = RedisServer::start();
+    server.stop();
+    let quiet = candidate(&server, &["--quiet"], "one");
+    wait_for_last_line(&quiet, "retrying");
+
+    server.restart_empty();
+    wait_for_last_line(&quiet, "available again");
+}
+
+#[test(stores = [("ACL SETUSER default resetkeys", "permission"), ("FLUSHALL", "no record")])]
+async fn a_failed_resignation_gives_its_reason((fault, reason): (&str, &str)) {
+    let server = RedisServer::start();
+    let leader = candidate(&server, &["--once", "--lease", "10m"], "one").wait_for_start();
+
+    send(&server, fault).await;
+    leader.finish_command();
+
+    let (status, printed) = leader.wait_for_exit();
+    assert!(printed.contains(reason), "{printed}");
+    assert_eq!(status.code(), Some(0));
+}
+
+#[test(timed)]
+fn a_former_leader_does_not_suggest_plain_text_for_a_frozen_server() {
+    let builder = RedisServer::builder();
+    if !builder.can_speak_tls() {
+        return lockkeeper_testkit::lanes::skip("the server was built without TLS");
+    }
+    let authority = Authority::new();
+    let server = builder
+        .tls(&authority.issue(&["localhost"]), &authority)
+        .config("tls-auth-clients", "no")
+        .start();
+    let port = server.tls_address().port();
+    let url = format!(
+        "rediss://localhost:{port}?connect-timeout=500ms&{}",
+        authority.parameter()
+    );
+    let leader = candidate(&server, &["--url", &url, "--lease", "2s"], "one").wait_for_start();
+    let before_the_freeze = leader.errors().len();
+    let printed = || leader.errors().split_off(before_the_freeze);
+
+    server.freeze();
+    wait_for("the next campaign's error", || {
+        printed().contains("cannot read its state")
+    });
+    assert!(!printed().contains("use redis://"), "{}", printed());
+
+    server.thaw();
+    wait_for("the end of the outage", || printed().contains("available again"));
 }
 
 #[test(long)]

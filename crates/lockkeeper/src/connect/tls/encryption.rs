@@ -6,7 +6,6 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rustls::crypto::CryptoProvider;
@@ -70,7 +69,7 @@ impl TlsSettings {
 
         let began = Instant::now();
         let stream = TlsConnector::from(config).connect(name, stream).await?;
-        self.has_spoken_tls.store(true, Ordering::Relaxed);
+        self.note_spoken();
         Ok((Box::new(stream), began.elapsed()))
     }
 

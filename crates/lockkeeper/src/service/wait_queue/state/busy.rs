@@ -117,6 +117,11 @@ impl QueueState {
         self.dispatcher.last_busy_reply.map(|busy| busy.since)
     }
 
+    /// When the waiters last found the object busy, unless an attempt has failed since.
+    pub(crate) fn found_busy_at(&self) -> Option<Moment> {
+        (self.dispatcher.last_busy_reply.is_some() && self.failures.is_none()).then_some(self.last_busy)
+    }
+
     /// Ends the pause after a busy reply, because the last attempt of `waiter` is due.
     ///
     /// A waiter cannot overtake the head, so the head's attempt counts for it. So does one that is already in flight.
