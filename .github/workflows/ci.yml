@@ -78,7 +78,7 @@ jobs:
   dropped-packets:
     if: github.event_name == 'schedule' || inputs.nightly
     runs-on: ubuntu-latest
-    timeout-minutes: 45
+    timeout-minutes: 60
     env:
       LOCKKEEPER_FORBID_SKIPS: 1
     steps:

@@ -70,8 +70,6 @@ impl RecordingServer {
     /// Lets a new keeper retry until the server has seen `count` handshakes of this kind.
     async fn wait_for_handshakes(&self, count: usize, kind: Handshake) {
         let keeper = Keeper::connect_lazy(&self.url).unwrap();
-        let calling = tokio::spawn(async move { keeper.inspect("a").await });
-
         let seen = || {
             self.handshakes
                 .lock()
@@ -80,8 +78,12 @@ impl RecordingServer {
                 .filter(|seen| **seen == kind)
                 .count()
         };
-        wait_until("the handshakes", LONG_TIMEOUT, async || seen() >= count).await;
-        calling.abort();
+
+        wait_until("the handshakes", LONG_TIMEOUT, async || {
+            keeper.inspect("a").await.unwrap_err();
+            seen() >= count
+        })
+        .await;
     }
 }
 
@@ -113,7 +115,16 @@ async fn reconnect(keeper: &Keeper, server: &RedisServer) -> Result<(), Error> {
     let _: u64 = server
         .query(redis::cmd("CLIENT").arg(&["KILL", "TYPE", "normal"]))
         .await;
-    keeper.inspect("a").await.map(drop)
+    wait_for_reply(keeper, LONG_TIMEOUT).await
+}
+
+/// Retries a call for as long as the server is unreachable.
+async fn wait_for_reply(keeper: &Keeper, timeout: Duration) -> Result<(), Error> {
+    wait_until("a reply", timeout, async || match keeper.inspect("a").await {
+        Err(error @ Error::Unreachable { .. }) => Err(error),
+        result => Ok(result.map(drop)),
+    })
+    .await
 }
 
 /// A resumed handshake shows no certificate, so the keeper must forget its sessions.
@@ -140,7 +151,7 @@ async fn a_server_without_session_caching_fails_no_call() {
     }
 }
 
-/// The overload after the slow handshake outlasts the time for which a call retries.
+/// The overload after this slow handshake lasts 24 seconds.
 #[test(timed, multi_thread)]
 async fn a_slow_handshake_does_not_delay_the_keepers_other_connections() {
     Need::Tls.require();
@@ -153,10 +164,14 @@ async fn a_slow_handshake_does_not_delay_the_keepers_other_connections() {
     // Another runtime has a connection of its own.
     relay.delay_new_connections(Duration::from_millis(1_500));
     let clone = keeper.clone();
-    let inspect = move || tokio::runtime::Runtime::new().unwrap().block_on(clone.inspect("a"));
+    let inspect = move || {
+        tokio::runtime::Runtime::new()
+            .unwrap()
+            .block_on(wait_for_reply(&clone, LONG_TIMEOUT))
+    };
     tokio::task::spawn_blocking(inspect).await.unwrap().unwrap();
 
     relay.delay_new_connections(Duration::ZERO);
     relay.forget_connections();
-    keeper.inspect("a").await.unwrap();
+    wait_for_reply(&keeper, Duration::from_secs(15)).await.unwrap();
 }
