@@ -1,19 +1,15 @@
 //! Hundreds of keepers reconnect at once, to a server on which each TLS handshake takes milliseconds.
 
 use lockkeeper_testkit::{Network, setting};
-use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::one_server::ServerKind::{self, Etcd, Postgres, Redis};
 use super::one_server::{Encryption, OneServer};
-use super::workload::{Activity, Workload};
+use super::workload::{Activity, PROCESSOR, Workload};
 use super::{DEFAULT_LEASE, SHORT_CUT};
 
 /// The most connections of one kind that a keeper may open, on average.
 const MAX_CONNECTIONS: u64 = 4;
-
-/// Two fleets at once would compete for the processor.
-static ONE_FLEET: Mutex<()> = Mutex::const_new(());
 
 #[derive(Clone, Copy)]
 enum FleetFault {
@@ -23,7 +19,7 @@ enum FleetFault {
 }
 
 async fn assert_fleet_keeps_its_holds(kind: ServerKind, activity: Activity, fault: FleetFault) {
-    let _turn = ONE_FLEET.lock().await;
+    let _alone = PROCESSOR.write().await;
     let network = Network::private();
     let server = OneServer::start(kind, Encryption::Tls).await;
     let url = server.url_at(&server.address().to_string());

@@ -13,14 +13,14 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::DEFAULT_LEASE;
 use super::one_server::ServerKind::{self, Etcd, Postgres, Redis, Replicas};
 use super::one_server::{Encryption, OneServer};
-use super::workload::{Activity, Outcome, Workload};
+use super::workload::{Activity, Outcome, PROCESSOR, Workload};
 
 const OUTAGE: Duration = Duration::from_secs(10);
 
 /// How soon after the outage tries must work again.
 const MAX_RECOVERY: Duration = Duration::from_secs(10);
 
-const KEEPERS: u32 = 10;
+const KEEPERS: u32 = 5;
 
 #[derive(Clone, Copy, Debug)]
 enum Outage {
@@ -114,6 +114,7 @@ async fn outcome_of(outage: Outage, placement: Placement, server: &OneServer) ->
 
 /// The outages run side by side, each on its own route to one server.
 async fn assert_holds_survive_each_outage(kind: ServerKind, placement: Placement) {
+    let _shared = PROCESSOR.read().await;
     let _namespace = Network::private();
     let encryption = match placement {
         Placement::NoTls => Encryption::None,

@@ -4,10 +4,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lockkeeper::{Keeper, MutexGuard};
+use tokio::sync::RwLock;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::fixture::HOUR;
+
+/// Small workloads share the processor. A fleet needs all of it, and would delay any other workload.
+pub(super) static PROCESSOR: RwLock<()> = RwLock::const_new(());
 
 const HOLDS_PER_KEEPER: usize = 4;
 
