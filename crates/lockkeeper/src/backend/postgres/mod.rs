@@ -66,6 +66,7 @@ impl PostgresServers {
 
 impl Ensemble for PostgresServers {
     fn open(self: Arc<Self>, timeout: Duration) -> SessionFuture<'static, Arc<dyn Session>> {
+        self.database.pool.search.serve_session(timeout);
         let opening = PostgresSession::open(Arc::clone(&self.database), Arc::clone(&self.clock), timeout);
         Box::pin(async { Ok(Arc::new(opening.await?) as _) })
     }

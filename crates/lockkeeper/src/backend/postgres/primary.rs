@@ -17,6 +17,7 @@
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use tokio::time;
@@ -24,7 +25,7 @@ use tokio::time;
 use super::config::PostgresConfig;
 use super::connection::{NotificationSink, PostgresConnection, ServerMode};
 use crate::base::lock;
-use crate::base::timeouts::{MAX_REQUEST_TIMEOUT, hedge_delay};
+use crate::base::timeouts::{CONNECT_INTERVAL, MAX_REQUEST_TIMEOUT, connect_interval, hedge_delay};
 use crate::connect::{HostAddress, HostSearch};
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
@@ -37,6 +38,8 @@ pub(super) struct PrimarySearch {
     pub(super) round_trips: AtomicU64,
     current: Mutex<Option<CurrentServer>>,
     last_failure: Mutex<Option<Cause>>,
+    /// The connect interval of the shortest session so far.
+    interval: Mutex<Duration>,
 }
 
 #[derive(Clone, Debug)]
@@ -54,7 +57,14 @@ impl PrimarySearch {
             round_trips: AtomicU64::new(0),
             current: Mutex::default(),
             last_failure: Mutex::default(),
+            interval: Mutex::new(CONNECT_INTERVAL),
         }
+    }
+
+    /// Retries a silent host often enough for a session with this timeout.
+    pub(super) fn serve_session(&self, timeout: Duration) {
+        let mut interval = lock(&self.interval);
+        *interval = connect_interval(timeout).min(*interval);
     }
 
     /// Connects to a server that accepts writes.
@@ -104,7 +114,7 @@ impl PrimarySearch {
             opened.map_err(|error| StepError::none(error.cause))
         };
         let host = &search.hosts[0].0;
-        let retry_after = self.config.session.options.connect_timeout;
+        let connect_timeout = self.config.session.options.connect_timeout;
 
         // A unix socket is always the only host, and has no address to resolve.
         if host.starts_with('/') {
@@ -117,10 +127,10 @@ impl PrimarySearch {
         }
 
         // While a host is silent, the next is tried in parallel after `stagger`, and the silent one again after
-        // `retry_after`.
+        // `retry_after`. Each attempt costs the server a process and a full TLS handshake.
         let search = HostSearch {
-            stagger: hedge_delay(retry_after),
-            retry_after: Some(retry_after),
+            stagger: hedge_delay(connect_timeout),
+            retry_after: Some(connect_timeout.max(*lock(&self.interval))),
             ..search
         };
         search.run(|address| attempt(Some(address)).boxed()).await

@@ -170,6 +170,25 @@ async fn a_silent_server_gets_few_connections(topology: Topology) {
     }
 }
 
+/// In eight seconds, that makes two attempts with the default lease, and three with one of 18 seconds.
+#[test(timed = [30_usize, 18_usize], multi_thread)]
+async fn a_silent_postgres_gets_an_attempt_in_each_sixth_of_the_lease(seconds: usize) {
+    let namespace = RelayedNamespace::on(SessionStore::Postgres).await;
+    let relay = &namespace.relay;
+    let keeper = Keeper::connect(&namespace.url_of(&[relay.address()])).await.unwrap();
+    let lease = Lease::renewed(Duration::from_secs(seconds as u64));
+    let _held = keeper.mutex("held").lease(lease).lock().await.unwrap();
+
+    let before = relay.accepted();
+    relay.hold();
+    relay.cut();
+    let calling = keeper.mutex("free").max_wait(HOUR);
+    assert!(timeout(Duration::from_secs(8), calling.lock()).await.is_err());
+
+    let attempts = relay.accepted() - before;
+    assert_in_time!(attempts == 1 + 8 / (seconds / 6), "{attempts} attempts");
+}
+
 /// The standby may be promoted at any moment, so the pool asks it once a second, and each heartbeat a few times.
 #[test(long, multi_thread)]
 async fn a_standby_gets_few_connections_while_its_primary_is_silent() {
