@@ -110,12 +110,6 @@ impl ConfirmingPool {
         Ok(self.wrap(self.pool.take_or_open(&share.pace, urgency).await?, None))
     }
 
-    /// Forgets the failures and the overload of the old master after a failover.
-    pub(super) fn reset(&self) {
-        self.acquires.pace.reset();
-        self.renewals.pace.reset();
-    }
-
     const fn wrap<'a>(&'a self, connection: Connection, slot: Option<SemaphorePermit<'a>>) -> PoolCheckout<'a> {
         PoolCheckout {
             connection,

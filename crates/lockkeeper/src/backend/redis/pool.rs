@@ -47,18 +47,20 @@ impl Pool {
         urgency: ConnectUrgency,
     ) -> Result<Connection, StepError> {
         self.idle
-            .take_or_open(pace, urgency, &self.keeper, || self.opening(Arc::clone(pace)))
+            .take_or_open(pace, urgency, &self.keeper, || self.opening())
             .await
     }
 
-    fn opening(&self, pace: Arc<ConnectPace>) -> BoxFuture<'static, Result<Connection, StepError>> {
+    /// A slow handshake extends only its own attempt, and does not delay the next. A pool closes each connection that
+    /// gets no reply, so one hanging attempt would otherwise leave it with nothing for the whole overload.
+    fn opening(&self) -> BoxFuture<'static, Result<Connection, StepError>> {
         let server = Arc::clone(&self.server);
-        Box::pin(async move { Connection::open(&server, &pace).await })
+        Box::pin(async move { Connection::open(&server, &ConnectPace::default()).await })
     }
 
     /// Opens a connection at once.
     pub(super) async fn open(&self) -> Result<Connection, StepError> {
-        let opening = run_on(&self.keeper, self.opening(Arc::default()));
+        let opening = run_on(&self.keeper, self.opening());
         // The outer error means that the keeper's runtime has shut down. No step was sent, so it had no effect.
         opening.await.map_err(|_| StepError::none(keeper_ended().cause))?
     }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lockkeeper::{Error, Keeper};
-use lockkeeper_testkit::{Authority, Certificates, Need, RedisServer, Relay, wait_until};
+use lockkeeper_testkit::{Authority, Certificates, Need, RedisServer, Relay, ReplicatedGroup, wait_until};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{HandshakeKind, ServerConfig, ServerConnection, StreamOwned};
@@ -174,4 +174,42 @@ async fn a_slow_handshake_does_not_delay_the_keepers_other_connections() {
     relay.delay_new_connections(Duration::ZERO);
     relay.forget_connections();
     wait_for_reply(&keeper, Duration::from_secs(15)).await.unwrap();
+}
+
+/// A pool closes each connection that gets no reply, so it has none to fall back on during an overload.
+#[test(timed, multi_thread)]
+async fn a_slow_handshake_does_not_tie_a_pool_to_an_attempt_that_hangs() {
+    Need::Tls.require();
+    let tls = Certificates::new(&["127.0.0.1"]);
+    let builder = ReplicatedGroup::builder().replicas(1).sentinels(0);
+    let group = builder.tls(&tls.server, &tls.authority).start().await;
+    let relay = Relay::start(group.nodes()[0].tls_address());
+    let url = format!("rediss://{}?replicas=1&{}", relay.address(), tls.parameters());
+    let keeper = Keeper::connect_lazy(&url).unwrap();
+
+    relay.delay_new_connections(Duration::from_millis(1_500));
+    drop(keeper.mutex("a").max_wait(LONG_TIMEOUT).lock().await.unwrap());
+
+    relay.delay_new_connections(Duration::ZERO);
+    relay.hold();
+    relay.cut();
+    // The first call may still take the connection that was cut.
+    for name in ["first", "second"] {
+        keeper
+            .mutex(name)
+            .max_wait(Duration::from_secs(1))
+            .lock()
+            .await
+            .unwrap_err();
+    }
+    relay.forget_connections();
+
+    drop(
+        keeper
+            .mutex("b")
+            .max_wait(Duration::from_secs(15))
+            .lock()
+            .await
+            .unwrap(),
+    );
 }
