@@ -132,3 +132,9 @@ pub(crate) fn any_text(value: &Value) -> String {
         other => text(other).unwrap_or_default().to_owned(),
     }
 }
+
+/// Returns one text field of a map, such as the reply to `HELLO`.
+pub(super) fn field<'a>(map: &'a Value, name: &str) -> Option<&'a str> {
+    let (_, value) = map.as_map_iter()?.find(|(key, _)| text(key) == Some(name))?;
+    text(value)
+}

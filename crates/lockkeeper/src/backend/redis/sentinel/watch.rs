@@ -8,13 +8,14 @@
 
 use std::sync::Arc;
 
+use redis::aio::MultiplexedConnection;
 use redis::{PushInfo, PushKind, Value, cmd};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::{HostAndPort, RedisConfig, Sentinels, connect};
-use crate::backend::redis::reply::text;
+use crate::backend::redis::reply::{field, text};
 use crate::base::lock;
 use crate::base::task::spawn;
 use crate::base::timeouts::Backoff;
@@ -32,6 +33,8 @@ enum SubscriptionEnd {
     ConnectionLost,
     /// The sentinel may have missed a failover. Its connection serves the lookups until the next one is subscribed.
     MayBeStale,
+    /// The new sentinel has seen fewer failovers than the previous one, whose connection stays in use.
+    KnowsLess,
 }
 
 impl Sentinels {
@@ -84,6 +87,7 @@ impl Sentinels {
         loop {
             match self.subscribe(&sentinel).await {
                 SubscriptionEnd::ConnectionLost | SubscriptionEnd::MayBeStale => backoff.reset(),
+                SubscriptionEnd::KnowsLess => sleep(PING_INTERVAL).await,
                 SubscriptionEnd::NeverBegan => {
                     tracing::debug!(sentinel = %sentinel.server(), "cannot subscribe to a sentinel");
                 }
@@ -118,7 +122,11 @@ impl Sentinels {
         let Ok(Some(driver)) = subscribed else {
             return SubscriptionEnd::NeverBegan;
         };
+
         let mut connection = driver.multiplexed.clone();
+        if self.knows_less_than_subscribed(sentinel, &mut connection).await {
+            return SubscriptionEnd::KnowsLess;
+        }
         lock(&self.subscriptions).insert(sentinel.server(), driver);
 
         // A failover may have been announced before the subscription took effect, so look up the master again.
@@ -139,6 +147,22 @@ impl Sentinels {
 
         lock(&self.subscriptions).remove(&sentinel.server());
         SubscriptionEnd::ConnectionLost
+    }
+
+    /// Whether the sentinel of a `new` connection has missed a failover that the subscribed one has seen.
+    ///
+    /// A short outage of the true master could otherwise lead the client back to an old one that still grants locks.
+    async fn knows_less_than_subscribed(&self, sentinel: &RedisConfig, new: &mut MultiplexedConnection) -> bool {
+        let command = cmd("SENTINEL").arg("MASTER").arg(&self.group.master).clone();
+        let epoch_in = |reply: Value| field(&reply, "config-epoch")?.parse::<u64>().ok();
+
+        let Ok(Ok(known)) = timeout(self.query_timeout(), self.ask_subscribed(sentinel, &command)).await else {
+            return false;
+        };
+        match timeout(self.query_timeout(), self.ask(new, &command)).await {
+            Ok(Ok(offered)) => epoch_in(offered) < epoch_in(known),
+            _ => true,
+        }
     }
 
     /// Whether the URL's only sentinel reports a master that fails.

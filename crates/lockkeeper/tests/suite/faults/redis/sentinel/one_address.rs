@@ -12,11 +12,16 @@ use crate::fixture::{HOUR, ms};
 
 /// A sentinel that always reports `master`, because it never reaches its quorum and sees no other sentinel.
 fn sentinel_that_reports(master: &RedisServer) -> RedisServer {
+    sentinel_after_failovers(0, master)
+}
+
+fn sentinel_after_failovers(failovers: u64, master: &RedisServer) -> RedisServer {
     let address = master.address();
     let monitor = format!("monitor {MASTER_NAME} {} {} 9", address.ip(), address.port());
     RedisServer::builder()
         .argument("--sentinel")
         .config("sentinel", &monitor)
+        .config("sentinel", &format!("config-epoch {MASTER_NAME} {failovers}"))
         .config("sentinel", &format!("rename-command {MASTER_NAME} PUBLISH EXISTS"))
         .config("sentinel", &format!("rename-command {MASTER_NAME} SLAVEOF EXISTS"))
         .start()
@@ -48,7 +53,7 @@ async fn a_keeper_leaves_a_sentinel_that_has_missed_the_failover(old_master: Old
     let old = &group.nodes()[0];
     let new = &group.nodes()[1];
     let stale = sentinel_that_reports(old);
-    let informed = sentinel_that_reports(new);
+    let informed = sentinel_after_failovers(1, new);
     let service = Proxy::start(stale.address());
     let keeper = subscribed_keeper(&service).await;
     let guard = keeper.mutex("held").lease(Lease::renewed(HOUR)).lock().await.unwrap();
@@ -76,6 +81,27 @@ async fn a_keeper_leaves_a_sentinel_that_has_missed_the_failover(old_master: Old
         service.requests_of("SUBSCRIBE") == subscriptions,
         "it has subscribed again"
     );
+}
+
+/// The old master still accepts writes, and would grant a lock that is held on the new one.
+#[test(timed, multi_thread)]
+async fn a_keeper_does_not_move_to_a_sentinel_that_has_missed_the_failover() {
+    let old = RedisServer::start();
+    let new = RedisServer::start();
+    let stale = sentinel_that_reports(&old);
+    let informed = sentinel_after_failovers(1, &new);
+    let service = Proxy::start(informed.address());
+    let keeper = subscribed_keeper(&service).await;
+
+    service.set_upstream(stale.address());
+    new.kill();
+
+    // Only a stall of the informed sentinel could make the keeper ask the stale one.
+    wait_until("two further subscriptions", SOON, async || {
+        assert_in_time!(keeper.inspect("a").await.is_err(), "the keeper uses the old master");
+        service.requests_of("SUBSCRIBE") >= 3
+    })
+    .await;
 }
 
 #[test(timed, multi_thread)]
