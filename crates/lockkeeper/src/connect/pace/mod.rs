@@ -13,7 +13,8 @@
 //! overloaded, and further attempts would only lengthen its queue.
 //!
 //! Each pace heeds only its own handshakes. A host name may have moved, so that one connection has reached the new
-//! address while another's attempt still hangs at the old one. That second connection must not wait.
+//! address while another's attempt still hangs at the old one. That second connection must not wait. Pools report no
+//! handshakes to their pace, so the last row does not apply to them.
 
 #[cfg(test)]
 mod tests;

@@ -24,8 +24,8 @@ async fn assert_fleet_keeps_its_holds(kind: ServerKind, activity: Activity, faul
     let server = OneServer::start(kind, Encryption::Tls).await;
     let url = server.url_at(&server.address().to_string());
 
-    // PostgreSQL starts a process for each connection.
-    let usual_size = if matches!(kind, Postgres) { 50 } else { 150 };
+    // On the other stores, a busy keeper takes several times as much of the processor.
+    let usual_size = if matches!(kind, Redis) { 150 } else { 75 };
     let keepers = setting("LOCKKEEPER_KEEPERS").unwrap_or(usual_size);
     let mut workload = Workload::default();
     for number in 0..keepers {
