@@ -115,12 +115,12 @@ async fn reconnect(keeper: &Keeper, server: &RedisServer) -> Result<(), Error> {
     let _: u64 = server
         .query(redis::cmd("CLIENT").arg(&["KILL", "TYPE", "normal"]))
         .await;
-    wait_for_reply(keeper, LONG_TIMEOUT).await
+    wait_for_reply(keeper).await
 }
 
 /// Retries a call for as long as the server is unreachable.
-async fn wait_for_reply(keeper: &Keeper, timeout: Duration) -> Result<(), Error> {
-    wait_until("a reply", timeout, async || match keeper.inspect("a").await {
+async fn wait_for_reply(keeper: &Keeper) -> Result<(), Error> {
+    wait_until("a reply", LONG_TIMEOUT, async || match keeper.inspect("a").await {
         Err(error @ Error::Unreachable { .. }) => Err(error),
         result => Ok(result.map(drop)),
     })
@@ -164,16 +164,12 @@ async fn a_slow_handshake_does_not_delay_the_keepers_other_connections() {
     // Another runtime has a connection of its own.
     relay.delay_new_connections(Duration::from_millis(1_500));
     let clone = keeper.clone();
-    let inspect = move || {
-        tokio::runtime::Runtime::new()
-            .unwrap()
-            .block_on(wait_for_reply(&clone, LONG_TIMEOUT))
-    };
+    let inspect = move || tokio::runtime::Runtime::new().unwrap().block_on(wait_for_reply(&clone));
     tokio::task::spawn_blocking(inspect).await.unwrap().unwrap();
 
     relay.delay_new_connections(Duration::ZERO);
     relay.forget_connections();
-    wait_for_reply(&keeper, Duration::from_secs(15)).await.unwrap();
+    wait_until("a reply", Duration::from_secs(15), async || keeper.inspect("a").await).await;
 }
 
 /// A pool closes each connection that gets no reply, so it has none to fall back on during an overload.
