@@ -64,8 +64,8 @@ async fn a_keeper_leaves_a_sentinel_that_has_missed_the_failover(old_master: Old
         OldMaster::Dies => old.kill(),
         OldMaster::Hangs => old.freeze(),
         OldMaster::IsDemoted => {
-            old.query(cmd("REPLICAOF").arg("127.0.0.1").arg(new.address().port()))
-                .await
+            old.query::<()>(cmd("REPLICAOF").arg("127.0.0.1").arg(new.address().port()))
+                .await;
         }
     }
     service.set_upstream(informed.address());
