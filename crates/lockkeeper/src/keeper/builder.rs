@@ -13,7 +13,7 @@ use crate::connect::ConnectOptions;
 use crate::connect::credentials::{Credentials, CredentialsSource};
 use crate::engine::Layout;
 use crate::error::Error;
-use crate::service::{HandoffBudget, Settings};
+use crate::service::Settings;
 
 /// Configures and creates a [`Keeper`].
 ///
@@ -110,19 +110,15 @@ impl KeeperBuilder {
 
     /// Limits how long this process may hand a mutex off among its own callers.
     ///
-    /// After `time` or after `handoffs` local hand-offs, other processes get their turn. The defaults are 1.5 ms
-    /// and 4000. These two values are the *hand-off budget*. A larger budget is faster on a contended name, but less
-    /// fair. `time` is capped at one second, because more would only starve other processes.
+    /// After `time`, the *hand-off budget*, other processes get their turn. The default is 1.5 ms. A larger budget is
+    /// faster on a contended name, but less fair. It is capped at one second, because more would only starve other
+    /// processes. With a budget of zero, every unlock releases the lock on the server.
     ///
-    /// Each hand-off needs a new fencing token, and a grant reserves only a limited number of them. On Redis, tokens
-    /// follow the server's clock in microseconds. So one grant allows at most one hand-off per microsecond of `time`,
-    /// which is about 1500 by default. On etcd and ZooKeeper, one grant serves at most 64 callers, and on PostgreSQL at
-    /// most 1,024. With a budget of zero, every unlock releases the lock on the server.
-    pub fn handoff_budget(mut self, time: Duration, handoffs: u32) -> Self {
-        self.settings.handoff = HandoffBudget {
-            count: handoffs,
-            time: time.min(Duration::from_secs(1)),
-        };
+    /// Each hand-off needs a new fencing token, so the lock is also released when the tokens of its grant are used up.
+    /// A grant has one for each microsecond of `time`, and at most 4,000. On PostgreSQL it has at most 1,024, and on
+    /// etcd and ZooKeeper 64.
+    pub fn handoff_budget(mut self, time: Duration) -> Self {
+        self.settings.handoff.time = time.min(Duration::from_secs(1));
         self
     }
 

@@ -59,7 +59,7 @@ async fn a_quorum_keeps_the_lock_for_its_lease() {
 #[test(paused, model = STORES)]
 async fn a_lock_that_was_handed_off_lasts_a_whole_lease(store: Store) {
     let fleet = Fleet::on(store);
-    let builder = || Keeper::builder().handoff_budget(ms(10), 10);
+    let builder = || Keeper::builder().handoff_budget(ms(10));
     let [own, other] = [(); 2].map(|()| fleet.process(builder()).1.mutex("a").lease(FIXED));
     let guard = own.lock().await.unwrap();
     let [second, third] = [(); 2].map(|()| locking(&own));

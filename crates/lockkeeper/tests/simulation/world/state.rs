@@ -31,9 +31,6 @@ const AFTERMATH: Duration = LEASE.saturating_mul(2);
 /// The least number of rounds of a latch or a barrier.
 const MIN_ROUNDS: u32 = 4;
 
-/// The count of a scenario's hand-off budget. It is so high that the budget's time ends first.
-const MAX_HANDOFFS: u32 = 4_000;
-
 /// One process.
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
@@ -222,7 +219,7 @@ impl World {
             let clock = SteeredClock::running();
             let mut builder = Keeper::builder().clock(clock.clone()).unreachable_after(NEVER);
             if let Some(time) = self.scenario.handoff_time {
-                builder = builder.handoff_budget(time, MAX_HANDOFFS);
+                builder = builder.handoff_budget(time);
             }
 
             let link = self.network.link();

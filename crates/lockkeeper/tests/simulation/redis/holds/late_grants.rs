@@ -85,7 +85,7 @@ async fn a_late_grant_to_a_waiter_is_not_given_out(layout: Layout) {
 async fn a_grant_that_is_read_after_its_lease_is_not_given_out(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
     // Local hand-offs would add their budget to the second lease.
-    let client = redis.client_from(Keeper::builder().handoff_budget(Duration::ZERO, 0));
+    let client = redis.client_from(Keeper::builder().handoff_budget(Duration::ZERO));
     let mutex = client.mutex("late").lease(Lease::fixed(LEASE));
 
     let mut locking = Box::pin(mutex.lock());

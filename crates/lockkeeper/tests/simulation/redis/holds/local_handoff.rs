@@ -94,7 +94,7 @@ fn long_lease() -> Lease {
 
 #[test(paused, model = LAYOUTS)]
 async fn the_budget_ends_by_time(layout: Layout) {
-    let builder = Keeper::builder().handoff_budget(ms(20), 1_000_000);
+    let builder = Keeper::builder().handoff_budget(ms(20));
     let fixture = StoppedClockMutex::new(layout, builder, long_lease());
     let (first, mut queue) = fixture.begin(2).await;
     let owner = first.owner().to_owned();
@@ -115,9 +115,11 @@ async fn the_budget_ends_by_time(layout: Layout) {
 
 #[test(paused, model = LAYOUTS)]
 async fn the_budget_ends_by_count(layout: Layout) {
-    let builder = Keeper::builder().handoff_budget(secs(10), 3);
+    const GUARDS_PER_HOLD: usize = 4_000;
+
+    let builder = Keeper::builder().handoff_budget(secs(1));
     let fixture = StoppedClockMutex::new(layout, builder, long_lease());
-    let (mut guard, queue) = fixture.begin(6).await;
+    let (mut guard, queue) = fixture.begin(2 * GUARDS_PER_HOLD).await;
     let before = fixture.keeper.round_trips();
     let mut owners = vec![(guard.owner().to_owned(), guard.token())];
     let mut unlocked = Vec::new();
@@ -127,13 +129,14 @@ async fn the_budget_ends_by_count(layout: Layout) {
         guard = soon("the next", next).await.unwrap();
         owners.push((guard.owner().to_owned(), guard.token()));
     }
-    use Unlocked::{Freed, HandedOff};
 
-    // Each hold serves three guards. The seventh guard begins the third hold.
-    assert_eq!(unlocked, [HandedOff, HandedOff, Freed, HandedOff, HandedOff, Freed]);
+    // The last guard begins the third hold.
+    let mut ends_of_a_hold = vec![Unlocked::HandedOff; GUARDS_PER_HOLD - 1];
+    ends_of_a_hold.push(Unlocked::Freed);
+    assert_eq!(unlocked, ends_of_a_hold.repeat(2));
     assert!(owners.is_sorted_by_key(|(_, token)| *token));
     let runs: Vec<usize> = owners.chunk_by(|one, next| one.0 == next.0).map(<[_]>::len).collect();
-    assert_eq!(runs, [3, 3, 1]);
+    assert_eq!(runs, [GUARDS_PER_HOLD, GUARDS_PER_HOLD, 1]);
     assert_eq!(
         fixture.keeper.round_trips() - before,
         4,
@@ -144,12 +147,12 @@ async fn the_budget_ends_by_count(layout: Layout) {
 #[test(paused, model = LAYOUTS)]
 async fn the_budget_sizes_the_block_of_tokens_and_later_grants_are_above_it(layout: Layout) {
     // A block has one token for each microsecond of the budget's time, which is 1.5 ms by default.
-    // It has no more than the budget's count, and at least one.
+    // It has no more than 4,000, and at least one.
     let budgets = [
         (Keeper::builder(), 1500),
-        (Keeper::builder().handoff_budget(ms(1), 4000), 1000),
-        (Keeper::builder().handoff_budget(secs(1), 5), 5),
-        (Keeper::builder().handoff_budget(ms(0), 0), 1),
+        (Keeper::builder().handoff_budget(ms(1)), 1000),
+        (Keeper::builder().handoff_budget(secs(1)), 4000),
+        (Keeper::builder().handoff_budget(ms(0)), 1),
     ];
     for (builder, expected) in budgets {
         let fixture = StoppedClockMutex::new(layout, builder, long_lease());
@@ -186,7 +189,7 @@ async fn the_budget_sizes_the_block_of_tokens_and_later_grants_are_above_it(layo
 async fn each_local_guard_has_its_whole_fixed_lease(layout: Layout) {
     let lease = secs(5);
     let trusted = trusted(lease);
-    let builder = Keeper::builder().handoff_budget(ms(50), 100);
+    let builder = Keeper::builder().handoff_budget(ms(50));
     let fixture = StoppedClockMutex::new(layout, builder, Lease::fixed(lease));
     let (first, queue) = fixture.begin(3).await;
     let started = first.remaining();
@@ -217,7 +220,7 @@ async fn a_slow_reply_uses_up_the_budget_of_a_fixed_lease_only(layout: Layout) {
         (Lease::renewed(secs(5)), Unlocked::HandedOff),
     ] {
         let redis = SimulatedRedis::new(layout);
-        let keeper = redis.client_from(Keeper::builder().handoff_budget(ms(50), 100));
+        let keeper = redis.client_from(Keeper::builder().handoff_budget(ms(50)));
         keeper.link.on(acquires("turns")).delay_replies(ms(30));
         let mutex = keeper.mutex("turns").lease(lease);
         let holder = mutex.lock().await.unwrap();
@@ -234,7 +237,7 @@ async fn a_slow_reply_uses_up_the_budget_of_a_fixed_lease_only(layout: Layout) {
 
 #[test(paused, model = LAYOUTS)]
 async fn a_hold_lost_by_deadline_is_not_handed_off(layout: Layout) {
-    let builder = || Keeper::builder().handoff_budget(secs(7200), 100);
+    let builder = || Keeper::builder().handoff_budget(secs(7200));
     for dropped in [false, true] {
         let fixture = StoppedClockMutex::new(layout, builder(), Lease::renewed(ms(1500)));
         let (first, mut queue) = fixture.begin(1).await;
@@ -258,7 +261,7 @@ async fn a_hold_lost_by_deadline_is_not_handed_off(layout: Layout) {
 
 #[test(paused, model = LAYOUTS)]
 async fn a_hold_gone_on_the_server_is_not_handed_off(layout: Layout) {
-    let builder = Keeper::builder().handoff_budget(secs(7200), 100);
+    let builder = Keeper::builder().handoff_budget(secs(7200));
     let fixture = StoppedClockMutex::new(layout, builder, Lease::renewed(ms(900)));
     let (first, mut queue) = fixture.begin(1).await;
     let owner = first.owner().to_owned();
@@ -276,7 +279,7 @@ async fn a_hold_gone_on_the_server_is_not_handed_off(layout: Layout) {
 
 #[test(paused, model = LAYOUTS)]
 async fn a_doubtful_hold_is_not_handed_off(layout: Layout) {
-    let builder = Keeper::builder().handoff_budget(secs(7200), 100);
+    let builder = Keeper::builder().handoff_budget(secs(7200));
     let fixture = StoppedClockMutex::new(layout, builder, long_lease());
     let (first, mut queue) = fixture.begin(1).await;
     let owner = first.owner().to_owned();
@@ -304,26 +307,9 @@ async fn a_doubtful_hold_is_not_handed_off(layout: Layout) {
 async fn another_process_gets_in_under_a_hot_queue(layout: Layout) {
     const HOLD: Duration = ms(1);
 
-    struct Case {
-        time: Duration,
-        count: u32,
-        /// How long one series of hand-offs lasts with this budget.
-        run: Duration,
-    }
-    let ends_by_time = Case {
-        time: ms(20),
-        count: 1_000_000,
-        run: ms(20),
-    };
-    let ends_by_count = Case {
-        time: secs(10),
-        count: 200,
-        run: HOLD * 200,
-    };
-
-    for Case { time, count, run } in [ends_by_time, ends_by_count] {
+    for budget in [ms(20), ms(200)] {
         let redis = SimulatedRedis::new(layout);
-        let hot = redis.client_from(Keeper::builder().handoff_budget(time, count));
+        let hot = redis.client_from(Keeper::builder().handoff_budget(budget));
         let hot = hot.mutex("hot");
         let other = redis.client().mutex("hot");
         let is_over = Cell::new(false);
@@ -357,11 +343,11 @@ async fn another_process_gets_in_under_a_hot_queue(layout: Layout) {
         // The other process waits for one run of hand-offs at most, and then for a release and an acquire.
         // In the plain layout, the lock may also be left free for a while, because of that process's own polls.
         let yielded = if layout == Layout::Plain {
-            (run / 8).max(ms(5))
+            (budget / 8).max(ms(5))
         } else {
             ms(0)
         };
-        let most = run + ROUND_TRIP * 2 + yielded;
+        let most = budget + ROUND_TRIP * 2 + yielded;
         assert!(waits.iter().all(|wait| *wait <= most), "{waits:?}");
     }
 }

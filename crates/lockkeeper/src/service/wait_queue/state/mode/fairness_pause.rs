@@ -57,9 +57,8 @@ impl FairnessPause {
         let Some(GrantRun { started, grants }) = self.run else {
             return;
         };
-        let budget = settings.handoff;
         let least = HandoffBudget::default();
-        if grants < budget.count.max(least.count) && now.since(started) <= budget.time.max(least.time) {
+        if grants < least.count && now.since(started) <= settings.handoff.time.max(least.time) {
             return;
         }
 
