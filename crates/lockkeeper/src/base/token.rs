@@ -1,6 +1,7 @@
 //! Fencing tokens.
 
 use std::fmt;
+use std::str::FromStr;
 
 use crate::error::{Error, InvalidInput};
 
@@ -14,8 +15,9 @@ use crate::error::{Error, InvalidInput};
 /// and are usually far lower.
 ///
 /// SQL databases have signed integers, so bind `i64::from(token)`. `Token::try_from` turns a stored `u64` or `i64` back
-/// into a token, and fails with [`Error::Invalid`] unless the number is positive and below 2^53. With the `serde`
-/// feature, a token is serialized as a number.
+/// into a token, and fails with [`Error::Invalid`] unless the number is positive and below 2^53. `str::parse` does
+/// the same for decimal text, such as the CLI's `LOCKKEEPER_TOKEN`. With the `serde` feature, a token is serialized as
+/// a number.
 ///
 /// # Examples
 /// ```
@@ -26,6 +28,7 @@ use crate::error::{Error, InvalidInput};
 /// assert!(second > first);
 /// let stored = i64::from(first);
 /// assert_eq!(lockkeeper::Token::try_from(stored)?, first);
+/// assert_eq!(first.to_string().parse::<lockkeeper::Token>()?, first);
 /// # Ok::<(), lockkeeper::Error>(()) });
 /// # fn tokio_test_like<F: Future<Output = Result<(), lockkeeper::Error>>>(work: F) {
 /// #     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work).unwrap();
@@ -86,6 +89,16 @@ impl TryFrom<i64> for Token {
     }
 }
 
+impl FromStr for Token {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        // The error leaves out the text, which may be a secret that was mistaken for this kind of token.
+        let not_a_number = |_| Error::invalid(InvalidInput::Token, "it must be a positive decimal integer below 2^53");
+        text.parse::<u64>().map_err(not_a_number)?.try_into()
+    }
+}
+
 fn out_of_range(value: impl fmt::Display) -> Error {
     let detail = format!("it must be positive and below 2^53, but is {value}");
     Error::invalid(InvalidInput::Token, detail)
@@ -127,6 +140,25 @@ mod tests {
         }
         for value in [-1_i64, 0, 1 << 53] {
             assert_invalid(Token::try_from(value), &format!("but is {value}"));
+        }
+    }
+
+    #[test]
+    fn a_token_is_parsed_only_from_a_number_in_its_range() {
+        for token in [Token(1), Token(Token::LIMIT - 1)] {
+            assert_eq!(token.to_string().parse::<Token>().unwrap(), token);
+        }
+        for text in [
+            "",
+            "0",
+            "-1",
+            "1.0",
+            " 1",
+            "0x1",
+            "9007199254740992",
+            "18446744073709551616",
+        ] {
+            assert_invalid(text.parse::<Token>(), "below 2^53");
         }
     }
 }

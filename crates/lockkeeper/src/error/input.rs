@@ -24,7 +24,7 @@ pub enum InvalidInput {
     Parties,
     /// A number of permits, or the time to live of a semaphore.
     Permits,
-    /// A number that cannot be a fencing token.
+    /// A number or a text that cannot be a fencing token.
     Token,
     /// The URL, or a keeper setting.
     Configuration,

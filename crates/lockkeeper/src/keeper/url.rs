@@ -3,6 +3,7 @@
 //! The back ends do the parsing. This type only calls the parser of the URL's store, and keeps the text.
 
 use std::fmt;
+use std::str::FromStr;
 use std::time::Duration;
 
 #[cfg(feature = "kubernetes")]
@@ -24,7 +25,7 @@ use crate::error::Error;
 ///
 /// # Examples
 /// ```
-/// let url = lockkeeper::StoreUrl::parse("redis://shop:hunter2@cache/1?prefix=shop:")?;
+/// let url: lockkeeper::StoreUrl = "redis://shop:hunter2@cache/1?prefix=shop:".parse()?;
 /// assert_eq!(url.to_string(), "redis://shop@cache/1?prefix=shop:");
 /// let keeper = lockkeeper::Keeper::connect_lazy(url.reveal())?;
 /// # drop(keeper); Ok::<(), lockkeeper::Error>(())
@@ -105,6 +106,18 @@ impl StoreUrl {
     }
 }
 
+/// The same as [`StoreUrl::parse`].
+///
+/// An argument parser such as clap prints a value that it rejects, with any password in it. To avoid that, take the
+/// argument as a `String`, and parse it afterwards.
+impl FromStr for StoreUrl {
+    type Err = Error;
+
+    fn from_str(url: &str) -> Result<Self, Error> {
+        Self::parse(url)
+    }
+}
+
 impl fmt::Display for StoreUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&printable(&self.text))
@@ -180,7 +193,7 @@ mod tests {
             "redis://u:1?ary@host",
             "redis://host?pass=canary",
         ] {
-            let message = StoreUrl::parse(url).unwrap_err().to_string();
+            let message = url.parse::<StoreUrl>().unwrap_err().to_string();
             assert!(!message.contains("ary"), "{message}");
         }
     }

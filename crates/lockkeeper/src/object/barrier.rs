@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use super::options::QueueRef;
+use super::options::{QueueRef, name_method};
 use crate::base::lease::Lease;
 use crate::engine::{Action, BARRIER, BarrierAction, BarrierSeat, BarrierState, Outcome};
 use crate::error::{Effect, Error, InvalidInput};
@@ -107,10 +107,8 @@ impl Keeper {
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub fn barrier(&self, name: impl AsRef<str>, parties: u32) -> Barrier {
-        let name = self.core.name(name.as_ref());
-        let name = name.and_then(|name| check_parties(parties).map(|()| name));
         Barrier {
-            queue: QueueRef(name.map(|name| self.core.queue(&BARRIER, name))),
+            queue: QueueRef::new(self, &BARRIER, name.as_ref()).with_check(check_parties(parties)),
             parties,
             lease: self.core.settings.lease,
             timeout: None,
@@ -127,6 +125,8 @@ impl BarrierRound {
 }
 
 impl Barrier {
+    name_method!(queue);
+
     /// Sets how long a participant counts as alive after its last heartbeat.
     ///
     /// This is the longest that the others wait for a crashed participant. It overrides the

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use super::options::QueueRef;
+use super::options::{QueueRef, name_method};
 use crate::engine::{Action, Busy, LATCH, LatchState, Outcome, StepError, public_count};
 use crate::error::Error;
 use crate::keeper::Keeper;
@@ -95,6 +95,8 @@ impl Keeper {
 }
 
 impl CountDownLatch {
+    name_method!(queue);
+
     /// Sets the wait timeout of [`wait`](Self::wait). By default there is none. Zero checks the latch once.
     pub const fn max_wait(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);

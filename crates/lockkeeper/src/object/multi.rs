@@ -214,11 +214,11 @@ impl MultiLock {
         let mut members = Vec::new();
         let mut names = HashSet::default();
         for (queue, own) in &self.members {
-            let QueueRef(queue) = match self.layout {
+            let queue = match self.layout {
                 Some(layout) => queue.clone().in_layout(layout),
                 None => queue.clone(),
             };
-            let queue = queue?;
+            let queue = Arc::clone(queue.get()?);
 
             // The address of the core identifies the keeper. The same name may occur once for each keeper.
             if !names.insert((Arc::as_ptr(&queue.core), queue.target.name.clone())) {

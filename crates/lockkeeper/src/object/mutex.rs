@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::options::{Options, QueueRef, hold_options};
+use super::options::{Options, QueueRef, hold_options, name_method};
 use crate::engine::{FAIR_MUTEX, FENCED_MUTEX, Layout, ObjectSpec, mutex_in};
 use crate::error::Error;
 use crate::keeper::Keeper;
@@ -144,6 +144,7 @@ impl Mutex {
         }
     }
 
+    name_method!(queue);
     hold_options!();
 
     /// Sets how the lock is stored, which determines which libraries can share it.

@@ -151,25 +151,68 @@ macro_rules! hold_options {
 }
 pub(crate) use hold_options;
 
+/// Defines `name` for a handle whose field `$queue` is a [`QueueRef`].
+macro_rules! name_method {
+    ($queue:ident) => {
+        /// The name that this handle was created with, even if it is invalid. It does not include the URL's `prefix`.
+        #[must_use]
+        pub fn name(&self) -> &str {
+            self.$queue.name()
+        }
+    };
+}
+pub(crate) use name_method;
+
 /// An object's wait queue, or the reason why its handle is invalid.
 ///
 /// Creating a handle never fails. The error is stored here, and every call on the handle returns it.
 #[derive(Clone)]
-pub(crate) struct QueueRef(pub(super) Result<Arc<WaitQueue>, Error>);
+pub(crate) enum QueueRef {
+    Valid(Arc<WaitQueue>),
+    Invalid { name: Box<str>, error: Error },
+}
 
 impl QueueRef {
     pub(super) fn new(keeper: &Keeper, spec: &'static ObjectSpec, name: &str) -> Self {
-        let name = keeper.core.name(name);
-        Self(name.map(|name| keeper.core.queue(spec, name)))
+        match keeper.core.name(name) {
+            Ok(name) => Self::Valid(keeper.core.queue(spec, name)),
+            Err(error) => Self::invalid(name, error),
+        }
+    }
+
+    fn invalid(name: &str, error: Error) -> Self {
+        let name = name.into();
+        Self::Invalid { name, error }
     }
 
     pub(crate) fn get(&self) -> Result<&Arc<WaitQueue>, Error> {
-        self.0.as_ref().map_err(Clone::clone)
+        match self {
+            Self::Valid(queue) => Ok(queue),
+            Self::Invalid { error, .. } => Err(error.clone()),
+        }
+    }
+
+    pub(super) fn name(&self) -> &str {
+        match self {
+            Self::Valid(queue) => queue.target.name.as_str(),
+            Self::Invalid { name, .. } => name,
+        }
+    }
+
+    /// Makes the handle invalid if the check of another argument has failed. An earlier error is kept.
+    pub(super) fn with_check(self, check: Result<(), Error>) -> Self {
+        match (&self, check) {
+            (Self::Valid(_), Err(error)) => Self::invalid(self.name(), error),
+            _ => self,
+        }
     }
 
     /// Returns the queue of the same name for another spec, such as the writers' queue of a read-write lock.
     pub(super) fn with_spec(&self, spec: &'static ObjectSpec) -> Self {
-        Self(self.get().map(|queue| sibling(queue, spec)))
+        match self {
+            Self::Valid(queue) => Self::Valid(sibling(queue, spec)),
+            Self::Invalid { .. } => self.clone(),
+        }
     }
 
     /// Returns the queue of the same object in `layout`.
@@ -182,7 +225,7 @@ impl QueueRef {
             Ok(ObjectSpec { kind, layout: own, .. }) if *own != layout => {
                 let detail =
                     format!("a {kind} supports only Redisson's layout; keep the default or use an ordinary mutex");
-                Self(Err(Error::invalid(InvalidInput::Layout, detail)))
+                Self::invalid(self.name(), Error::invalid(InvalidInput::Layout, detail))
             }
             _ => self,
         }
@@ -200,7 +243,7 @@ impl QueueRef {
 
 impl fmt::Debug for QueueRef {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.as_ref().map(|queue| &queue.target.name).fmt(f)
+        self.get().map(|queue| &queue.target.name).fmt(f)
     }
 }
 

@@ -10,7 +10,7 @@ use crate::base::lease::Lease;
 use crate::engine::{Action, COUNTING_SEMAPHORE, IDEMPOTENCY_TTL_MS};
 use crate::error::{BusyCause, Error};
 use crate::keeper::Keeper;
-use crate::object::options::{Options, QueueRef};
+use crate::object::options::{Options, QueueRef, name_method};
 use crate::service::attempt::Request;
 use crate::service::waiting::Polling;
 
@@ -83,6 +83,8 @@ impl Keeper {
 }
 
 impl CountingSemaphore {
+    name_method!(queue);
+
     /// Sets the wait timeout for acquiring. By default there is none. Zero means exactly one attempt.
     pub const fn max_wait(mut self, wait: Duration) -> Self {
         self.options.wait = Some(wait);

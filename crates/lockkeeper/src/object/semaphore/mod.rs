@@ -12,7 +12,7 @@ use std::time::Duration;
 pub use counting::CountingSemaphore;
 
 use super::guard_methods::hold_methods;
-use super::options::{Options, QueueRef, hold_options};
+use super::options::{Options, QueueRef, hold_options, name_method};
 use crate::engine::{Action, SEMAPHORE};
 use crate::error::Error;
 use crate::keeper::Keeper;
@@ -95,6 +95,7 @@ impl Keeper {
 }
 
 impl Semaphore {
+    name_method!(queue);
     hold_options!();
 
     /// Declares the total number of permits, from 1 to 2^31 - 1.
@@ -191,7 +192,8 @@ impl Semaphore {
     /// The member asks for one permit. If the declared total does not allow that, the returned `QueueRef` stores the
     /// error.
     pub(super) fn into_member(self) -> (QueueRef, Options) {
-        (QueueRef(self.check(1).and(self.queue.0)), self.options)
+        let check = self.check(1);
+        (self.queue.with_check(check), self.options)
     }
 
     /// Checks the declared total, and that `permits` is at least one and exceeds neither that total nor [`MAX_HELD`].

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures_util::future::poll_immediate;
-use lockkeeper::{Error, HoldState, Keeper, Lease, Scope, Unlocked};
+use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, Scope, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 use lockkeeper_testkit::lanes::Runtime;
 use tokio::time::advance;
@@ -14,6 +14,27 @@ use crate::fixture::{soon, spawn};
 fn lock(mutex: &lockkeeper::Mutex) -> impl Future<Output = Result<lockkeeper::MutexGuard, Error>> + use<> {
     let mutex = mutex.clone();
     async move { mutex.lock().await }
+}
+
+#[test]
+fn a_handle_has_its_name_without_the_prefix_even_if_it_is_invalid() {
+    let keeper = Keeper::connect_lazy("redis://127.0.0.1:1?prefix=shop:").unwrap();
+
+    for name in ["lock:order:1", "", "unmatched}"] {
+        assert_eq!(keeper.mutex(name).name(), name);
+        assert_eq!(keeper.mutex(name).layout(Layout::Plain).name(), name);
+        assert_eq!(keeper.rwlock(name).name(), name);
+        assert_eq!(keeper.semaphore(name).name(), name);
+        assert_eq!(keeper.counting_semaphore(name).name(), name);
+        assert_eq!(keeper.latch(name).name(), name);
+        assert_eq!(keeper.barrier(name, 2).name(), name);
+        assert_eq!(keeper.election(name).name(), name);
+        assert_eq!(keeper.job(name).once_per(Duration::from_secs(60)).name(), name);
+
+        // These are invalid with any name.
+        assert_eq!(keeper.fair_mutex(name).layout(Layout::Plain).name(), name);
+        assert_eq!(keeper.barrier(name, 0).name(), name);
+    }
 }
 
 #[test(paused)]
