@@ -73,6 +73,8 @@ jobs:
       - run: .ci/static
       - run: docker build -t lockkeeper .
       - run: docker run --rm lockkeeper --version
+      - run: docker run --name by-path --entrypoint lockkeeper lockkeeper --version
+      - run: docker cp by-path:/etc/ssl/certs/ca-certificates.crt - | grep -c 'BEGIN CERTIFICATE'
 
   # The container of all-checks may not create a network namespace.
   dropped-packets:

@@ -1,5 +1,6 @@
 //! `doctor` and `scripts` as an operator types them, against a real server.
 
+use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use lockkeeper_testkit::{Authority, RedisServer};
@@ -7,14 +8,15 @@ use serde_json::Value;
 
 use crate::exit;
 
+fn command(url: &str, words: &[&str]) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_lockkeeper"));
+    command.env("LOCKKEEPER_URL", url).env_remove("LOCKKEEPER_PASSWORD");
+    command.stdin(Stdio::null()).args(words);
+    command
+}
+
 fn run(url: &str, words: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_lockkeeper"))
-        .env("LOCKKEEPER_URL", url)
-        .env_remove("LOCKKEEPER_PASSWORD")
-        .stdin(Stdio::null())
-        .args(words)
-        .output()
-        .unwrap()
+    command(url, words).output().unwrap()
 }
 
 fn code(output: &Output) -> i32 {
@@ -194,4 +196,31 @@ fn a_command_runs_under_a_lock_over_tls() {
     let output = run(&address, &["run", "job", "--", "true"]);
     assert_eq!(code(&output), exit::UNREACHABLE, "{output:?}");
     assert!(text(&output).contains("tls-ca=FILE"), "{output:?}");
+}
+
+#[test(wire)]
+fn a_tls_error_says_if_the_system_has_no_root_certificates() {
+    let builder = RedisServer::builder();
+    if !builder.can_speak_tls() {
+        return lockkeeper_testkit::lanes::skip("the server was built without TLS");
+    }
+
+    let authority = Authority::new();
+    let server = builder.tls(&authority.issue(&["localhost"]), &authority).start();
+    let url = format!("rediss://localhost:{}", server.tls_address().port());
+    let stranger = Authority::new();
+    let url_with_wrong_ca = format!("{url}?{}", stranger.parameter());
+
+    for (url, system_roots, is_blamed) in [
+        (&url, Path::new("/nowhere"), true),
+        (&url, stranger.file(), false),
+        (&url_with_wrong_ca, Path::new("/nowhere"), false),
+    ] {
+        let mut show = command(url, &["show", "job"]);
+        show.env("SSL_CERT_FILE", system_roots).env_remove("SSL_CERT_DIR");
+        let message = text(&show.output().unwrap());
+
+        assert!(message.contains("tls-ca=FILE"), "{message}");
+        assert_eq!(message.contains("has no root certificates"), is_blamed, "{message}");
+    }
 }

@@ -147,6 +147,10 @@ impl TlsSettings {
         }
 
         let remedy = match fault {
+            TlsFault::UnknownIssuer if self.ca.is_none() && system_roots().is_empty() => {
+                "this system has no root certificates; install them (usually the ca-certificates package), or list \
+                 the server's authority in tls-ca=FILE"
+            }
             TlsFault::UnknownIssuer => "list the server's certificate or its authority in tls-ca=FILE",
             TlsFault::WrongName => {
                 "use a name from the certificate's subjectAltName as the host, or as tls-server-name=NAME; if it has \
