@@ -19,7 +19,7 @@ use crate::on_each_store;
 
 /// The time between two runs of the example's job.
 const GAP: Duration = Duration::from_secs(10);
-/// The lease of all of the example's locks.
+/// The lease that a `Deployment` gives to all of the example's locks.
 const LEASE: Duration = Duration::from_secs(3);
 /// A report has eight pages, which take 200 ms each.
 const REPORT_PAGES: usize = 8;
@@ -27,16 +27,36 @@ const REPORT_TIME: Duration = Duration::from_millis(1600);
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
+fn service(url: &str, log: &Log) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_service"));
+    command.env("LOCKKEEPER_URL", url).env("LISTEN", "127.0.0.1:0");
+    command.env_remove("LEASE").stderr(log.writer());
+    command
+}
+
 struct Replica {
     process: Process,
     address: SocketAddr,
 }
 
 impl Replica {
-    /// Sends a request to pay, and returns the connection without reading the response.
+    async fn start(command: Command) -> Self {
+        let mut process = Process::from_command(command).unwrap();
+
+        // The example's first line is a hint: `curl -i -X POST http://ADDRESS/orders/1/pay`.
+        let hint = process.next_line(TIMEOUT).await.unwrap();
+        let address = hint.split('/').nth(2).unwrap().parse().unwrap();
+        Self { process, address }
+    }
+
     async fn pay(&self, order: u32) -> TcpStream {
+        self.send("POST", &format!("/orders/{order}/pay")).await
+    }
+
+    /// Sends a request, and returns the connection without reading the response.
+    async fn send(&self, method: &str, path: &str) -> TcpStream {
         let mut client = TcpStream::connect(self.address).await.unwrap();
-        let request = format!("POST /orders/{order}/pay HTTP/1.1\r\nHost: shop\r\nConnection: close\r\n\r\n");
+        let request = format!("{method} {path} HTTP/1.1\r\nHost: shop\r\nConnection: close\r\n\r\n");
         client.write_all(request.as_bytes()).await.unwrap();
         client
     }
@@ -78,15 +98,9 @@ impl Deployment {
     }
 
     async fn start(&self) -> Replica {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_service"));
-        command.env("LOCKKEEPER_URL", &self.url).env("LISTEN", "127.0.0.1:0");
-        command.stderr(self.log.writer());
-        let mut process = Process::from_command(command).unwrap();
-
-        // The example's first line is a hint: `curl -i -X POST http://ADDRESS/orders/1/pay`.
-        let hint = process.next_line(TIMEOUT).await.unwrap();
-        let address = hint.split('/').nth(2).unwrap().parse().unwrap();
-        Replica { process, address }
+        let mut command = service(&self.url, &self.log);
+        command.env("LEASE", format!("{LEASE:?}"));
+        Replica::start(command).await
     }
 
     /// Starts a payment, whose client stays until the returned connection is dropped.
@@ -250,6 +264,31 @@ fn assert_log_is_in_order(log: &str) {
 #[test(timed)]
 async fn three_replicas_survive_a_deployment_a_crash_and_an_outage_on_each_store() {
     on_each_store(async |url, server| Deployment::on(&url, server).assert_survives_faults().await).await;
+}
+
+#[test(wire)]
+async fn the_service_has_the_default_lease() {
+    let redis = RedisServer::start();
+    let observer = Keeper::connect_lazy(&redis.url()).unwrap();
+
+    let _replica = Replica::start(service(&redis.url(), &Log::new())).await;
+
+    wait_until("a leader with a lease of 30 seconds", TIMEOUT, async || {
+        let found = observer.inspect("lock:janitor").await.unwrap();
+        found.holders.first().and_then(|leader| leader.time_left) > Some(Duration::from_secs(20))
+    })
+    .await;
+}
+
+#[test(wire)]
+async fn the_startup_probe_passes_only_if_the_store_replies() {
+    let redis = RedisServer::start();
+    let wrong = Replica::start(service("redis://127.0.0.1:1", &Log::new())).await;
+    let right = Replica::start(service(&redis.url(), &Log::new())).await;
+    let probe = async |replica: &Replica| status_of(&mut replica.send("GET", "/started").await).await;
+
+    assert_eq!(probe(&wrong).await, 503);
+    wait_until("status 200", TIMEOUT, async || probe(&right).await == 200).await;
 }
 
 #[test(wire)]
