@@ -21,7 +21,8 @@ forwarded, so that a service can reload. A standby ignores them. SIGHUP stops lo
 closed.
 
 In a Kubernetes pod, --url kubernetes:// stores the election in the Lease object called NAME, and needs no other \
-server.";
+server. For a command that is meant to end, such as a migration in an init container, add --once. Each pod then runs \
+COMMAND once, and no two runs overlap.";
 
 /// `lockkeeper elect`.
 #[derive(Debug, Args)]

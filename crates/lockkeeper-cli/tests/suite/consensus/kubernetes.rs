@@ -1,75 +1,11 @@
 //! The CLI on a real Kubernetes API server.
 
-use std::io::Write;
-use std::process::Stdio;
-
 use lockkeeper_testkit::{KubernetesCluster, Process};
 use serde_json::{Value, json};
 
-use super::{assert_contains, assert_exit, show, start, wait_for_exit_code, wait_for_token};
-use crate::console::fixture::{TIMEOUT, lockkeeper, text};
+use super::{assert_contains, assert_exit, show, wait_for_exit_code, wait_for_token};
+use crate::console::fixture::{TIMEOUT, lockkeeper};
 use crate::exit;
-
-const GUIDE: &str = include_str!("../../../../lockkeeper/src/guide/kubernetes.md");
-
-fn apply(cluster: &KubernetesCluster, namespace: &str, manifest: &str) {
-    let mut kubectl = cluster.kubectl();
-    // The server itself rejects unknown fields.
-    kubectl.args(["apply", "--namespace", namespace, "--validate=strict", "-f", "-"]);
-    let mut child = kubectl.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
-    child.stdin.take().unwrap().write_all(manifest.as_bytes()).unwrap();
-    assert!(child.wait().unwrap().success());
-}
-
-#[test(stores)]
-async fn the_guides_manifest_elects_one_leader() {
-    let cluster = KubernetesCluster::shared().await;
-    let namespace = cluster.fresh_namespace();
-
-    let (_, manifest) = GUIDE.split_once("```yaml\n").unwrap();
-    apply(cluster, &namespace, manifest.split_once("```").unwrap().0);
-
-    // No node runs the pod, so the test takes its account and its command from the Deployment.
-    let path = format!("/apis/apps/v1/namespaces/{namespace}/deployments/janitor");
-    let pod = cluster.request("GET", &path, &Value::Null)["spec"]["template"]["spec"].take();
-    let container = &pod["containers"][0];
-    assert_eq!(
-        container["env"],
-        json!([{ "name": "LOCKKEEPER_URL", "value": "kubernetes://" }])
-    );
-    assert_eq!(
-        container["command"],
-        json!(["lockkeeper", "elect", "--once", "janitor", "--", "./work"])
-    );
-
-    let account = pod["serviceAccountName"].as_str().unwrap();
-    let account_token = cluster.token_of(&namespace, account, "get", "janitor").await;
-    let url = cluster.url_of(cluster.address(), &namespace, &account_token);
-
-    let report = assert_exit(0, &url, "doctor --name janitor");
-    // P14 is the row for Kubernetes in the guide's table of guarantees.
-    assert!(report.contains("P14"), "{report}");
-    assert!(!report.contains("cannot watch"), "{report}");
-
-    let mut first = start(&url, "elect --once janitor");
-    let term = wait_for_token(&mut first).await;
-    let mut second = start(&url, "elect --once janitor");
-
-    let found = show(&url, "janitor");
-    let process = &found["holders"][0]["process"];
-    assert_eq!(found["token"], term);
-    assert_eq!(process["pid"], first.pid());
-
-    let listed = cluster
-        .kubectl()
-        .args(["get", "lease", "--namespace", &namespace])
-        .output();
-    assert_contains(&text(&listed.unwrap().stdout), process["host"].as_str().unwrap());
-
-    first.terminate();
-    assert_eq!(wait_for_exit_code(first).await, Some(exit::BY_SIGTERM));
-    assert!(wait_for_token(&mut second).await > term, "a token has fallen");
-}
 
 #[test(stores)]
 async fn an_operator_lists_watches_and_frees_a_lease_of_another_library() {
@@ -96,11 +32,7 @@ async fn an_operator_lists_watches_and_frees_a_lease_of_another_library() {
     assert_contains(&watch.next_line(TIMEOUT).await.unwrap(), "removed");
     assert_eq!(show(&url, "janitor")["state"], "free");
 
-    // Usage errors: Kubernetes has only elections, it restricts the names, and a bare URL works only in a pod.
-    assert_contains(
-        &assert_exit(exit::USAGE, &url, "run janitor -- true"),
-        "lockkeeper elect",
-    );
+    // Usage errors: Kubernetes restricts the names, and a bare URL works only in a pod.
     assert_contains(
         &assert_exit(exit::USAGE, &url, "elect lock:janitor -- true"),
         "lower-case",
@@ -108,6 +40,23 @@ async fn an_operator_lists_watches_and_frees_a_lease_of_another_library() {
     assert_contains(
         &assert_exit(exit::USAGE, "kubernetes://", "elect janitor -- true"),
         "kubectl proxy",
+    );
+}
+
+#[test(stores)]
+async fn the_advice_that_replaces_run_ends_with_its_command() {
+    let cluster = KubernetesCluster::shared().await;
+    let url = cluster.url(&cluster.fresh_namespace());
+
+    let message = assert_exit(exit::USAGE, &url, "run migration -- true");
+    let (_, advice) = message.split_once("`lockkeeper ").unwrap();
+    let (advice, _) = advice.split_once('`').unwrap();
+    let mut command = lockkeeper(&url);
+    command.args(advice.split(' ')).args(["migration", "--", "true"]);
+
+    assert_eq!(
+        wait_for_exit_code(Process::from_command(command).unwrap()).await,
+        Some(0)
     );
 }
 

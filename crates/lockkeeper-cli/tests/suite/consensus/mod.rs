@@ -10,6 +10,7 @@ mod doctor;
 mod inspecting;
 mod jobs;
 mod kubernetes;
+mod manifests;
 mod postgres;
 mod running;
 

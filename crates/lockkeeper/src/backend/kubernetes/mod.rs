@@ -42,6 +42,7 @@ use self::observations::LeaseObservations;
 use self::transport::{ApiTraffic, ApiTransport};
 use super::request_on;
 use crate::base::clock::Clock;
+use crate::base::kind::ObjectKind;
 use crate::base::lease::DEFAULT_LEASE;
 use crate::base::name::Name;
 use crate::base::pattern::Pattern;
@@ -49,13 +50,19 @@ use crate::base::process::Process;
 use crate::base::task::join_all;
 use crate::engine::object::ServerQueue;
 use crate::engine::{
-    Answer, Cause, Channel, Cursor, ELECTION, Engine, ForceRelease, Inspect, Listing, Reply, SignalTable, Step,
-    StepError, StepFuture, StepOrigin, Subscription, Support, Target, Topic,
+    Answer, Cause, Channel, Cursor, Engine, ForceRelease, Inspect, Listing, Reply, SignalTable, Step, StepError,
+    StepFuture, StepOrigin, Subscription, Support, Target, Topic,
 };
 use crate::error::{Error, InputError, InvalidInput};
 
-const ONLY_ELECTIONS: &str = "Kubernetes supports only elections; call Keeper::election or run `lockkeeper elect`, and \
-                              keep other objects on Redis, PostgreSQL, etcd or ZooKeeper";
+/// Without `--once`, `elect` would repeat a command that is meant to end, such as a migration, forever.
+const ONLY_ELECTIONS: &str = "Kubernetes supports only elections; call Keeper::election, or run \
+                              `lockkeeper elect --once`, which prevents overlap but not a second run; keep other \
+                              objects on Redis, PostgreSQL, etcd or ZooKeeper";
+
+/// An election cannot replace a job, because each replica would run the work in its turn.
+const NO_JOBS: &str =
+    "Kubernetes cannot record that a job has run; use the URL of Redis, PostgreSQL, etcd or ZooKeeper";
 
 /// The shortest lease that this engine accepts.
 ///
@@ -179,7 +186,11 @@ impl Engine for KubernetesEngine {
 
     fn support(&self, target: &Target) -> Support {
         Support {
-            unsupported: (target.spec != &ELECTION).then_some(ONLY_ELECTIONS),
+            unsupported: match target.spec.kind {
+                ObjectKind::Election => None,
+                ObjectKind::Job => Some(NO_JOBS),
+                _ => Some(ONLY_ELECTIONS),
+            },
             // Renewals are not batched. Each Lease needs its own request, so a batch would only make them wait for each
             // other.
             renewal_group: self.next_renewal_group.fetch_add(1, Ordering::Relaxed),

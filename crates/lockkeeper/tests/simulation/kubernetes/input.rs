@@ -24,12 +24,26 @@ async fn every_other_object_is_unsupported() {
         keeper.counting_semaphore("a").release(1).await,
         keeper.latch("a").wait().await.map(drop),
         keeper.barrier("a", 2).wait().await.map(drop),
-        runs(&hourly(&keeper, "a")).await.map(drop),
     ] {
         let has_advice = matches!(&result, Err(Error::Unsupported { detail, .. }) if detail.contains("election"));
         assert!(has_advice, "{result:?}");
     }
 
+    assert_eq!(cluster.network.sent(), 0);
+}
+
+#[test(paused)]
+async fn a_job_is_advised_to_use_another_store_and_not_an_election() {
+    let cluster = Cluster::new();
+    let (_, keeper) = cluster.process();
+
+    let result = runs(&hourly(&keeper, "a")).await;
+
+    let Err(Error::Unsupported { detail, .. }) = result else {
+        panic!("{result:?}");
+    };
+    assert!(detail.contains("Redis"), "{detail}");
+    assert!(!detail.contains("elect"), "{detail}");
     assert_eq!(cluster.network.sent(), 0);
 }
 

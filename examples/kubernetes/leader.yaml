@@ -1,0 +1,71 @@
+# Three replicas, of which only the leader runs ./work. Do not put them behind a Service: the
+# standbys are Ready too, and would get requests that nothing answers.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: janitor
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: janitor-election
+rules:
+  - apiGroups: [coordination.k8s.io]
+    resources: [leases]
+    # The election's name. The first candidate creates this Lease.
+    resourceNames: [janitor]
+    verbs: [get, create, update, watch]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: janitor-election
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: janitor-election
+subjects:
+  - kind: ServiceAccount
+    name: janitor
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: janitor
+spec:
+  replicas: 3
+  selector:
+    matchLabels:
+      app: janitor
+  template:
+    metadata:
+      labels:
+        app: janitor
+    spec:
+      serviceAccountName: janitor
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        seccompProfile:
+          type: RuntimeDefault
+      containers:
+        - name: janitor
+          image: registry.example/janitor:1
+          # With --once, the container ends with its term, so crashes show as CrashLoopBackOff.
+          command: [lockkeeper, elect, --once, janitor, --, ./work]
+          env:
+            - name: LOCKKEEPER_URL
+              value: kubernetes://
+          # Stops a rollout whose pods cannot read the election. It tries for an hour, so that a pod
+          # which starts during an outage is not restarted.
+          startupProbe:
+            exec:
+              command: [lockkeeper, show, janitor]
+            timeoutSeconds: 10
+            periodSeconds: 5
+            failureThreshold: 720
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop: [ALL]
