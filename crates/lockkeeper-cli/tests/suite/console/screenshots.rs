@@ -1,5 +1,5 @@
 //! The locks of a small shop, in light mode, in dark mode and on a phone. To update the README's screenshots, run
-//! `LOCKKEEPER_SCREENSHOTS=1 ./test --lanes long -p lockkeeper-cli --all-features console::screenshots`.
+//! `LOCKKEEPER_SCREENSHOTS=1 ./test --lanes long --features __browser-tests --test suite console::screenshots`.
 //!
 //! The pictures need several hosts and old holds, so the locks are written in the stored formats.
 

@@ -88,7 +88,7 @@ fn assert_recovers(seed: u64) -> bool {
     assert!(
         comparison.has_recovered(),
         "no recovery from {disturbance:?}: {workload:#?}\n{comparison:#?}\n\nReplay this run with:\n\
-         LOCKKEEPER_SEED={seed} LOCKKEEPER_RECOVERY_RUNS=1 cargo test -p lockkeeper --test simulation -- recovery::random"
+         LOCKKEEPER_SEED={seed} LOCKKEEPER_RECOVERY_RUNS=1 cargo test --test simulation -- recovery::random"
     );
     true
 }

@@ -51,7 +51,7 @@ pub(crate) fn survive(seed: u64, scenario: impl Fn() -> Scenario) -> Outcome {
     panic!(
         "{}\n\n{:?}\n\n{violation:?} {detail}\n\nReplay this run with:\n\
          LOCKKEEPER_SEED={seed} LOCKKEEPER_HOLDS=1 LOCKKEEPER_THOROUGH=1 LOCKKEEPER_LANES=all \
-         cargo test -p lockkeeper --test simulation -- --exact {}",
+         cargo test --test simulation -- --exact {}",
         trace[trace.len().saturating_sub(shown)..].join("\n"),
         outcome.scenario,
         thread.name().unwrap_or_default(),
