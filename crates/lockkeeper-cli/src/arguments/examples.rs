@@ -8,7 +8,7 @@ use clap::builder::StyledStr;
 const EXAMPLES: &[(&str, &str)] = &[
     ("Wait for the lock, run the command, release", "run lock:report -- make report"),
     ("In every machine's crontab: one runs the job, the others exit silently",
-     "run --once-per 1h lock:hourly -- ./job"),
+     "run --once-per 1h --wait 30m lock:hourly -- ./job"),
     ("In CI: one deployment at a time, in arrival order", "run --as fair --wait 20m --verbose lock:deploy -- ./deploy"),
     ("At most three backups at once", "run --as permit --permits 3 lock:backups -- ./backup"),
     ("On whichever GPU is free; its name is in LOCKKEEPER_NAME", "run --any lock:gpu:0 lock:gpu:1 -- ./train"),

@@ -18,8 +18,11 @@ const MIN_PAUSE: Duration = Duration::from_millis(1);
 
 /// A schedule for waiting by polling instead of pub/sub signals.
 ///
-/// Use it on deployments without pub/sub, or to match the behaviour of other clients. The first pause is `pause`. Each
-/// later pause is `growth` times as long, up to `longest`. Up to 10% of random jitter is added to spread waiters out.
+/// Use it to choose the pauses yourself, or to match the behaviour of other clients. You do not need it on a deployment
+/// without pub/sub, where waiters poll by themselves.
+///
+/// The first pause is `pause`. Each later pause is `growth` times as long, up to `longest`. Up to 10% of random jitter
+/// is added to spread waiters out.
 ///
 /// On PostgreSQL, etcd and ZooKeeper, a release always wakes the next waiter. There the schedule only limits the wait,
 /// through [`attempts`](Self::attempts).
