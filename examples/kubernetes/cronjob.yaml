@@ -1,15 +1,18 @@
 # Runs ./backup each night until one run succeeds, even if Kubernetes starts the Job twice, or
-# several clusters share the Redis. After that, a Job that you start by hand does nothing.
+# several clusters share the Redis. After that, a Job that you start by hand does nothing, unless
+# you first run `lockkeeper unlock --mark lock:backup`.
 apiVersion: batch/v1
 kind: CronJob
 metadata:
   name: backup
 spec:
-  schedule: 0 3 * * *
+  schedule: "0 3 * * *"
   timeZone: Europe/Berlin
   jobTemplate:
     spec:
       backoffLimit: 3
+      # Ends a hung run after 23 hours, or it would block the next night's.
+      activeDeadlineSeconds: 82800
       template:
         spec:
           restartPolicy: Never

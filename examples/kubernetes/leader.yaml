@@ -12,7 +12,7 @@ metadata:
 rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
-    # The election's name. The first candidate creates this Lease.
+    # The election's name, as in the command and the probe below.
     resourceNames: [janitor]
     verbs: [get, create, update, watch]
 ---
