@@ -86,6 +86,10 @@ async fn the_leaders_manifest_elects_one_leader() {
     let container = &pod["containers"][0];
     let url = namespace.url_in(pod, container, "janitor").await;
     let elect = arguments_of(container).join(" ");
+    assert_eq!(
+        container["command"],
+        json!(["lockkeeper", "elect", "--once", "janitor", "--", "./work"])
+    );
 
     let report = assert_exit(0, &url, "doctor --name janitor");
     // P14 is the row for Kubernetes in the guide's table of guarantees.
@@ -154,6 +158,10 @@ async fn the_cron_job_gives_its_own_schedule_to_the_cli() {
         let expected = format!("{option}={}", cron_job[field].as_str().unwrap());
         assert!(arguments.contains(&&*expected), "no {expected} in {arguments:?}");
     }
+
+    // Neither an outage nor the previous night's hung run may cost a night.
+    assert!(arguments.contains(&"--wait=1h"), "{arguments:?}");
+    assert_eq!(cron_job["jobTemplate"]["spec"]["activeDeadlineSeconds"], 23 * 3_600);
 
     let redis = RedisServer::start();
     let output = run(&redis.url(), &[&arguments[..], &["--", "echo", "done"]].concat());
