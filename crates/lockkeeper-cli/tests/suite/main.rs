@@ -3,6 +3,7 @@
 #[macro_use]
 extern crate lockkeeper_testkit;
 
+mod cli;
 mod commands;
 #[cfg(all(
     feature = "console",

@@ -1,23 +1,13 @@
 //! `doctor` and `scripts` as an operator types them, against a real server.
 
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::Output;
 
 use lockkeeper_testkit::{Authority, RedisServer};
 use serde_json::Value;
 
+use crate::cli::{lockkeeper, run};
 use crate::exit;
-
-fn command(url: &str, words: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_lockkeeper"));
-    command.env("LOCKKEEPER_URL", url).env_remove("LOCKKEEPER_PASSWORD");
-    command.stdin(Stdio::null()).args(words);
-    command
-}
-
-fn run(url: &str, words: &[&str]) -> Output {
-    command(url, words).output().unwrap()
-}
 
 fn code(output: &Output) -> i32 {
     output
@@ -216,7 +206,8 @@ fn a_tls_error_says_if_the_system_has_no_root_certificates() {
         (&url, stranger.file(), false),
         (&url_with_wrong_ca, Path::new("/nowhere"), false),
     ] {
-        let mut show = command(url, &["show", "job"]);
+        let mut show = lockkeeper(url);
+        show.args(["show", "job"]);
         show.env("SSL_CERT_FILE", system_roots).env_remove("SSL_CERT_DIR");
         let message = text(&show.output().unwrap());
 

@@ -294,9 +294,8 @@ async fn the_startup_probe_passes_only_if_the_store_replies() {
 #[test(wire)]
 async fn the_service_does_not_start_without_a_server() {
     let log = Log::new();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_service"));
-    command.env_remove("LOCKKEEPER_URL").env("LISTEN", "127.0.0.1:0");
-    command.stderr(log.writer());
+    let mut command = service("", &log);
+    command.env_remove("LOCKKEEPER_URL");
 
     let ended = Process::from_command(command).unwrap().wait(TIMEOUT).await.unwrap();
 

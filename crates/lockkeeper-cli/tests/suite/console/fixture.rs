@@ -1,9 +1,10 @@
 //! Fixtures: sample locks, a console in the background, and a raw HTTP client.
 
+pub(crate) use crate::cli::{lockkeeper, run};
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::{Command, Output, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use lockkeeper_testkit::{Process, RedisServer};
@@ -20,24 +21,6 @@ pub(crate) const JAVA_SHOWN: &str = "8f0c5b1e…:42";
 
 /// A name with HTML markup, which the page must show as text.
 pub(crate) const MARKUP: &str = "<img src=x onerror=\"document.title='owned'\"><b>bold</b>";
-
-pub(crate) fn lockkeeper(url: &str) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_lockkeeper"));
-    command
-        .env("LOCKKEEPER_URL", url)
-        .env_remove("LOCKKEEPER_PASSWORD")
-        .env_remove("LOCKKEEPER_CONSOLE_PASSWORD")
-        .env_remove("LOCKKEEPER_CONSOLE_TOKEN");
-    command
-}
-
-pub(crate) fn run(url: &str, words: &[&str]) -> Output {
-    lockkeeper(url)
-        .stdin(Stdio::null())
-        .args(words)
-        .output()
-        .expect("the CLI")
-}
 
 pub(crate) fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).expect("text")

@@ -1,0 +1,21 @@
+//! Starts the CLI on a URL, without the passwords of the developer's environment.
+
+use std::process::{Command, Output, Stdio};
+
+pub(crate) fn lockkeeper(url: &str) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_lockkeeper"));
+    command
+        .env("LOCKKEEPER_URL", url)
+        .env_remove("LOCKKEEPER_PASSWORD")
+        .env_remove("LOCKKEEPER_CONSOLE_PASSWORD")
+        .env_remove("LOCKKEEPER_CONSOLE_TOKEN");
+    command
+}
+
+pub(crate) fn run(url: &str, words: &[&str]) -> Output {
+    lockkeeper(url)
+        .stdin(Stdio::null())
+        .args(words)
+        .output()
+        .expect("the CLI")
+}
