@@ -441,6 +441,9 @@ impl Session for PostgresSession {
 
     fn close(&self) -> SessionFuture<'_, ()> {
         Box::pin(async {
+            // The server frees the session's locks before it replies, so no guard may rely on them from now on.
+            self.proof.mark_gone();
+
             match self.database.mark_as_expired(self.id, ExpiryReason::Closing).await {
                 Ok(_) => self.database.purge(self.id).await,
                 Err(error) if error == session_gone() => Ok(()),

@@ -193,7 +193,7 @@ pub(crate) trait Session: NameAccess {
     /// The wait may also end without a change. It fails when the connection breaks or stops responding.
     fn watch(self: Arc<Self>, seen: &Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent>;
 
-    /// Ends the session on the servers.
+    /// Ends the session on the servers, and marks its proof as gone.
     fn close(&self) -> SessionFuture<'_, ()>;
 }
 

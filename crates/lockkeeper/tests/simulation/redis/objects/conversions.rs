@@ -1,5 +1,6 @@
 //! Upgrades and downgrades of a read-write lock that are lost, cancelled or overtaken.
 
+use futures_util::{FutureExt, TryFutureExt};
 use lockkeeper::simulation::{Matcher, ModelOptions};
 use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, Scope, Unlocked};
 use tokio::time::sleep;
@@ -203,4 +204,26 @@ async fn a_scope_does_not_re_enter_a_hold_during_its_upgrade() {
     answers.release();
     let writer = upgrading.await.unwrap().unwrap();
     assert_eq!(writer.unlock().await.unwrap(), Unlocked::Freed);
+}
+
+/// Once `close_within` has timed out, nothing looks for further holds to end.
+#[test(paused, model = [Upgrade, Downgrade])]
+async fn a_conversion_that_outlasts_close_gives_no_guard(conversion: Conversion) {
+    let redis = new_redis();
+    let client = redis.client();
+    let lock = client.rwlock("a");
+    let converting = match conversion {
+        Upgrade => lock.read().await.unwrap().try_upgrade().map_ok(drop).err_into().boxed(),
+        Downgrade => lock.write().await.unwrap().downgrade().map_ok(drop).boxed(),
+    };
+
+    let (converted, report) = tokio::join!(biased; converting, client.close_within(ms(0)));
+
+    assert!(report.timed_out);
+    let Err(Error::Lost { reason, .. }) = converted else {
+        panic!("{converted:?}")
+    };
+    assert_eq!(reason, LossReason::KeeperClosed);
+    sleep(secs(1)).await;
+    assert_nothing_left_of(&redis, "a").await;
 }

@@ -41,6 +41,17 @@ async fn a_session_disowns_an_entry_that_it_has_removed(place: Where) {
     assert!(!session.has_added(&entry), "two holders after a crash");
 }
 
+/// The server frees the session's locks before the reply arrives.
+#[test(stores)]
+async fn a_session_on_postgres_is_gone_as_soon_as_it_begins_to_close() {
+    let subject = Subject::start(Real(Postgres)).await;
+    let session = subject.open().await;
+
+    drop(session.close().now_or_never());
+
+    assert!(session.proof().is_gone());
+}
+
 #[test(timed = [Real(Etcd), Real(ZooKeeper), Real(Postgres)])]
 async fn a_mark_expires_by_the_clock_of_the_servers(place: Where) {
     let subject = Subject::start(place).await;

@@ -469,6 +469,7 @@ async fn a_session_takes_its_entries_along(subject: &Subject, other: &dyn Sessio
 
     assert!(!session.proof().is_gone());
     session.close().await.unwrap();
+    assert!(session.proof().is_gone(), "a guard could outlive its session");
     let left = other.read(&job).await.unwrap().entries;
     assert!(left.is_empty(), "an entry outlived its session: {left:?}");
 
@@ -481,7 +482,6 @@ async fn a_session_takes_its_entries_along(subject: &Subject, other: &dyn Sessio
     // The closed session is unusable.
     assert!(session.commit_one(adding(&job, "c", Role::Mutex)).await.is_err());
     assert!(session.heartbeat().await.is_err());
-    assert!(session.proof().is_gone());
 
     assert_eq!(remove(other, &marks[0]).await, 1);
     assert!(other.read(&name("mark")).await.unwrap().entries.is_empty());
