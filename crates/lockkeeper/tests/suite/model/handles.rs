@@ -1,17 +1,18 @@
 //! Scopes, hold views and guards never claim a lock that they do not have. A candidacy reports that its runtime has
 //! ended, and a keeper reports a call that needs another store.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::poll_immediate;
-use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, Scope, Unlocked};
+use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, MutexGuard, Scope, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 use lockkeeper_testkit::lanes::Runtime;
 use tokio::time::advance;
 
 use crate::fixture::{soon, spawn};
 
-fn lock(mutex: &lockkeeper::Mutex) -> impl Future<Output = Result<lockkeeper::MutexGuard, Error>> + use<> {
+fn lock(mutex: &lockkeeper::Mutex) -> impl Future<Output = Result<MutexGuard, Error>> + use<> {
     let mutex = mutex.clone();
     async move { mutex.lock().await }
 }
@@ -56,6 +57,41 @@ async fn a_scope_knows_two_servers_apart() {
     assert_eq!(again.owner(), held_here.owner());
     let again = scope.lock(&there.mutex("same")).await.unwrap();
     assert_eq!(again.owner(), held_there.owner());
+}
+
+/// The race takes a few instructions, and has no preemption point. So the threads meet many times.
+#[test]
+fn one_of_two_simultaneous_unlocks_of_a_shared_hold_releases_it() {
+    let keeper = Keeper::embedded();
+    let arrivals = AtomicUsize::new(0);
+    let unlock_in_step = |guards: Vec<MutexGuard>| {
+        let mut freed = 0;
+        for (round, guard) in (1..).zip(guards) {
+            let unlocked = keeper.block_on(async {
+                arrivals.fetch_add(1, Ordering::SeqCst);
+                let _has_met = (0..20_000).any(|_| arrivals.load(Ordering::SeqCst) >= 2 * round);
+                guard.unlock().await
+            });
+            freed += usize::from(unlocked.unwrap() == Unlocked::Freed);
+        }
+        freed
+    };
+
+    let mut outer = Vec::new();
+    let mut inner = Vec::new();
+    for number in 0..2_000 {
+        let scope = Scope::new();
+        let mutex = keeper.mutex(number.to_string());
+        outer.push(keeper.block_on(scope.lock(&mutex)).unwrap());
+        inner.push(keeper.block_on(scope.lock(&mutex)).unwrap());
+    }
+
+    let freed = std::thread::scope(|threads| {
+        let other = threads.spawn(|| unlock_in_step(outer));
+        unlock_in_step(inner) + other.join().unwrap()
+    });
+
+    assert_eq!(freed, 2_000);
 }
 
 /// A local hand-off must behave as if each caller had acquired from the server.
