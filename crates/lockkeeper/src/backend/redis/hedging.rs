@@ -47,6 +47,12 @@ pub(super) async fn perform(
     step: &Step,
     timeout: Duration,
 ) -> HedgeResult {
+    if let Some(sentinels) = reconnecting.server.sentinels()
+        && let Some(lease) = renewed_lease(step)
+    {
+        sentinels.stagger.note_renewal(lease);
+    }
+
     let confirming = confirming.and_then(|pool| Some((pool, pool.share_of(step)?)));
     let mut sent = Instant::now();
     let hedge = HedgedStep {
@@ -76,6 +82,17 @@ pub(super) async fn perform(
     }
 
     hedge.race(first, before, sent).boxed().await
+}
+
+/// The shortest lease that the step keeps alive, if it does so.
+fn renewed_lease(step: &Step) -> Option<Duration> {
+    match step {
+        Step::Renew(_) => step.lease(),
+        Step::Operate(operation) if matches!(operation.action, Action::Barrier(BarrierAction::Heartbeat { .. })) => {
+            step.lease()
+        }
+        _ => None,
+    }
 }
 
 /// The hedge delay of a step: how long its first connection may be silent before a second one is tried.
@@ -211,14 +228,7 @@ impl<'a> HedgedStep<'a> {
     ///
     /// Such steps end when the lease is lost. Acquires keep coming, so they could keep a server down for good.
     fn urgency(&self) -> ConnectUrgency {
-        let lease = match self.step {
-            Step::Renew(_) => self.step.lease(),
-            Step::Operate(step) if matches!(step.action, Action::Barrier(BarrierAction::Heartbeat { .. })) => {
-                self.step.lease()
-            }
-            _ => None,
-        };
-        let Some(interval) = lease.map(connect_interval) else {
+        let Some(interval) = renewed_lease(self.step).map(connect_interval) else {
             return ConnectUrgency::Ordinary;
         };
 

@@ -6,17 +6,19 @@ use std::collections::BTreeMap;
 
 use redis::Value;
 
-use crate::backend::redis::{RedisConfig, sentinel};
+use crate::backend::redis::RedisConfig;
+use crate::backend::redis::sentinel::{SentinelQuorum, ask_each};
 use crate::engine::Cause;
 
-/// The replies of all configured sentinels to `SENTINEL MASTER`.
+/// The replies of all configured sentinels to `SENTINEL MASTER` and `SENTINEL CKQUORUM`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SentinelSurvey {
     /// The addresses of the sentinels that did not reply, or whose reply could not be parsed.
     pub(super) silent: Vec<String>,
-    /// How many sentinels replied with an error, usually for lack of a permission.
+    /// How many sentinels refused `SENTINEL MASTER`, usually for lack of a permission.
     pub(super) refused: usize,
     pub(super) views: Vec<SentinelView>,
+    pub(super) quorums: Vec<SentinelQuorum>,
 }
 
 /// One sentinel's view of the master.
@@ -35,9 +37,13 @@ pub(super) struct SentinelView {
 impl SentinelSurvey {
     /// Queries all sentinels concurrently. Returns `None` if the URL names none.
     pub(super) async fn of(config: &RedisConfig) -> Option<Self> {
-        let answers = sentinel::ask_each(config).await?;
-        let mut survey = Self::default();
-        for (server, answer) in answers {
+        let (answers, quorums) = tokio::join!(ask_each(config, "MASTER"), ask_each(config, "CKQUORUM"));
+        let mut survey = Self {
+            quorums: quorums?.iter().map(|(_, result)| SentinelQuorum::of(result)).collect(),
+            ..Self::default()
+        };
+
+        for (server, answer) in answers? {
             match answer.map(parse_view) {
                 Ok(Some(view)) => survey.views.push(view),
                 Err(error) if matches!(error.cause, Cause::Refused(..)) => survey.refused += 1,
@@ -45,6 +51,14 @@ impl SentinelSurvey {
             }
         }
         Some(survey)
+    }
+
+    /// The best reply to `SENTINEL CKQUORUM`, because one sentinel with a quorum is enough for a failover.
+    pub(super) fn quorum(&self) -> SentinelQuorum {
+        let mut answers = [SentinelQuorum::Reached, SentinelQuorum::Missing].into_iter();
+        answers
+            .find(|answer| self.quorums.contains(answer))
+            .unwrap_or(SentinelQuorum::Unknown)
     }
 }
 

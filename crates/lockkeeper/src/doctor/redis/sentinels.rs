@@ -4,6 +4,7 @@
 //! sentinels, and enough of them must be up. `sentinel_views.rs` collects their replies.
 
 use super::facts::ServerFacts;
+use crate::backend::redis::sentinel::SentinelQuorum;
 use crate::doctor::report::Severity::{Note, Serious, Warning};
 use crate::doctor::report::{Findings, counted};
 
@@ -22,11 +23,14 @@ pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
             .remedy("Restart these sentinels, or update the list in the URL.");
     }
 
-    if survey.refused > 0 {
-        let found = format!("{} of the sentinels refused SENTINEL MASTER", survey.refused);
-        out.add(Note, "sentinels-hidden", &found)
-            .why("The number of sentinels and their agreement could not be checked.")
-            .remedy("Run the diagnosis as a user with +sentinel|master, or ask the sentinels' administrator.");
+    if survey.refused > 0 || (!views.is_empty() && survey.quorum() == SentinelQuorum::Unknown) {
+        out.add(
+            Note,
+            "sentinels-hidden",
+            "a sentinel refused SENTINEL MASTER or SENTINEL CKQUORUM",
+        )
+        .why("The number of sentinels, their agreement and their quorum could not all be checked.")
+        .remedy("Run the diagnosis as a user with +sentinel|master and +sentinel|ckquorum.");
     }
 
     if configured < total {
@@ -46,11 +50,11 @@ pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
     // A sentinel's quorum is how many sentinels must agree that the master is down before a failover starts.
     let quorum = views.iter().map(|view| view.quorum).max().unwrap_or(0);
 
-    // Only a silent sentinel counts as down. One that the URL does not list was never asked.
+    // Only the sentinels know about those that the URL does not list, but they take a while to notice a dead one.
     let running = total - survey.silent.len();
-    if running < quorum {
-        let found = format!("the quorum is {quorum}, but at most {running} of the sentinels can vote");
-        out.add(Serious, "sentinels-quorum", &found)
+    if running < quorum || survey.quorum() == SentinelQuorum::Missing {
+        let found = "too few sentinels can vote for a failover";
+        out.add(Serious, "sentinels-quorum", found)
             .why("No failover can happen. If the master fails, no lock is granted until it returns.")
             .remedy("Restart the missing sentinels, or set the quorum to a majority of the sentinels.");
     }

@@ -14,8 +14,8 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::{HostAndPort, RedisConfig, Sentinels, connect};
-use crate::backend::redis::reply::{field, text};
+use super::{DriverConnection, HostAndPort, RedisConfig, SentinelQuorum, Sentinels, connect};
+use crate::backend::redis::reply::text;
 use crate::base::lock;
 use crate::base::task::spawn;
 use crate::base::timeouts::Backoff;
@@ -28,13 +28,10 @@ const FAILOVER_CHANNEL: &str = "+switch-master";
 /// The most lookups that one announcement triggers.
 const MAX_LOOKUPS: u32 = 30;
 
-enum SubscriptionEnd {
-    NeverBegan,
-    ConnectionLost,
-    /// The sentinel may have missed a failover. Its connection serves the lookups until the next one is subscribed.
-    MayBeStale,
-    /// The new sentinel has seen fewer failovers than the previous one, whose connection stays in use.
-    KnowsLess,
+/// A connection that receives a sentinel's announcements.
+struct SentinelSubscription {
+    driver: DriverConnection,
+    disconnected: Arc<Notify>,
 }
 
 impl Sentinels {
@@ -85,19 +82,21 @@ impl Sentinels {
     async fn stay_subscribed(self: Arc<Self>, sentinel: RedisConfig) {
         let mut backoff = Backoff::new();
         loop {
-            match self.subscribe(&sentinel).await {
-                SubscriptionEnd::ConnectionLost | SubscriptionEnd::MayBeStale => backoff.reset(),
-                SubscriptionEnd::KnowsLess => sleep(PING_INTERVAL).await,
-                SubscriptionEnd::NeverBegan => {
-                    tracing::debug!(sentinel = %sentinel.server(), "cannot subscribe to a sentinel");
-                }
+            let mut next = self.subscribe(&sentinel).await;
+            if next.is_none() {
+                tracing::debug!(sentinel = %sentinel.server(), "cannot subscribe to a sentinel");
+            }
+
+            while let Some(subscription) = next {
+                backoff.reset();
+                next = self.follow(&sentinel, subscription).await;
             }
             sleep(backoff.next()).await;
         }
     }
 
-    /// Subscribes to one sentinel, and notes its announcements until the connection must be replaced.
-    async fn subscribe(self: &Arc<Self>, sentinel: &RedisConfig) -> SubscriptionEnd {
+    /// Opens a connection that notes the announcements of one sentinel.
+    async fn subscribe(self: &Arc<Self>, sentinel: &RedisConfig) -> Option<SentinelSubscription> {
         let disconnected = Arc::new(Notify::new());
         let sentinels = Arc::downgrade(self);
         let on_disconnect = Arc::clone(&disconnected);
@@ -119,14 +118,18 @@ impl Sentinels {
             (!matches!(reply, Value::ServerError(_))).then_some(driver)
         };
         let subscribed = timeout_unless_resolving(self.query_timeout(), || sentinel.server(), subscribing).await;
-        let Ok(Some(driver)) = subscribed else {
-            return SubscriptionEnd::NeverBegan;
-        };
+        let driver = subscribed.ok()??;
+        Some(SentinelSubscription { driver, disconnected })
+    }
 
+    /// Lets the lookups use a subscription's connection until it breaks, or returns a better subscription.
+    async fn follow(
+        self: &Arc<Self>,
+        sentinel: &RedisConfig,
+        subscription: SentinelSubscription,
+    ) -> Option<SentinelSubscription> {
+        let SentinelSubscription { driver, disconnected } = subscription;
         let mut connection = driver.multiplexed.clone();
-        if self.knows_less_than_subscribed(sentinel, &mut connection).await {
-            return SubscriptionEnd::KnowsLess;
-        }
         lock(&self.subscriptions).insert(sentinel.server(), driver);
 
         // A failover may have been announced before the subscription took effect, so look up the master again.
@@ -135,42 +138,40 @@ impl Sentinels {
         // A connection can also die silently, as when a firewall drops it. So ping the sentinel regularly, and treat a
         // missing reply like a reported disconnection.
         while timeout(PING_INTERVAL, disconnected.notified()).await.is_err() {
-            if self.may_be_stale() {
-                return SubscriptionEnd::MayBeStale;
-            }
-
             let reply = timeout(self.query_timeout(), connection.send_packed_command(&cmd("PING"))).await;
             if !matches!(reply, Ok(Ok(_))) {
                 break;
             }
+
+            if self.may_be_stale(&mut connection).await
+                && let Some(mut other) = self.subscribe(sentinel).await
+                && self.check_quorum(&mut other.driver.multiplexed).await == SentinelQuorum::Reached
+            {
+                return Some(other);
+            }
         }
 
         lock(&self.subscriptions).remove(&sentinel.server());
-        SubscriptionEnd::ConnectionLost
+        None
     }
 
-    /// Whether the sentinel of a `new` connection has missed a failover that the subscribed one has seen.
-    ///
-    /// A short outage of the true master could otherwise lead the client back to an old one that still grants locks.
-    async fn knows_less_than_subscribed(&self, sentinel: &RedisConfig, new: &mut MultiplexedConnection) -> bool {
-        let command = cmd("SENTINEL").arg("MASTER").arg(&self.group.master).clone();
-        let epoch_in = |reply: Value| field(&reply, "config-epoch")?.parse::<u64>().ok();
-
-        let Ok(Ok(known)) = timeout(self.query_timeout(), self.ask_subscribed(sentinel, &command)).await else {
-            return false;
-        };
-        match timeout(self.query_timeout(), self.ask(new, &command)).await {
-            Ok(Ok(offered)) => epoch_in(offered) < epoch_in(known),
-            _ => true,
-        }
-    }
-
-    /// Whether the URL's only sentinel reports a master that fails.
+    /// Whether the URL's only sentinel reports a master that fails, and is cut off from the other sentinels.
     ///
     /// That sentinel may have missed a failover, and no other outvotes it. But its address may lead to several, as a
     /// Kubernetes Service does, so a new connection can reach one that knows the new master.
-    fn may_be_stale(&self) -> bool {
-        self.members.len() == 1 && self.last_endpoint().is_some_and(|master| master.is_failing())
+    ///
+    /// A failing master alone is no reason to leave. The new connection could lead to a stale sentinel, and the
+    /// handshakes of a fleet could keep the sentinels from failing over.
+    async fn may_be_stale(&self, connection: &mut MultiplexedConnection) -> bool {
+        self.members.len() == 1
+            && self.last_endpoint().is_some_and(|master| master.is_failing())
+            && self.check_quorum(connection).await == SentinelQuorum::Missing
+    }
+
+    async fn check_quorum(&self, connection: &mut MultiplexedConnection) -> SentinelQuorum {
+        let command = self.command("CKQUORUM");
+        let reply = timeout(self.query_timeout(), self.ask(connection, &command)).await;
+        reply.map_or(SentinelQuorum::Unknown, |reply| SentinelQuorum::of(&reply))
     }
 }
 

@@ -1,6 +1,8 @@
 //! Diagnoses of a master behind sentinels.
 
-use lockkeeper_testkit::{RedisFeature, RedisServer, ReplicatedGroup};
+use std::time::Duration;
+
+use lockkeeper_testkit::{RedisFeature, RedisServer, ReplicatedGroup, wait_until};
 
 use super::{Severity, diagnosis, set, severity};
 
@@ -9,7 +11,10 @@ const MASTER_NAME: &str = "the-master";
 
 #[test(stores)]
 async fn the_sentinels_of_a_master_are_checked() {
-    let group = ReplicatedGroup::start().await;
+    let group = ReplicatedGroup::builder()
+        .down_after(Duration::from_secs(60))
+        .start()
+        .await;
 
     assert_healthy_sentinels_have_no_findings(&group).await;
     assert_min_replicas_raise_the_guarantee(&group).await;
@@ -216,4 +221,19 @@ async fn disagreeing_sentinels_are_reported() {
         Some(Severity::Warning),
         "{report:?}"
     );
+}
+
+#[test(stores)]
+async fn dead_sentinels_are_found_although_the_url_does_not_list_them() {
+    let group = ReplicatedGroup::builder().replicas(0).start().await;
+    let (listed, unlisted) = group.sentinels().split_at(1);
+
+    for sentinel in unlisted {
+        sentinel.kill();
+    }
+
+    wait_until("the finding", Duration::from_secs(30), async || {
+        severity(&diagnosis(&url_of(listed)).await, "sentinels-quorum") == Some(Severity::Serious)
+    })
+    .await;
 }

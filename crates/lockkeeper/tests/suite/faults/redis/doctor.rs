@@ -12,7 +12,7 @@ use lockkeeper_testkit::{
 
 use super::cluster::tolerant_cluster;
 use crate::fixture::proxied_redis::CLOCK_KEY;
-use crate::fixture::runs;
+use crate::fixture::{HOUR, runs};
 
 /// The doctor takes its timeouts from this one, and no stall of the machine outlasts it.
 pub(crate) const LONG_CONNECT: &str = "connect-timeout=20s";
@@ -369,7 +369,7 @@ async fn stand_ins_for_rented_redis_work(restriction: Restriction) {
 
 #[test(stores, multi_thread)]
 async fn sentinels_that_the_url_does_not_list_do_not_count_as_down() {
-    let group = ReplicatedGroup::builder().replicas(0).start().await;
+    let group = ReplicatedGroup::builder().replicas(0).down_after(HOUR).start().await;
     let url = format!("redis+sentinel://{}/{MASTER_NAME}", group.sentinels()[0].address());
 
     let report = diagnose(&url).await;

@@ -2,7 +2,7 @@
 
 use lockkeeper::{Error, HoldState, Keeper, Lease};
 use lockkeeper_testkit::replicated::MASTER_NAME;
-use lockkeeper_testkit::{Proxy, RedisServer, Relay, ReplicatedGroup, delayed, wait_until};
+use lockkeeper_testkit::{Proxy, RedisServer, ReplicatedGroup, delayed, wait_until};
 use redis::cmd;
 
 use crate::fixture::sentinel::{SOON, keeper, soon};
@@ -226,24 +226,6 @@ async fn a_distant_majority_gets_the_connect_timeout_and_a_silent_sentinel_delay
     let keeper = soon("a connection", Keeper::connect(&url)).await.unwrap();
 
     drop(soon("a lock", keeper.mutex("a").lock()).await.unwrap());
-}
-
-#[test(timed, multi_thread)]
-async fn the_sentinels_get_no_connection_for_each_attempt_on_a_dead_master() {
-    let group = ReplicatedGroup::builder().replicas(0).down_after(SOON).start().await;
-    let sentinel = Relay::start(group.sentinels()[0].address());
-    let other = group.sentinels()[1].address();
-    let url = format!("redis+sentinel://{},{other}/{MASTER_NAME}", sentinel.address());
-    let keeper = Keeper::connect(&url).await.unwrap();
-    let _renewed = keeper.mutex("held").lock().await.unwrap();
-    let before = sentinel.accepted();
-
-    group.nodes()[0].kill();
-    drop(keeper.mutex("free").max_wait(ms(2_000)).lock().await.unwrap_err());
-
-    // A stall can cost one for the caller and one for the renewal.
-    let opened = sentinel.accepted() - before;
-    assert_in_time!(opened <= 2, "{opened} connections");
 }
 
 /// The retired sentinel keeps running, as it would for other masters, so the subscription to it stays open.

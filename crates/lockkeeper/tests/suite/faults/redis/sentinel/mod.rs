@@ -3,6 +3,7 @@
 #[cfg(target_os = "linux")]
 mod clocks;
 mod confirmed;
+mod connections;
 mod discovery;
 mod failover;
 mod one_address;

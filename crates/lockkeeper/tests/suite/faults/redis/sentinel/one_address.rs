@@ -1,43 +1,56 @@
 //! The URL has one address that leads to several sentinels, as a Kubernetes Service does.
 
+use std::net::SocketAddr;
 use std::time::Instant;
 
-use lockkeeper::{Keeper, Lease};
+use lockkeeper::Lease;
 use lockkeeper_testkit::replicated::MASTER_NAME;
-use lockkeeper_testkit::{Proxy, RedisServer, ReplicatedGroup, wait_until};
+use lockkeeper_testkit::{Proxy, RedisFeature, RedisServer, Relay, ReplicatedGroup, free_address, wait_until};
 use redis::cmd;
 
-use crate::fixture::sentinel::{SOON, wait_until_replicated};
+use crate::fixture::sentinel::{SOON, fixed_sentinel, subscribed_keeper, wait_for_pings, wait_until_replicated};
 use crate::fixture::{HOUR, ms};
 
-/// A sentinel that always reports `master`, because it never reaches its quorum and sees no other sentinel.
-fn sentinel_that_reports(master: &RedisServer) -> RedisServer {
-    sentinel_after_failovers(0, master)
+/// One of three sentinels, which has noticed that it reaches neither of the others.
+async fn cut_off_sentinel(master: &RedisServer) -> RedisServer {
+    let sentinel = fixed_sentinel(master.address(), &[free_address(), free_address()]);
+    let setting = ["SET", MASTER_NAME, "down-after-milliseconds", "100"];
+    let () = sentinel.query(cmd("SENTINEL").arg(&setting)).await;
+
+    let mut connection = sentinel.connection().await;
+    wait_until("the loss of the quorum", SOON, async || {
+        let reply = cmd("SENTINEL")
+            .arg("CKQUORUM")
+            .arg(MASTER_NAME)
+            .exec_async(&mut connection)
+            .await;
+        reply.is_err_and(|error| error.code() == Some("NOQUORUM"))
+    })
+    .await;
+    sentinel
 }
 
-fn sentinel_after_failovers(failovers: u64, master: &RedisServer) -> RedisServer {
-    let address = master.address();
-    let monitor = format!("monitor {MASTER_NAME} {} {} 9", address.ip(), address.port());
-    RedisServer::builder()
-        .argument("--sentinel")
-        .config("sentinel", &monitor)
-        .config("sentinel", &format!("config-epoch {MASTER_NAME} {failovers}"))
-        .config("sentinel", &format!("rename-command {MASTER_NAME} PUBLISH EXISTS"))
-        .config("sentinel", &format!("rename-command {MASTER_NAME} SLAVEOF EXISTS"))
-        .start()
+/// The other two sentinels, which reach each other.
+struct Majority {
+    sentinels: [RedisServer; 2],
+    _link: Relay,
 }
 
-async fn subscribed_keeper(service: &Proxy) -> Keeper {
-    let url = format!("redis+sentinel://{}/{MASTER_NAME}", service.address());
-    let keeper = Keeper::connect(&url).await.unwrap();
-    wait_for_pings(service, 1).await;
-    keeper
-}
+impl Majority {
+    fn reporting(master: &RedisServer) -> Self {
+        let cut_off = free_address();
+        let link = free_address();
+        let first = fixed_sentinel(master.address(), &[link, cut_off]);
+        let second = fixed_sentinel(master.address(), &[first.address(), cut_off]);
+        Self {
+            _link: Relay::between(link, second.address()),
+            sentinels: [first, second],
+        }
+    }
 
-/// The keeper pings the sentinel once a second, for as long as it keeps the subscription.
-async fn wait_for_pings(service: &Proxy, count: u64) {
-    let expected = service.requests_of("PING") + count;
-    wait_until("pings", SOON, async || service.requests_of("PING") >= expected).await;
+    fn address(&self) -> SocketAddr {
+        self.sentinels[0].address()
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -52,10 +65,10 @@ async fn a_keeper_leaves_a_sentinel_that_has_missed_the_failover(old_master: Old
     let group = ReplicatedGroup::builder().replicas(1).sentinels(0).start().await;
     let old = &group.nodes()[0];
     let new = &group.nodes()[1];
-    let stale = sentinel_that_reports(old);
-    let informed = sentinel_after_failovers(1, new);
+    let stale = cut_off_sentinel(old).await;
+    let informed = Majority::reporting(new);
     let service = Proxy::start(stale.address());
-    let keeper = subscribed_keeper(&service).await;
+    let keeper = subscribed_keeper([&service]).await;
     let guard = keeper.mutex("held").lease(Lease::renewed(HOUR)).lock().await.unwrap();
     wait_until_replicated(&group, 1, "held").await;
 
@@ -83,33 +96,68 @@ async fn a_keeper_leaves_a_sentinel_that_has_missed_the_failover(old_master: Old
     );
 }
 
-/// The old master still accepts writes, and would grant a lock that is held on the new one.
-#[test(timed, multi_thread)]
-async fn a_keeper_does_not_move_to_a_sentinel_that_has_missed_the_failover() {
+/// Kills the true master for a few checks of the quorum, and returns how many connections the keeper has opened.
+///
+/// Those lead to a sentinel whose old master still accepts writes, and would grant a lock that is held on the true one.
+async fn assert_keeper_stays_with(sentinel: SocketAddr, master: &RedisServer) -> u64 {
     let old = RedisServer::start();
-    let new = RedisServer::start();
-    let stale = sentinel_that_reports(&old);
-    let informed = sentinel_after_failovers(1, &new);
-    let service = Proxy::start(informed.address());
-    let keeper = subscribed_keeper(&service).await;
+    let stale = cut_off_sentinel(&old).await;
+    let service = Proxy::start(sentinel);
+    let keeper = subscribed_keeper([&service]).await;
+    let before = service.connections();
+    let pings = service.requests_of("PING");
 
     service.set_upstream(stale.address());
-    new.kill();
+    master.kill();
 
-    // Only a stall of the informed sentinel could make the keeper ask the stale one.
-    wait_until("two further subscriptions", SOON, async || {
+    // Only a stall of its own sentinel could make the keeper ask the stale one.
+    wait_until("two further pings", SOON, async || {
         assert_in_time!(keeper.inspect("a").await.is_err(), "the keeper uses the old master");
-        service.requests_of("SUBSCRIBE") >= 3
+        service.requests_of("PING") >= pings + 2
     })
     .await;
+    service.connections() - before
+}
+
+#[test(timed, multi_thread)]
+async fn a_keeper_stays_with_a_sentinel_that_has_a_quorum() {
+    let master = RedisServer::start();
+    let informed = Majority::reporting(&master);
+
+    let opened = assert_keeper_stays_with(informed.address(), &master).await;
+
+    assert_in_time!(opened == 0, "{opened} connections");
+}
+
+#[test(timed, multi_thread)]
+async fn a_keeper_stays_with_a_sentinel_that_refuses_the_check() {
+    RedisFeature::SentinelUsers.require();
+    let master = RedisServer::start();
+    let sentinel = cut_off_sentinel(&master).await;
+    let rules = ["SETUSER", "default", "-sentinel", "+sentinel|get-master-addr-by-name"];
+    let () = sentinel.query(cmd("ACL").arg(&rules)).await;
+
+    let opened = assert_keeper_stays_with(sentinel.address(), &master).await;
+
+    assert_in_time!(opened == 0, "{opened} connections");
+}
+
+#[test(timed, multi_thread)]
+async fn a_keeper_does_not_move_to_a_sentinel_without_a_quorum() {
+    let master = RedisServer::start();
+    let sentinel = cut_off_sentinel(&master).await;
+
+    let opened = assert_keeper_stays_with(sentinel.address(), &master).await;
+
+    assert_in_time!(opened > 0, "the keeper has not looked for another sentinel");
 }
 
 #[test(timed, multi_thread)]
 async fn the_address_gets_one_connection_a_second_until_the_master_is_back() {
     let master = RedisServer::start();
-    let sentinel = sentinel_that_reports(&master);
+    let sentinel = cut_off_sentinel(&master).await;
     let service = Proxy::start(sentinel.address());
-    let keeper = subscribed_keeper(&service).await;
+    let keeper = subscribed_keeper([&service]).await;
     let _renewed = keeper.mutex("held").lock().await.unwrap();
     let began = Instant::now();
     let before = service.connections();
@@ -128,11 +176,11 @@ async fn the_address_gets_one_connection_a_second_until_the_master_is_back() {
 }
 
 #[test(long, multi_thread)]
-async fn an_idle_keeper_stops_changing_its_sentinel() {
+async fn an_idle_keeper_stops_looking_for_another_sentinel() {
     let master = RedisServer::start();
-    let sentinel = sentinel_that_reports(&master);
+    let sentinel = cut_off_sentinel(&master).await;
     let service = Proxy::start(sentinel.address());
-    let keeper = subscribed_keeper(&service).await;
+    let keeper = subscribed_keeper([&service]).await;
 
     master.kill();
     wait_until("another subscription", SOON, async || {
@@ -141,5 +189,10 @@ async fn an_idle_keeper_stops_changing_its_sentinel() {
     })
     .await;
 
-    wait_for_pings(&service, 1).await;
+    wait_until("pings without a new connection", SOON, async || {
+        let before = service.connections();
+        wait_for_pings(&service, 2).await;
+        service.connections() == before
+    })
+    .await;
 }
