@@ -308,6 +308,26 @@ impl Ensemble {
         self.restart(index).await;
     }
 
+    /// Restarts a single ZooKeeper server, as if the existing node `path` had already had `created` children.
+    pub async fn restart_with_counter(&self, path: &str, created: i32) {
+        let modules = builder::java().arg("--list-modules").output().expect("Java runs");
+        let has_compiler = String::from_utf8_lossy(&modules.stdout).contains("jdk.compiler");
+        crate::lanes::before_a_server_starts(|| is_available("Java's compiler", has_compiler));
+
+        self.kill(0);
+        let folder = self.members[0].folder();
+        let source = folder.join("SetCounter.java");
+        std::fs::write(&source, include_str!("SetCounter.java")).expect("the folder is writable");
+
+        let mut java = builder::java();
+        java.arg("-cp").arg(builder::installed("zookeeper").join("*"));
+        java.arg(source).arg(folder).args([path, &created.to_string()]);
+        let output = java.output().expect("Java runs");
+        assert!(output.status.success(), "{output:?}");
+
+        self.restart(0).await;
+    }
+
     fn data_folder(&self) -> &'static str {
         match self.store() {
             Store::Etcd => "data",

@@ -27,6 +27,7 @@ use zookeeper_client::{AddWatchMode, Client, EventType, PersistentWatcher, Stat}
 
 use super::connection::ClosedFlag;
 use super::error::{DriverResult, if_present};
+use super::node::LAST_NUMBER;
 use crate::backend::session::snapshot::{Entry, SHORT_QUEUE};
 use crate::base::lock;
 use crate::base::random::HashMap;
@@ -108,6 +109,10 @@ impl ChildMirrors {
         parse: ChildParser<'_>,
         read: impl FnOnce(&ChildMirror) -> Option<T>,
     ) -> DriverResult<Option<T>> {
+        if is_counter_full(stat) {
+            return Ok(None);
+        }
+
         let mirror = {
             let mut lists = lock(&self.lists);
             let Some(list) = lists.get_mut(path) else {
@@ -127,6 +132,19 @@ impl ChildMirrors {
         }
         Ok(mirror.as_ref().and_then(read))
     }
+}
+
+/// The sequence number of a parent's next child, which is how many children were created before it.
+///
+/// `cversion` is creations plus deletions, and `num_children` is creations minus deletions, so their sum is twice the
+/// creations.
+fn next_sequence_number(parent: &Stat) -> i64 {
+    i64::from(parent.cversion.wrapping_add(parent.num_children).cast_unsigned() / 2)
+}
+
+/// Whether the server has stopped counting creations. Each one then lowers `cversion`, so a mirror would miss events.
+fn is_counter_full(parent: &Stat) -> bool {
+    next_sequence_number(parent) == LAST_NUMBER
 }
 
 /// Removes the mirror of `path` once it is unused.
@@ -183,10 +201,10 @@ impl ChildMirror {
 
     /// Applies the watch's events until the mirror matches `stat`.
     ///
-    /// Returns `None` if the mirror is unusable: its connection has closed, the parent was created anew, or an event is
-    /// missing.
+    /// Returns `None` if the mirror is unusable: its connection has closed, the parent was created anew, its counter is
+    /// full, or an event is missing.
     fn advance(mut self, path: &str, stat: &Stat, parse: ChildParser<'_>) -> Option<Self> {
-        if self.closed.initialized() || stat.czxid != self.stat.czxid {
+        if self.closed.initialized() || stat.czxid != self.stat.czxid || is_counter_full(stat) {
             return None;
         } else if stat.pzxid < self.stat.pzxid {
             // Another caller has already advanced the mirror beyond `stat`.
@@ -194,11 +212,7 @@ impl ChildMirror {
         }
 
         let mut changes = stat.cversion.wrapping_sub(self.stat.cversion);
-
-        // ZooKeeper numbers each new child by how many children were created before it, and that number is an entry's
-        // `position`. Compute the next one, to detect missed events below. `cversion` is creations plus deletions, and
-        // `num_children` is creations minus deletions, so their sum is twice the creations.
-        let mut next_number = i64::from(self.stat.cversion.wrapping_add(self.stat.num_children).cast_unsigned() / 2);
+        let mut next_number = next_sequence_number(&self.stat);
 
         while changes > 0 {
             // The events have arrived before the reply with `stat`. So one that is not ready now is missing.

@@ -1,6 +1,7 @@
 //! Tests that apply only to ZooKeeper.
 
 mod access;
+mod counter;
 mod memory;
 mod nodes;
 mod probe;
