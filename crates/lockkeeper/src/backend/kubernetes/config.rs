@@ -8,9 +8,11 @@
 //!   host, so that it never goes to any server but the API server of the pod's own cluster.
 
 use std::path::{Path, PathBuf};
-use std::{env, fs};
+use std::sync::{Arc, Mutex};
+use std::{env, fmt, fs};
 
 use super::lease::is_label;
+use crate::base::lock;
 use crate::connect::url::{ServerUrl, invalid, is_loopback};
 use crate::connect::{ConnectOptions, TlsSettings, authority};
 use crate::engine::StepError;
@@ -55,7 +57,7 @@ pub(crate) struct KubernetesConfig {
     pub(super) server: (String, u16),
     pub(super) namespace: String,
     /// The file with the pod's token. It is `None` if the URL names a host, which must not receive that token.
-    token_file: Option<PathBuf>,
+    token_file: Option<Arc<TokenFile>>,
     pub(crate) options: ConnectOptions,
 }
 
@@ -88,7 +90,7 @@ impl KubernetesConfig {
                     namespace = own_namespace;
                 }
                 tls.ca.get_or_insert(pod.account.join("ca.crt"));
-                (pod.server, Some(pod.account.join("token")))
+                (pod.server, Some(TokenFile::at(pod.account.join("token"))))
             }
             _ => match &*url.hosts(if is_encrypted { HTTPS_PORT } else { PROXY_PORT })? {
                 [server] => (server.clone(), None),
@@ -141,15 +143,39 @@ impl KubernetesConfig {
     }
 
     /// Returns the token for one request: the password that the application has given, or else the pod's token.
-    ///
-    /// Kubernetes rotates the pod's token, so its file is read again for each request.
     pub(super) async fn current_token(&self) -> Result<Option<String>, StepError> {
         match &self.token_file {
-            Some(file) if !self.options.has_credentials() => {
-                read_account_file(file).map(Some).map_err(StepError::not_sent)
-            }
+            Some(file) if !self.options.has_credentials() => file.read().map(Some).map_err(StepError::not_sent),
             _ => Ok(self.options.current_login(&self.address()).await?.password),
         }
+    }
+}
+
+/// The file with the pod's token. Kubernetes rotates that token, so each request reads it again.
+struct TokenFile {
+    path: PathBuf,
+    last_token: Mutex<Option<String>>,
+}
+
+impl TokenFile {
+    fn at(path: PathBuf) -> Arc<Self> {
+        let last_token = Mutex::default();
+        Arc::new(Self { path, last_token })
+    }
+
+    /// Falls back on the last token, so that a process without a free descriptor can renew on its open connection.
+    fn read(&self) -> Result<String, String> {
+        let mut last_token = lock(&self.last_token);
+        match read_account_file(&self.path) {
+            Ok(token) => Ok(last_token.insert(token).clone()),
+            Err(error) => last_token.clone().ok_or(error),
+        }
+    }
+}
+
+impl fmt::Debug for TokenFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("TokenFile").field(&self.path).finish()
     }
 }
 

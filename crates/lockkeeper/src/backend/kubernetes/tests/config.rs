@@ -48,6 +48,26 @@ async fn only_the_pods_own_server_gets_its_token() {
     }
 }
 
+/// A missing file stands in for a process that has no free descriptor.
+#[test]
+async fn the_last_token_is_used_while_its_file_cannot_be_read() {
+    let (pod, folder) = pod("10.0.0.1", 443, "shop");
+    let file = folder.path().join("token");
+    let config = KubernetesConfig::from_url_in("kubernetes://", pod).unwrap();
+
+    fs::remove_file(&file).unwrap();
+    assert!(config.current_token().await.is_err(), "no token was read yet");
+
+    for token in ["first-secret", "rotated-secret"] {
+        fs::write(&file, token).unwrap();
+        assert_eq!(config.current_token().await.unwrap().unwrap(), token);
+
+        fs::remove_file(&file).unwrap();
+        assert_eq!(config.current_token().await.unwrap().unwrap(), token);
+        assert!(!format!("{config:?}").contains(token));
+    }
+}
+
 #[test]
 fn an_invalid_url_gets_advice_and_is_not_quoted() {
     for (url, advice) in [
