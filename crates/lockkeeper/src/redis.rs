@@ -4,5 +4,6 @@
 //! - [`Updates`] changes the application's own keys without a lock, and retries if another client has changed them
 //!   first.
 
-pub use crate::backend::redis::optimistic::{Changes, Updates};
+pub use crate::backend::redis::optimistic::Changes;
 pub use crate::backend::redis::{LuaScript, ScriptLoad, scripts};
+pub use crate::keeper::optimistic::Updates;

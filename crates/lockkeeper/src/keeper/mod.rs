@@ -21,6 +21,8 @@ mod kubernetes;
 mod lazy;
 mod manual_clock;
 #[cfg(feature = "redis")]
+pub(crate) mod optimistic;
+#[cfg(feature = "redis")]
 mod redis;
 mod scan;
 #[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
@@ -67,7 +69,7 @@ pub struct Keeper {
     _flush: Arc<FlushOnDrop>,
     /// `None` unless the keeper uses a single Redis master.
     #[cfg(feature = "redis")]
-    optimistic: Option<crate::redis::Updates>,
+    optimistic: Option<Arc<crate::backend::redis::optimistic::UpdatePool>>,
 }
 
 impl Keeper {

@@ -1,32 +1,15 @@
-//! Creates a keeper on Redis, and defines the keeper's methods that exist only there.
+//! Creates a keeper on Redis, and defines the builder's methods that exist only there.
 
 use std::sync::Arc;
 
 use super::{Keeper, KeeperBuilder};
 use crate::backend::quorum::QuorumEngine;
 use crate::backend::redis::cluster::ClusterEngine;
-use crate::backend::redis::optimistic::Updates;
 use crate::backend::redis::{Deployment, RedisEngine, ScriptLoad, load_scripts};
 use crate::base::per_server::PerServer;
 use crate::connect::url::{invalid, store_of};
 use crate::engine::Engine;
-use crate::error::{Error, InvalidInput};
-
-impl Keeper {
-    /// Returns the API for optimistic updates of keys on this keeper's server.
-    ///
-    /// These keys are the application's own, so the URL's `prefix` does not apply to them.
-    ///
-    /// # Errors
-    /// [`Error::Invalid`] unless the keeper uses a single Redis master, with or without Sentinel.
-    #[doc(alias("WATCH", "MULTI"))]
-    pub fn optimistic(&self) -> Result<Updates, Error> {
-        self.optimistic.clone().ok_or_else(|| {
-            let why = "optimistic updates need a single Redis master, with or without Sentinel; use a mutex instead";
-            Error::invalid(InvalidInput::Call, why)
-        })
-    }
-}
+use crate::error::Error;
 
 impl KeeperBuilder {
     /// Connects with the address, certificates and credentials of an existing `redis::Client`.
@@ -105,7 +88,7 @@ impl KeeperBuilder {
         let engine: Arc<dyn Engine> = match deployment {
             Deployment::One(config) => {
                 let engine = RedisEngine::new(*config, clock, runtime);
-                optimistic = Some(engine.updates().clone());
+                optimistic = Some(Arc::new(engine.new_update_pool()));
                 engine
             }
             Deployment::Cluster(seeds) => ClusterEngine::new(&seeds, &clock, &runtime),

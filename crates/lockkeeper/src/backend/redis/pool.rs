@@ -9,11 +9,12 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::connection::Connection;
 use super::server::Server;
 use crate::backend::keeper_ended;
-use crate::base::task::run_on;
+use crate::base::task::spawn;
 use crate::connect::{ConnectPace, ConnectUrgency, IdleConnections, Reusable};
 use crate::engine::StepError;
 
@@ -59,10 +60,22 @@ impl Pool {
     }
 
     /// Opens a connection at once.
-    pub(super) async fn open(&self) -> Result<Connection, StepError> {
-        let opening = run_on(&self.keeper, self.opening());
+    ///
+    /// The attempt outlives this future, and its connection then serves a later caller. It keeps `permit` until then, or
+    /// callers that give up and come back could open any number of connections.
+    pub(super) async fn open(&self, permit: Arc<OwnedSemaphorePermit>) -> Result<Connection, StepError> {
+        let (caller, opened) = oneshot::channel();
+        let opening = self.opening();
+        let idle = Arc::clone(&self.idle);
+        spawn(&self.keeper, async move {
+            if let Err(Ok(unwanted)) = caller.send(opening.await) {
+                idle.put(unwanted);
+            }
+            drop(permit);
+        });
+
         // The outer error means that the keeper's runtime has shut down. No step was sent, so it had no effect.
-        opening.await.map_err(|_| StepError::none(keeper_ended().cause))?
+        opened.await.map_err(|_| StepError::none(keeper_ended().cause))?
     }
 }
 

@@ -1,14 +1,17 @@
 //! One attempt of an optimistic update, with which an application changes its own Redis keys without a lock.
 //!
 //! `begin` sends `WATCH` and `GET`. The application then computes its changes, and `commit` writes them with `MULTI`
-//! and `EXEC`. If another client has changed a watched key in between, nothing is written, and `mod.rs` makes a new
+//! and `EXEC`. If another client has changed a watched key in between, nothing is written, and the update makes a new
 //! attempt. `WATCH` applies to a whole connection, so each attempt takes a connection of its own from a pool.
 //!
 //! `begin` and `commit` return boxed futures, to save compile time. The public function that calls them is generic, so
 //! the user's crate would otherwise compile their bodies again.
 
+use std::sync::Arc;
+
 use futures_util::future::BoxFuture;
 use redis::{Cmd, Pipeline, ServerError, Value};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use crate::backend::recipes::stored::kind_of_found;
@@ -39,7 +42,11 @@ pub(super) enum CommitOutcome {
 impl Transaction {
     /// Watches and reads the keys. If a pooled connection turns out to be broken, retries once on a new one.
     #[inline]
-    pub(super) fn begin<'a>(pool: &'a Pool, keys: &'a [&[u8]]) -> BoxFuture<'a, Result<Self, Error>> {
+    pub(super) fn begin<'a>(
+        pool: &'a Pool,
+        permit: &'a Arc<OwnedSemaphorePermit>,
+        keys: &'a [&[u8]],
+    ) -> BoxFuture<'a, Result<Self, Error>> {
         Box::pin(async move {
             if let Some(connection) = pool.idle.take() {
                 match Self::read(connection, keys).await {
@@ -48,7 +55,8 @@ impl Transaction {
                 }
             }
 
-            let connection = pool.open().await.map_err(|error| failed(error.cause, error.effect))?;
+            let opened = pool.open(Arc::clone(permit)).await;
+            let connection = opened.map_err(|error| failed(error.cause, error.effect))?;
             Self::read(connection, keys).await
         })
     }
@@ -168,7 +176,7 @@ fn first_error(replies: &[Value]) -> Option<&ServerError> {
     })
 }
 
-fn failed(cause: Cause, effect: Effect) -> Error {
+pub(super) fn failed(cause: Cause, effect: Effect) -> Error {
     StepError { cause, effect }.into_nameless_error("updating")
 }
 

@@ -5,7 +5,6 @@ mod connecting;
 mod connection_kinds;
 mod late;
 mod layout;
-mod optimistic;
 mod permissions;
 mod planted;
 mod refusals;

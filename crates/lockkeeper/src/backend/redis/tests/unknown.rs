@@ -11,6 +11,7 @@ use lockkeeper_testkit::{Matcher, Proxy, wait_until};
 use super::*;
 use crate::backend::redis::pool::Pool;
 use crate::base::token::Token;
+use crate::connect::ConnectUrgency;
 use crate::engine::{Action, JOB, Operation};
 use crate::error::Effect;
 
@@ -302,7 +303,11 @@ async fn a_broken_connection_is_reported_but_a_failed_handshake_is_not() {
     cut.remove();
 
     // A later connection succeeds. Only its loss is reported.
-    let _pooled = Pool::new(&engine.server, keeper.handle(), 1).open().await.unwrap();
+    let pool = Pool::new(&engine.server, keeper.handle(), 1);
+    let _pooled = pool
+        .take_or_open(&Arc::default(), ConnectUrgency::Ordinary)
+        .await
+        .unwrap();
     assert_eq!(disconnections.notified().now_or_never(), None);
 
     proxy.reset_all();

@@ -3,10 +3,12 @@
 pub(crate) mod cluster;
 mod connecting;
 mod doctor;
+mod handles;
 mod holds;
 mod listing;
 mod managed;
 mod objects;
+mod optimistic;
 mod prefix;
 mod processes;
 mod quorum;

@@ -1,17 +1,61 @@
 //! Optimistic updates.
 
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
-use lockkeeper_testkit::wait_until;
-use redis::{Commands, Connection};
+use futures_util::future::{join_all, poll_immediate};
+use lockkeeper::redis::{Changes, Updates};
+use lockkeeper::{Effect, Error, Keeper, ObjectKind, Refusal};
+use lockkeeper_testkit::{RedisServer, Relay};
+use redis::{Commands, Connection, FromRedisValue, cmd};
 
-use super::*;
-use crate::backend::redis::optimistic::Changes;
-use crate::base::kind::ObjectKind;
-use crate::error::{Effect, Refusal};
+use crate::fixture::{assert_unreachable, spawn};
+
+/// How many updates of a keeper run at once.
+const SLOTS: usize = 16;
+
+/// A server, and a keeper that reaches it through a relay.
+struct UpdatedRedis {
+    keeper: Keeper,
+    updates: Updates,
+    relay: Relay,
+    server: RedisServer,
+}
+
+impl UpdatedRedis {
+    async fn new() -> Self {
+        let server = RedisServer::start();
+        let relay = Relay::start(server.address());
+        let url = format!("redis://{}", relay.address());
+        let keeper = Keeper::builder().record_process(false).connect(&url).await.unwrap();
+        let updates = keeper.optimistic().unwrap();
+        Self {
+            keeper,
+            updates,
+            relay,
+            server,
+        }
+    }
+
+    async fn ask<T: FromRedisValue>(&self, words: &[&str]) -> T {
+        self.server.query(cmd(words[0]).arg(&words[1..])).await
+    }
+}
+
+async fn sell_one(updates: Updates) -> Result<(), Error> {
+    let count = |values: &[Option<Vec<u8>>], changes: &mut Changes| {
+        changes.set("sold", (number(values[0].as_ref()) + 1).to_string());
+    };
+    updates.update(&["sold"], count).await
+}
+
+async fn sell_to_crowd(updates: &Updates, buyers: usize) -> Vec<Result<(), Error>> {
+    let sales = join_all((0..buyers).map(|_| spawn(sell_one(updates.clone())))).await;
+    sales.into_iter().map(Result::unwrap).collect()
+}
 
 /// The blocking connection of another client, which changes keys from inside the synchronous decision closure.
-fn meddler(redis: &EngineOnRedis) -> Connection {
+fn meddler(redis: &UpdatedRedis) -> Connection {
     redis::Client::open(redis.server.url())
         .unwrap()
         .get_connection()
@@ -24,13 +68,12 @@ fn number(value: Option<&Vec<u8>>) -> u64 {
 
 #[test(wire)]
 async fn values_are_shown_and_changes_are_made_together() {
-    let redis = EngineOnRedis::new().await;
+    let redis = UpdatedRedis::new().await;
     redis.ask::<()>(&["SET", "a", "1", "PX", "50000"]).await;
     redis.ask::<()>(&["SET", "gone", "x"]).await;
 
     let outcome = redis
-        .engine
-        .updates()
+        .updates
         .update(&["a", "none", "gone"], |values, changes| {
             assert_eq!(values, [Some(b"1".to_vec()), None, Some(b"x".to_vec())]);
             changes.set("a", "2");
@@ -55,30 +98,22 @@ async fn values_are_shown_and_changes_are_made_together() {
 
 #[test(wire)]
 async fn a_decision_not_to_write_writes_nothing() {
-    let redis = EngineOnRedis::new().await;
-    let outcome = redis
-        .engine
-        .updates()
-        .update(&["a"], |values, _| values[0].is_none())
-        .await;
+    let redis = UpdatedRedis::new().await;
+    let outcome = redis.updates.update(&["a"], |values, _| values[0].is_none()).await;
     assert!(outcome.unwrap());
-    assert_eq!(
-        redis.engine.updates().update(&[] as &[&str], |_, _| 7).await.unwrap(),
-        7
-    );
+    assert_eq!(redis.updates.update(&[] as &[&str], |_, _| 7).await.unwrap(), 7);
     assert!(redis.server.keys().await.is_empty());
 }
 
 #[test(wire)]
 async fn a_change_in_between_is_seen_and_decided_anew() {
-    let redis = EngineOnRedis::new().await;
+    let redis = UpdatedRedis::new().await;
     let mut meddler = meddler(&redis);
     let mut shown = Vec::new();
 
     // The update adds 1. During its first two attempts, another client adds 10.
     let outcome = redis
-        .engine
-        .updates()
+        .updates
         .update(&["a"], |values, changes| {
             let seen = number(values[0].as_ref());
             shown.push(seen);
@@ -97,12 +132,11 @@ async fn a_change_in_between_is_seen_and_decided_anew() {
 
 #[test(wire)]
 async fn a_conflict_every_time_is_reported_and_nothing_is_written() {
-    let redis = EngineOnRedis::new().await;
+    let redis = UpdatedRedis::new().await;
     let mut meddler = meddler(&redis);
 
     let outcome = redis
-        .engine
-        .updates()
+        .updates
         .clone()
         .attempts(4)
         .update(&["a"], |values, changes| {
@@ -123,65 +157,101 @@ async fn a_conflict_every_time_is_reported_and_nothing_is_written() {
 
 #[test(wire)]
 async fn no_update_is_lost_among_many() {
-    const WORKERS: u64 = 6;
-    const UPDATES_PER_WORKER: u64 = 20;
+    let redis = UpdatedRedis::new().await;
+    let before = redis.relay.accepted();
 
-    let redis = EngineOnRedis::new().await;
-    let updates = redis.engine.updates().clone().attempts(1000);
-
-    let workers: Vec<_> = (0..WORKERS)
-        .map(|_| {
-            let updates = updates.clone();
-            tokio::spawn(async move {
-                for _ in 0..UPDATES_PER_WORKER {
-                    updates
-                        .update(&["stock"], |values, changes| {
-                            let next = number(values[0].as_ref()) + 1;
-                            changes.set("stock", next.to_string());
-                        })
-                        .await
-                        .unwrap();
-                }
-            })
-        })
-        .collect();
-
-    for worker in workers {
-        worker.await.unwrap();
+    for sale in sell_to_crowd(&redis.updates.clone().attempts(1_000), 200).await {
+        sale.unwrap();
     }
-    assert_eq!(redis.ask::<u64>(&["GET", "stock"]).await, WORKERS * UPDATES_PER_WORKER);
 
-    // Each running update had a connection of its own. The pool keeps at most four of them for later updates.
-    wait_until(
-        "one connection for the keeper, and four kept",
-        LONG_TIMEOUT,
-        async || {
-            let clients = redis.server.client_list().await;
-            let ours = clients
-                .iter()
-                .filter(|client| client.name().contains(":lockkeeper-"))
-                .count();
-            if ours <= 1 + 4 { Ok(()) } else { Err(ours) }
-        },
-    )
-    .await;
+    assert_eq!(redis.ask::<u64>(&["GET", "sold"]).await, 200);
+    let opened = redis.relay.accepted() - before;
+    assert_in_time!(opened <= SLOTS, "{opened} connections");
+}
+
+#[test(long, multi_thread)]
+async fn most_of_a_thousand_buyers_succeed_with_the_default_attempts() {
+    let redis = UpdatedRedis::new().await;
+
+    let began = Instant::now();
+    let sold = sell_to_crowd(&redis.updates, 1_000).await.iter().flatten().count();
+    note!("{sold} sold in {:?}", began.elapsed());
+
+    assert!(sold > 900);
+    assert_eq!(redis.ask::<usize>(&["GET", "sold"]).await, sold);
+}
+
+#[test(long, multi_thread)]
+async fn a_crowd_fails_without_effect_on_a_frozen_server() {
+    let redis = UpdatedRedis::new().await;
+    redis.server.freeze();
+
+    let began = Instant::now();
+    for sale in sell_to_crowd(&redis.updates, 1_000).await {
+        let error = sale.unwrap_err();
+        assert_unreachable(&error);
+        assert_eq!(error.effect(), Effect::None);
+    }
+    note!("{} connections in {:?}", redis.relay.accepted(), began.elapsed());
+    assert_in_time!(
+        began.elapsed() < Duration::from_secs(20),
+        "the queue has waited too long"
+    );
+
+    redis.server.thaw();
+    sell_one(redis.updates.clone()).await.unwrap();
+    assert_eq!(redis.ask::<u64>(&["GET", "sold"]).await, 1);
+}
+
+#[test(wire)]
+async fn callers_that_give_up_while_connecting_open_no_further_connections() {
+    let redis = UpdatedRedis::new().await;
+    let before = redis.relay.accepted();
+
+    redis.relay.hold();
+    for _ in 0..4 * SLOTS {
+        assert!(poll_immediate(sell_one(redis.updates.clone())).await.is_none());
+    }
+    redis.relay.release();
+    sell_one(redis.updates.clone()).await.unwrap();
+
+    let opened = redis.relay.accepted() - before;
+    assert_in_time!(opened <= SLOTS, "{opened} connections");
+}
+
+#[test(wire)]
+async fn close_ends_the_updates_that_have_not_sent_their_changes() {
+    let redis = UpdatedRedis::new().await;
+    let mut sales: Vec<_> = (0..2 * SLOTS)
+        .map(|_| Box::pin(sell_one(redis.updates.clone())))
+        .collect();
+    redis.relay.hold();
+    for sale in &mut sales {
+        assert!(poll_immediate(sale).await.is_none());
+    }
+
+    redis.relay.release();
+    redis.keeper.close().await;
+
+    for sale in join_all(sales).await {
+        assert!(matches!(sale, Err(Error::Closed)), "{sale:?}");
+    }
+    assert!(redis.server.keys().await.is_empty());
 }
 
 /// The key's name has a newline, which the error must escape so that it cannot forge a log line.
 #[test(wire)]
 async fn another_kind_of_key_is_reported() {
-    let redis = EngineOnRedis::new().await;
+    let redis = UpdatedRedis::new().await;
     redis.ask::<u64>(&["RPUSH", "list\n", "x"]).await;
 
     let decide = |_: &[_], _: &mut Changes| -> u8 { panic!("there is nothing to show") };
-    let error = redis
-        .engine
-        .updates()
-        .update(&["a", "list\n"], decide)
-        .await
-        .unwrap_err();
+    let error = redis.updates.update(&["a", "list\n"], decide).await.unwrap_err();
 
-    let Error::WrongKind { name, wanted, found } = error else {
+    let Error::WrongKind {
+        name, wanted, found, ..
+    } = error
+    else {
         panic!("{error:?}")
     };
     assert_eq!(name, "list\\n");
@@ -190,7 +260,7 @@ async fn another_kind_of_key_is_reported() {
 
 #[test(wire)]
 async fn a_full_server_refuses_the_whole() {
-    let redis = EngineOnRedis::new().await;
+    let redis = UpdatedRedis::new().await;
     redis.ask::<()>(&["SET", "gone", "x"]).await;
     redis.ask::<()>(&["CONFIG", "SET", "maxmemory", "1"]).await;
 
@@ -198,7 +268,7 @@ async fn a_full_server_refuses_the_whole() {
         changes.delete("gone");
         changes.set("a", "1");
     };
-    let outcome = redis.engine.updates().update(&["a"], decide).await;
+    let outcome = redis.updates.update(&["a"], decide).await;
     assert!(
         matches!(
             &outcome,
@@ -216,8 +286,8 @@ async fn a_full_server_refuses_the_whole() {
 /// Dropping an update closes its connection, so that its `WATCH` cannot fail a later update.
 #[test(wire)]
 async fn a_dropped_update_leaves_nothing_watched() {
-    let redis = EngineOnRedis::new().await;
-    let updates = redis.engine.updates();
+    let redis = UpdatedRedis::new().await;
+    let updates = &redis.updates;
     let write = |_: &[_], changes: &mut Changes| changes.set("mine", "1");
     updates.update(&["mine"], write).await.unwrap();
 
@@ -251,17 +321,17 @@ async fn a_dropped_update_leaves_nothing_watched() {
 
 #[test(wire)]
 async fn a_kept_connection_that_was_cut_is_replaced() {
-    let redis = EngineOnRedis::new().await;
+    let redis = UpdatedRedis::new().await;
     let write = |_: &[_], changes: &mut Changes| changes.set("a", "1");
-    redis.engine.updates().update(&["a"], write).await.unwrap();
+    redis.updates.update(&["a"], write).await.unwrap();
 
     // The server closes the connection that the pool has kept. The next update opens a new one.
     redis.ask::<u64>(&["CLIENT", "KILL", "TYPE", "normal"]).await;
-    redis.engine.updates().update(&["a"], write).await.unwrap();
+    redis.updates.update(&["a"], write).await.unwrap();
 
     // If no new one can be opened, the update fails before it writes anything.
     redis.server.kill();
-    let outcome = redis.engine.updates().update(&["a"], write).await;
+    let outcome = redis.updates.update(&["a"], write).await;
     assert!(
         matches!(
             &outcome,
