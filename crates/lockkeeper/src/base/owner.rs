@@ -10,12 +10,12 @@
 //! Each id also contains the keeper's [`ProcessId`], with which an inspection finds the description of the holder.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use crc::{CRC_32_ISO_HDLC, Crc};
 
 use super::process::ProcessId;
-use super::{lock, random};
+use super::{Locked, lock, random};
 
 /// An owner id, such as `uuid:number`. It identifies one acquisition on the server.
 ///
@@ -181,7 +181,7 @@ impl OwnerSource {
     }
 
     /// Returns the identity, after replacing it if this process is a forked child.
-    fn current(&self) -> MutexGuard<'_, ProcessIdentity> {
+    fn current(&self) -> Locked<'_, ProcessIdentity> {
         let mut identity = lock(&self.identity);
         if identity.fork.detected_fork() {
             *identity = ProcessIdentity::new(ProcessId::random());

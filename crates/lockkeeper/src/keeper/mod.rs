@@ -30,6 +30,8 @@ pub(crate) mod session;
 #[cfg(feature = "__simulation")]
 mod simulated;
 mod stats;
+#[cfg(test)]
+mod tests;
 mod url;
 
 use std::sync::Arc;

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
 
-use crate::base::lock;
+use crate::base::{lock, lock_std};
 
 /// Whether the main thread's thread-local values are dropped while the other threads still run.
 ///
@@ -145,7 +145,7 @@ impl Flush {
     ///
     /// It ignores later releases. A keeper under load always has some, so the wait might never end.
     fn wait_up_to(&self, serial: u64) {
-        let mut state = lock(&self.state);
+        let mut state = lock_std(&self.state);
         let time_left = |(_, end): (&u64, &Instant)| end.checked_duration_since(Instant::now());
         state.blocked_threads += 1;
         while !state.has_given_up

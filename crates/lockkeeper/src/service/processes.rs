@@ -6,14 +6,15 @@
 //!
 //! All of this is best effort. A failed request leaves a holder without a description, and never fails a call.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, oneshot};
 
 use super::{Core, lock};
+use crate::base::Locked;
 use crate::base::clock::Moment;
 use crate::base::owner::process_of;
 use crate::base::process::{Process, ProcessId};
@@ -240,7 +241,7 @@ impl Core {
     }
 
     /// Locks the cache, and empties it first if it has expired.
-    fn process_cache(&self) -> MutexGuard<'_, ProcessCache> {
+    fn process_cache(&self) -> Locked<'_, ProcessCache> {
         let now = self.clock_now();
         let mut cache = lock(&self.process_cache);
         if cache.expires.is_none_or(|expires| expires <= now) {

@@ -19,7 +19,7 @@ pub(crate) mod tests;
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use self::clock::RuntimeClock;
@@ -29,9 +29,9 @@ use crate::backend::recipes::store::Store;
 use crate::backend::recipes::store::keyspace::{Keyspace, Now};
 use crate::backend::recipes::{return_ticket, steps_of};
 use crate::base::clock::{Clock, Moment, unix_time};
-use crate::base::lock;
 use crate::base::pattern::Pattern;
 use crate::base::process::Process;
+use crate::base::{Locked, lock};
 use crate::engine::{
     Answer, Cursor, Engine, ForceRelease, IDEMPOTENCY_TTL_MS, InFlightRequests, Inspect, Listing, Operation, Outcome,
     ProcessFuture, ProcessList, ProcessRequest, Reply, SignalChange, SignalTable, Step, StepError, StepFuture,
@@ -197,7 +197,7 @@ impl EmbeddedEngine {
         state.reached
     }
 
-    fn state(&self) -> MutexGuard<'_, EmbeddedState> {
+    fn state(&self) -> Locked<'_, EmbeddedState> {
         lock(&self.state)
     }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use super::EmbeddedEngine;
 use crate::base::clock::Moment;
-use crate::base::lock;
+use crate::base::{lock, lock_std};
 
 /// Work that is due at certain times, such as a keeper's renewals.
 ///
@@ -168,7 +168,7 @@ impl Timeline {
     /// Acquires the right to run due work. Fails if this thread already has it, or another keeps it too long.
     fn start_advance(&self) -> Option<AdvanceGuard<'_>> {
         let me = std::thread::current().id();
-        let running = lock(&self.running);
+        let running = lock_std(&self.running);
         if *running == Some(me) {
             return None;
         }

@@ -10,14 +10,14 @@
 //! An unanswered request can run until its use-by, so the release must be later than that. A use-by is a time on the
 //! node's own clock. Each node therefore has its own [`InFlightRequests`], which tracks the use-bys of its requests.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use tokio::sync::Notify;
 
-use crate::base::lock;
 use crate::base::owner::Owner;
 use crate::base::random::HashMap;
 use crate::base::task::notified_until;
+use crate::base::{Locked, lock};
 use crate::engine::{InFlightRequests, UseBy};
 
 /// The smallest size at which the table is searched for *abandoned* owner ids, which no further step will use.
@@ -70,7 +70,7 @@ impl OwnerState {
         })
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, OwnerProgress> {
+    pub(super) fn lock(&self) -> Locked<'_, OwnerProgress> {
         lock(&self.progress)
     }
 

@@ -12,7 +12,7 @@
 
 use std::mem::{replace, take};
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -24,7 +24,7 @@ use super::timeouts::{SessionChoice, SessionTimeouts};
 use super::{SessionEngine, timeouts};
 use crate::base::clock::{AtomicMoment, Clock, Moment};
 use crate::base::lease::DEFAULT_LEASE;
-use crate::base::{lock, task};
+use crate::base::{Locked, lock, task};
 use crate::engine::StepError;
 
 /// How long a session stays open without a use.
@@ -212,7 +212,7 @@ impl SessionEngine {
 
     /// Locks the pool, and takes the lost sessions out of it: those that have ended, or whose heartbeats have not
     /// succeeded in time.
-    fn live_pool(&self) -> MutexGuard<'_, SessionPool> {
+    fn live_pool(&self) -> Locked<'_, SessionPool> {
         let mut pool = lock(&self.pool);
         pool.slots
             .retain(|slot| slot.session().is_none_or(|session| self.is_alive(&**session)));

@@ -9,7 +9,7 @@
 mod server;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -22,7 +22,7 @@ use super::{Call, CallKind, Link};
 use crate::backend::kubernetes::KubernetesEngine;
 use crate::backend::kubernetes::config::KubernetesConfig;
 use crate::backend::kubernetes::transport::{ApiReply, ApiRequest, ApiTraffic, ApiTransport};
-use crate::base::lock;
+use crate::base::{Locked, lock};
 use crate::engine::StepError;
 use crate::keeper::{Keeper, KeeperBuilder};
 
@@ -125,7 +125,7 @@ impl KubernetesModel {
         self.state().clock_errors.insert(link.number(), seconds);
     }
 
-    fn state(&self) -> MutexGuard<'_, ModelState> {
+    fn state(&self) -> Locked<'_, ModelState> {
         lock(&self.0)
     }
 }

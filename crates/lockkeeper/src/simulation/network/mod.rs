@@ -17,7 +17,7 @@ mod travel;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
@@ -33,7 +33,7 @@ pub use self::matcher::Matcher;
 pub use self::rule::Rule;
 pub(crate) use self::travel::{connection_reset, pause};
 use crate::base::clock::Clock;
-use crate::base::{lock, task};
+use crate::base::{Locked, lock, task};
 use crate::service::OnDrop;
 
 /// How long a message takes in each direction, unless a test sets another time.
@@ -302,7 +302,7 @@ impl Network {
         self.change(|state| state.outages.retain(|at, outage| *at != node || !is_meant(*outage)));
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> Locked<'_, State> {
         lock(&self.0.state)
     }
 

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
@@ -14,8 +14,8 @@ use super::subscriptions::Subscriber;
 use crate::backend::recipes::store::keyspace::Keyspace;
 use crate::backend::recipes::store::{Now, Store};
 use crate::base::clock::Moment;
-use crate::base::lock;
 use crate::base::process::{Process, ProcessId};
+use crate::base::{Locked, lock};
 use crate::engine::{KnownProcess, ProcessList, ProcessRequest, SignalTable, Subscription};
 use crate::simulation::network::{Link, Network};
 
@@ -100,7 +100,7 @@ impl ModelServer {
         &self.0.network
     }
 
-    pub(super) fn state(&self) -> MutexGuard<'_, ServerState> {
+    pub(super) fn state(&self) -> Locked<'_, ServerState> {
         lock(&self.0.state)
     }
 

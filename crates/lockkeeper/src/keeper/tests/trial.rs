@@ -1,0 +1,92 @@
+//! Runs two actions on two threads, in one order.
+
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, anyhow, ensure};
+
+use super::action::Action;
+use super::scene::{HUNG_AFTER, MARGIN, POLL_INTERVAL, Scene, Store};
+use crate::base::preemption::{Point, pausing_at};
+
+/// An action that takes this long waits for the other one. It is enough for `close` to wait for work and margins.
+const BLOCKED_AFTER: Duration = MARGIN.saturating_mul(8);
+
+/// The action that is paused, and the *rival* that runs meanwhile.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Pair(pub(super) Action, pub(super) Action);
+
+/// Runs one trial. The error is a broken promise.
+pub(super) fn run(store: &Store, Pair(paused, rival): Pair, point: usize) -> Result<Point> {
+    let scene = Arc::new(Scene::new(store, format!("lock:{point}"))?);
+    let (paused_call, rival_call) = if paused.needs_holder() {
+        let rival_call = rival.prepare(&scene)?;
+        (paused.prepare(&scene)?, rival_call)
+    } else {
+        (paused.prepare(&scene)?, rival.prepare(&scene)?)
+    };
+
+    let (paused_turn, paused_progress) = mpsc::channel();
+    let (rival_turn, rival_progress) = mpsc::channel();
+    let first = spawn(&scene, move |scene| {
+        begin_turn(&paused_turn);
+        let pause = move || {
+            drop(paused_turn);
+            wait_for_turn(&rival_progress);
+        };
+        let (outcome, point) = pausing_at(point, pause, || scene.keeper.block_on(paused_call));
+        scene.check_outcome(outcome).map(|()| point)
+    });
+    let second = spawn(&scene, move |scene| {
+        wait_for_turn(&paused_progress);
+        begin_turn(&rival_turn);
+        scene.check_outcome(scene.keeper.block_on(rival_call))
+    });
+
+    wait_for_both(&scene, || [first.is_finished(), second.is_finished()])?;
+    let point = join(first).context("the paused action")?;
+    join(second).context("the rival")?;
+
+    scene.check_end()?;
+    Ok(point)
+}
+
+/// Reports that this thread runs. Its turn ends when it drops the sender.
+fn begin_turn(turn: &Sender<()>) {
+    let _ = turn.send(());
+}
+
+/// Waits until the other thread has begun its turn, and has then ended it or is blocked.
+fn wait_for_turn(other: &Receiver<()>) {
+    let _begun = other.recv();
+    let _ended = other.recv_timeout(BLOCKED_AFTER);
+}
+
+/// The thread is not scoped, so that a trial can report that it hangs.
+fn spawn<T: Send + 'static>(scene: &Arc<Scene>, work: impl FnOnce(&Scene) -> T + Send + 'static) -> JoinHandle<T> {
+    let scene = Arc::clone(scene);
+    thread::spawn(move || work(&scene))
+}
+
+fn join<T>(thread: JoinHandle<Result<T>>) -> Result<T> {
+    thread.join().map_err(|_| anyhow!("it has panicked"))?
+}
+
+/// Waits until both actions have ended. If one seems to wait for the other's guard, that guard is dropped.
+fn wait_for_both(scene: &Scene, have_ended: impl Fn() -> [bool; 2]) -> Result<()> {
+    let began = Instant::now();
+    let mut both_ran_at = began;
+    loop {
+        match have_ended() {
+            [true, true] => return Ok(()),
+            [false, false] => both_ran_at = Instant::now(),
+            _ if both_ran_at.elapsed() > BLOCKED_AFTER => scene.drop_guards(),
+            _ => {}
+        }
+
+        ensure!(began.elapsed() < HUNG_AFTER, "an action hangs");
+        thread::sleep(POLL_INTERVAL);
+    }
+}
