@@ -57,11 +57,11 @@ spec:
           env:
             - name: LOCKKEEPER_URL
               value: kubernetes://
-          # Stops a rollout whose pods cannot read the election. It tries for an hour, so that a pod
-          # which starts during an outage is not restarted.
+          # Stops a rollout whose pods could never lead. It tries for an hour, so that a pod which
+          # starts during an outage is not restarted. On another store, use the README's command.
           startupProbe:
             exec:
-              command: [lockkeeper, show, janitor]
+              command: [lockkeeper, doctor, --name, janitor]
             timeoutSeconds: 10
             periodSeconds: 5
             failureThreshold: 720

@@ -48,8 +48,8 @@ spec:
           ports:
             - name: http
               containerPort: 3000
-          # Stops a rollout whose pods cannot reach Redis. It tries for an hour, so that a pod which
-          # starts during an outage is not restarted.
+          # Stops a rollout whose pods cannot lock. It tries for an hour, so that a pod which starts
+          # during an outage is not restarted.
           startupProbe:
             httpGet:
               path: /started

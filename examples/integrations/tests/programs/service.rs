@@ -281,14 +281,34 @@ async fn the_service_has_the_default_lease() {
 }
 
 #[test(wire)]
-async fn the_startup_probe_passes_only_if_the_store_replies() {
-    let redis = RedisServer::start();
-    let wrong = Replica::start(service("redis://127.0.0.1:1", &Log::new())).await;
-    let right = Replica::start(service(&redis.url(), &Log::new())).await;
-    let probe = async |replica: &Replica| status_of(&mut replica.send("GET", "/started").await).await;
+async fn the_startup_probe_fails_on_an_unreachable_or_read_only_server() {
+    let read_only = RedisServer::builder().config("replicaof", "127.0.0.1 1").start();
+    let probe = async |url: &str| {
+        let replica = Replica::start(service(url, &Log::new())).await;
+        status_of(&mut replica.send("GET", "/started").await).await
+    };
 
-    assert_eq!(probe(&wrong).await, 503);
-    wait_until("status 200", TIMEOUT, async || probe(&right).await == 200).await;
+    let statuses = tokio::join!(probe("redis://127.0.0.1:1"), async { probe(&read_only.url()).await });
+
+    assert_eq!(statuses, (503, 503));
+}
+
+#[test(wire)]
+async fn the_startup_probe_waits_for_that_of_another_replica() {
+    let redis = RedisServer::start();
+    let other = Keeper::connect_lazy(&redis.url()).unwrap();
+    let other_probe = other.mutex("lock:started").lock().await.unwrap();
+    let replica = Replica::start(service(&redis.url(), &Log::new())).await;
+
+    let mut probe = replica.send("GET", "/started").await;
+    wait_until("a waiter", TIMEOUT, async || {
+        !other.inspect("lock:started").await.unwrap().waiting.is_empty()
+    })
+    .await;
+    other_probe.unlock().await.unwrap();
+
+    let status = status_of(&mut probe).await;
+    assert_in_time!(status == 200, "{status}");
 }
 
 #[test(wire)]

@@ -4,11 +4,11 @@
 
 use std::process::Output;
 
-use lockkeeper_testkit::{KubernetesCluster, Process, RedisServer};
+use lockkeeper_testkit::{KubernetesCluster, Process, RedisServer, wait_until};
 use serde_json::{Value, json};
 
 use super::{assert_contains, assert_exit, show, start, start_holding, wait_for_exit_code, wait_for_token};
-use crate::console::fixture::{lockkeeper, run, text};
+use crate::console::fixture::{TIMEOUT, lockkeeper, run, text};
 use crate::exit;
 
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/kubernetes");
@@ -114,7 +114,7 @@ async fn the_leaders_manifest_elects_one_leader() {
 }
 
 #[test(stores)]
-async fn the_leaders_probe_passes_with_and_without_a_leader_but_not_without_access() {
+async fn the_leaders_probe_passes_with_and_without_a_leader_but_not_without_write_access() {
     let namespace = RestrictedNamespace::create("probe").await;
     namespace.apply("leader.yaml");
     let pod = &namespace.spec_of("deployment/janitor")["template"]["spec"];
@@ -129,6 +129,54 @@ async fn the_leaders_probe_passes_with_and_without_a_leader_but_not_without_acce
 
     let other_namespace = url.replace("/probe?", "/default?");
     assert!(!run(&other_namespace, &probe).status.success());
+
+    let cluster = namespace.cluster;
+    let reader = cluster.account(namespace.name, "reader", &["get", "watch"], &[]).await;
+    let read_only = cluster.url_of(cluster.address(), namespace.name, &reader);
+    assert_exit(0, &read_only, "show janitor");
+    assert!(!run(&read_only, &probe).status.success());
+}
+
+/// Starts the probe that the README gives for other stores than Kubernetes.
+fn start_readme_probe(url: &str) -> Process {
+    let readme = std::fs::read_to_string(format!("{FOLDER}/README.md")).unwrap();
+    let (_, rest) = readme.split_once("command: [lockkeeper, ").unwrap();
+    let (arguments, _) = rest.split_once(']').unwrap();
+
+    let mut command = lockkeeper(url);
+    command.args(arguments.split(", ").map(|word| match word {
+        "lockkeeper" => env!("CARGO_BIN_EXE_lockkeeper"),
+        _ => word,
+    }));
+    Process::from_command(command).unwrap()
+}
+
+#[test(stores)]
+async fn the_probe_for_redis_passes_beside_a_leader_and_another_probe() {
+    let redis = RedisServer::start();
+    let url = redis.url();
+    let _leader = start_holding(&url, "elect janitor").await;
+    let other_probe = start_holding(&url, "run janitor-probe").await;
+
+    let probe = start_readme_probe(&url);
+    wait_until("a waiter", TIMEOUT, async || {
+        show(&url, "janitor-probe")["waiters"][0].is_object()
+    })
+    .await;
+    other_probe.terminate();
+
+    let code = wait_for_exit_code(probe).await;
+    assert_in_time!(code == Some(0), "{code:?}");
+}
+
+#[test(stores)]
+async fn the_probe_for_redis_fails_on_a_replica() {
+    let replica = RedisServer::builder().config("replicaof", "127.0.0.1 1").start();
+    assert_exit(0, &replica.url(), "show janitor");
+
+    let probe = start_readme_probe(&replica.url());
+
+    assert_ne!(wait_for_exit_code(probe).await, Some(0));
 }
 
 #[test(stores)]
