@@ -111,6 +111,24 @@ async fn etcdctl_is_shown_with_its_lease() {
     assert_shown_and_unlocked(&(ensemble.url() + &root), &format!("(lease {lease:0>16})")).await;
 }
 
+#[test(stores)]
+async fn etcdctl_and_the_cli_share_the_lock_of_the_guides_example() {
+    let guide = include_str!("../../../../lockkeeper/src/guide/etcd_and_zookeeper.md");
+    let word_after = |start| guide.split_once(start).unwrap().1.split(' ').next().unwrap();
+    let ensemble = Ensemble::shared(Store::Etcd).await;
+    let root = ensemble.fresh_root();
+    let url = ensemble.url() + &root + word_after("LOCKKEEPER_URL=etcd://127.0.0.1");
+    let key = root + word_after("etcdctl lock ");
+
+    let mut command = ensemble.etcdctl();
+    command.args(["lock", &key]);
+    let mut holder = Process::from_command(command).unwrap();
+    holder.line_starting_with(&key, TIMEOUT).await.unwrap();
+
+    let name = word_after("lockkeeper run ");
+    assert_exit(exit::NOT_ACQUIRED, &url, &format!("run --wait 0 {name} -- true"));
+}
+
 #[test(stores, multi_thread)]
 async fn the_nodes_of_curator_are_shown_with_session_and_address() {
     let ensemble = Ensemble::shared(Store::ZooKeeper).await;

@@ -1,6 +1,6 @@
 //! Tests the page in a headless browser.
 //!
-//! To update the README's screenshots, run `FLASH_SALE_SCREENSHOTS=1 cargo test -p flash-sale browser`.
+//! To update the README's screenshots, run `FLASH_SALE_SCREENSHOTS=1 ./test --lanes long -p flash-sale browser`.
 
 use crate::fixture::{SOON, buy, current_run, on_redis, start, start_run};
 use flash_sale::sale::TICKET;
