@@ -47,6 +47,9 @@ pub struct BlockingGuard<G = MutexGuard> {
 impl Mutex {
     /// Like [`lock`](Self::lock) for synchronous code, and re-entrant: the thread that holds the lock gets it at once.
     ///
+    /// **With rayon, re-entry can give two holders.** A thread that waits for a nested `par_iter` runs other jobs,
+    /// which can re-enter its lock. Acquire it outside the pool, or keep parallel calls out of the locked section.
+    ///
     /// Only mutexes and read-write locks have such methods, because only they support re-entry. For all other calls,
     /// use [`Keeper::block_on`](crate::Keeper::block_on).
     ///
