@@ -105,6 +105,7 @@ jobs:
           cargo "+$version" check --locked --workspace --all-targets --all-features
 
   # Users do not get our lock file. A new release of a dependency must not fail an unrelated pull request.
+  # Nor do users have our machine, so this job also has settings that must not affect the tests.
   newest-dependencies:
     if: github.event_name == 'schedule' || inputs.nightly
     runs-on: ubuntu-latest
@@ -112,15 +113,29 @@ jobs:
     container:
       image: rust:bookworm
       options: --init --shm-size 1g
+    defaults:
+      run:
+        shell: bash
+        working-directory: my projects
     steps:
       - uses: actions/checkout@v5
-        with: { persist-credentials: false }
+        with: { persist-credentials: false, path: my projects }
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
       - run: .ci/stores --with-java
       - run: .ci/stores --kubernetes
-      - run: .ci/versions newest
+      - run: micromamba create --yes --prefix /opt/redis --override-channels --channel conda-forge redis-server=8
+      - run: apt-get update -qq && apt-get install -qq locales && localedef -i zh_CN -f UTF-8 zh_CN.UTF-8
+      - run: ulimit -Sn 1024 && .ci/versions newest --lanes model,wire,stores
+        env:
+          LOCKKEEPER_REDIS_SERVER: /opt/redis/bin/redis-server
+          # Redis 8 does not start with this locale, which is not installed.
+          LC_COLLATE: de_DE.UTF-8
+          # With this one, bash translates its messages.
+          LANG: zh_CN.UTF-8
+          PGSSLMODE: require
+          ETCD_DATA_DIR: /nonexistent
 
   oldest-dependencies:
     runs-on: ubuntu-latest

@@ -1,14 +1,10 @@
-//! Starts the CLI on a URL, without the passwords of the developer's environment.
+//! Starts the CLI on a URL.
 
 use std::process::{Command, Output, Stdio};
 
 pub(crate) fn lockkeeper(url: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_lockkeeper"));
-    command
-        .env("LOCKKEEPER_URL", url)
-        .env_remove("LOCKKEEPER_PASSWORD")
-        .env_remove("LOCKKEEPER_CONSOLE_PASSWORD")
-        .env_remove("LOCKKEEPER_CONSOLE_TOKEN");
+    command.env("LOCKKEEPER_URL", url);
     command
 }
 

@@ -271,7 +271,7 @@ fn there_is_no_default_server() {
     ] {
         for empty in [None, Some(("LOCKKEEPER_URL", ""))] {
             let mut program = Command::new(env!("CARGO_BIN_EXE_lockkeeper"));
-            program.env_remove("LOCKKEEPER_URL").envs(empty);
+            program.envs(empty);
             let output = program.args(line.split(' ')).output().expect("the CLI");
             assert_eq!(output.status.code(), Some(exit::USAGE), "{line}");
             assert_eq!(output.stdout.len(), 0, "{line}");

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::member::{Member, relayed};
 use super::{Ensemble, Store};
+use crate::environment::isolated_command;
 use crate::programs::stores_folder;
 use crate::{Authority, Identity, network};
 
@@ -120,7 +121,7 @@ impl EnsembleBuilder {
             .collect();
 
         let mut client_urls = format!("http://{}", own.plain);
-        let mut command = Command::new(etcd_program());
+        let mut command = isolated_command(etcd_program());
         if let Some((identity, authority)) = &self.tls {
             client_urls += &format!(",https://{}", own.secure);
             command.arg("--cert-file").arg(identity.certificate());
@@ -229,7 +230,7 @@ impl EnsembleBuilder {
 }
 
 pub(super) fn java() -> Command {
-    Command::new(env::var_os("JAVA_HOME").map_or("java".into(), |home| Path::new(&home).join("bin/java")))
+    isolated_command(env::var_os("JAVA_HOME").map_or("java".into(), |home| Path::new(&home).join("bin/java")))
 }
 
 pub(super) fn etcd_program() -> PathBuf {

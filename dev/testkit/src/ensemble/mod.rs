@@ -19,6 +19,7 @@ pub(crate) use lossy::Framing;
 pub use lossy::LossyRelay;
 use member::Member;
 
+use crate::environment::isolated_command;
 use crate::programs::stores_folder;
 use crate::skip::is_available;
 use crate::{Process, Relay, free_address, real_time, signal, wait_until};
@@ -67,7 +68,7 @@ impl Store {
 /// The version of the etcd that the tests start, as major, minor and patch.
 #[must_use]
 pub fn etcd_version() -> [u32; 3] {
-    let output = Command::new(builder::etcd_program())
+    let output = isolated_command(builder::etcd_program())
         .arg("--version")
         .env("ETCD_UNSUPPORTED_ARCH", "arm64")
         .output();
@@ -205,7 +206,7 @@ impl Ensemble {
         let address = free_address();
         let member = &self.members[index];
 
-        let mut command = Command::new(builder::etcd_program());
+        let mut command = isolated_command(builder::etcd_program());
         command
             .env("ETCD_UNSUPPORTED_ARCH", "arm64")
             .current_dir(member.folder());
@@ -222,7 +223,7 @@ impl Ensemble {
     /// An `etcdctl` command for all members. It uses ports without TLS.
     #[must_use]
     pub fn etcdctl(&self) -> Command {
-        let mut command = Command::new(builder::installed("etcdctl"));
+        let mut command = isolated_command(builder::installed("etcdctl"));
         command.arg(format!(
             "--endpoints={}",
             joined(self.members.iter().map(|member| &member.plain))

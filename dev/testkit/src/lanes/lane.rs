@@ -7,6 +7,9 @@ use std::time::Duration;
 
 use crate::setting;
 
+/// The most tests that run at once. Open files and the connections of a shared server do not grow with the cores.
+const MAX_WIDTH: usize = 16;
+
 /// A group of tests that need the same things and run at the same occasions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
@@ -30,13 +33,17 @@ impl Lane {
 
     /// How many tests run at once.
     pub(super) fn width(self) -> usize {
+        self.width_on(available_parallelism().map_or(1, NonZero::get))
+    }
+
+    fn width_on(self, cores: usize) -> usize {
         let per_core = match self {
             Self::Model => 2,
             // These wait for a server more than they compute.
             Self::Wire | Self::Stores => 3,
             Self::Timed | Self::Long | Self::Packets => 1,
         };
-        per_core * available_parallelism().map_or(1, NonZero::get)
+        MAX_WIDTH.min(per_core * cores)
     }
 
     /// The real time after which a test of the usual [length](crate::run_length) counts as hung.
@@ -53,5 +60,15 @@ impl Lane {
 impl fmt::Display for Lane {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(&super::label(self))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_width_grows_with_the_cores_up_to_a_limit() {
+        assert_eq!([2, 4, 16, 128].map(|cores| Lane::Wire.width_on(cores)), [6, 12, 16, 16]);
     }
 }

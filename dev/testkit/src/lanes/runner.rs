@@ -14,6 +14,7 @@ use super::gate::GATE;
 use super::selection::{Selection, below_root, table};
 use super::stalls::Stalls;
 use super::{Lane, Row, WORKER_FLAG, Worker, notes};
+use crate::environment::isolate_this_process;
 
 /// Runs the tests of this program. It takes the arguments of Rust's own runner, and `--list` prints the table.
 ///
@@ -40,6 +41,8 @@ pub fn main() -> ExitCode {
 }
 
 fn run_tests() -> Result<ExitCode, String> {
+    isolate_this_process().map_err(|error| format!("cannot prepare the tests' environment: {error}"))?;
+
     let table = table();
     let mut selection = Selection::read()?;
     selection.follow_exact_name(&table);

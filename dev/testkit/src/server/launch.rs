@@ -5,7 +5,7 @@ use std::io::{self, BufRead, BufReader, ErrorKind, Write};
 use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -13,6 +13,7 @@ use tempfile::TempDir;
 
 use super::builder::ServerBuilder;
 use super::{BINARY_VARIABLE, RedisServer, Running, ServerVersion, wall_clock};
+use crate::environment::isolated_command;
 use crate::signal;
 
 /// How many ports to try before giving up.
@@ -202,7 +203,7 @@ fn write_configuration(
 
 /// Detects TLS support from which of two options the server rejects. The server never starts.
 fn supports_tls(binary: &Path) -> bool {
-    Command::new(binary)
+    isolated_command(binary)
         .args(["--tls-port", "0", "--port", "none"])
         .stdin(Stdio::null())
         .output()
@@ -221,7 +222,7 @@ fn launch(builder: &ServerBuilder, folder: &Path) -> Result<Running, Failure> {
         }
     }
 
-    let mut command = Command::new(&builder.binary);
+    let mut command = isolated_command(&builder.binary);
     if builder.own_clock {
         wall_clock::wind(&mut command, folder);
     }

@@ -3,6 +3,7 @@
 #[macro_use]
 extern crate lockkeeper_testkit;
 
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{io, thread};
@@ -27,16 +28,22 @@ fn lasting(milliseconds: u64) {
     thread::sleep(Duration::from_millis(milliseconds));
 }
 
-/// Outlasts the short watchdog that the runner's test sets. `ROUNDS` above 10 extends the watchdog in proportion.
+/// Outlasts the short watchdog that the runner's test sets. `LOCKKEEPER_ROUNDS` above 10 extends it in proportion.
 #[test(long)]
 fn hangs() {
-    note!("{} rounds", run_length("ROUNDS", 10));
+    note!("{} rounds", run_length("LOCKKEEPER_ROUNDS", 10));
     thread::sleep(TIMEOUT);
 }
 
 #[test]
 fn prints_its_seed() {
     println!("\nran {}", first_seed());
+}
+
+#[test]
+fn prints_what_a_child_inherits() {
+    let script = "echo; env; echo files=$(ulimit -Sn)";
+    Command::new("sh").args(["-c", script]).status().expect("a shell");
 }
 
 #[test]

@@ -138,6 +138,29 @@ fn a_run_that_cannot_run_its_test_is_rejected() {
     run_expecting(REJECTED, "NEXTEST=1 LOCKKEEPER_LANES=wire --exact numbered::3");
 }
 
+#[test(model = ["LANG", "LC_ALL", "PGSSLMODE", "ETCD_DATA_DIR", "BASH_ENV", "LOCKKEEPER_URL", "LOCKKEEPER_PASSWORD"])]
+fn tests_inherit_their_settings_but_no_other_variable(variable: &str) {
+    let line = format!("{variable}=canary LOCKKEEPER_SEED=7 prints_what_a_child_inherits");
+
+    let printed = run_expecting(PASSED, &line);
+
+    assert!(printed.contains("LOCKKEEPER_SEED=7"), "{printed}");
+    assert!(!printed.contains("canary"), "{printed}");
+}
+
+#[test]
+fn the_limit_of_open_files_is_raised_as_far_as_allowed() {
+    let script = r#"ulimit -Sn 100; ulimit -Hn 500; exec "$0" prints_what_a_child_inherits"#;
+    let mut shell = Command::new("sh");
+    shell
+        .env_clear()
+        .args(["-ec", script, env!("CARGO_BIN_EXE_planted-tests")]);
+
+    let printed = String::from_utf8(shell.output().unwrap().stdout).unwrap();
+
+    assert!(printed.contains("files=500\n"), "{printed}");
+}
+
 #[test]
 fn an_unknown_lane_or_slice_is_rejected() {
     for variable in ["LANES=modle", "LANES=", "SLICE=0/3", "SLICE=4/3", "SLICE=2"] {
@@ -178,7 +201,7 @@ fn the_seed_is_constant_unless_it_is_set() {
 /// The watchdog's two seconds are for the usual 10 rounds, so twice the rounds get twice the time.
 #[test(model = [(10, "2s"), (20, "4s")])]
 fn a_long_test_counts_as_hung_after_a_time_that_grows_with_its_length((rounds, time): (i32, &str)) {
-    let line = format!("LOCKKEEPER_LANES=long LOCKKEEPER_WATCHDOG_SECONDS=2 ROUNDS={rounds} hangs");
+    let line = format!("LOCKKEEPER_LANES=long LOCKKEEPER_WATCHDOG_SECONDS=2 LOCKKEEPER_ROUNDS={rounds} hangs");
 
     let printed = run_expecting(FAILED, &line);
 

@@ -112,11 +112,9 @@ pub(crate) async fn wait_for_run_state(address: SocketAddr, state: &str) -> Valu
     .await
 }
 
-/// The built program, without a lock server that the developer's shell may name.
+/// The built program.
 pub(crate) fn program() -> Command {
-    let mut command = Command::new(PROGRAM);
-    command.env_remove("LOCKKEEPER_URL");
-    command
+    Command::new(PROGRAM)
 }
 
 /// Starts the built program on free ports, and waits until it serves.

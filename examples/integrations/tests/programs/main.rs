@@ -36,7 +36,7 @@ async fn fencing_on_postgres_works_with_locks_there_and_on_redis() {
     for lock_url in [None, Some(redis.url())] {
         let database = PostgresServer::start().await;
         let mut example = Command::new(env!("CARGO_BIN_EXE_fencing_postgres"));
-        example.env("DATABASE_URL", database.url()).env_remove("LOCKKEEPER_URL");
+        example.env("DATABASE_URL", database.url());
 
         let output = example
             .envs(lock_url.map(|url| ("LOCKKEEPER_URL", url)))

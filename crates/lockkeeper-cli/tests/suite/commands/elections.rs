@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use lockkeeper_testkit::{Authority, RedisServer};
+use lockkeeper_testkit::{Authority, RedisServer, shell_quoted};
 use nix::sys::signal::Signal;
 
 use super::fixture::{Background, Program, code, lockkeeper, run, show, wait_for, wait_for_subscriber};
@@ -74,7 +74,7 @@ fn the_command_runs_again_at_the_next_term() {
 
     // In each term, the command logs its token and fails. The CLI reports that, and advises `--once`.
     let [terms, messages] = ["terms", "messages"].map(|name| folder.path().join(name));
-    let script = format!("echo $LOCKKEEPER_TOKEN >> {}; exit 3", terms.display());
+    let script = format!("echo $LOCKKEEPER_TOKEN >> {}; exit 3", shell_quoted(&terms));
 
     let mut program = Program(
         lockkeeper(&server)
@@ -138,7 +138,7 @@ fn a_deposed_leader_is_stopped_and_campaigns_again() {
 
     let script = format!(
         "echo $$ $LOCKKEEPER_TOKEN >> {}/terms; while :; do sleep 0.02; done",
-        folder.path().display()
+        shell_quoted(folder.path())
     );
     let _program = Program(
         lockkeeper(&server)

@@ -4,17 +4,14 @@ use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::time::Duration;
 
-use lockkeeper_testkit::{RedisServer, block_until};
+use lockkeeper_testkit::{RedisServer, block_until, shell_quoted};
 use serde_json::Value;
 
 use crate::exit;
 
 pub(crate) fn lockkeeper(server: &RedisServer) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_lockkeeper"));
-    command
-        .env("LOCKKEEPER_URL", server.url())
-        .env_remove("LOCKKEEPER_PASSWORD")
-        .stdin(Stdio::null());
+    command.env("LOCKKEEPER_URL", server.url()).stdin(Stdio::null());
     command
 }
 
@@ -127,7 +124,7 @@ impl Background {
         let folder = tempfile::tempdir().unwrap();
         let wait = format!(
             "touch {0}/started; while [ ! -e {0}/go ]; do sleep 0.02; done",
-            folder.path().display()
+            shell_quoted(folder.path())
         );
 
         let child = lockkeeper(server)

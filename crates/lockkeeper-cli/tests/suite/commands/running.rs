@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::time::{Duration, Instant};
 
-use lockkeeper_testkit::RedisServer;
+use lockkeeper_testkit::{RedisServer, shell_quoted};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
@@ -18,7 +18,7 @@ fn the_command_runs_under_the_lock_and_its_code_comes_back() {
     let server = RedisServer::start();
 
     // The command prints two lines while it holds the lock: the output of `show`, and its own variables.
-    let program = env!("CARGO_BIN_EXE_lockkeeper");
+    let program = shell_quoted(env!("CARGO_BIN_EXE_lockkeeper"));
     let script =
         format!("{program} show --json job; echo \"$LOCKKEEPER_NAME $LOCKKEEPER_TOKEN $LOCKKEEPER_OWNER\"; exit 7");
 
@@ -191,7 +191,7 @@ fn a_killed_cli_leaves_neither_child_nor_grandchild() {
     let folder = tempfile::tempdir().unwrap();
     let script = format!(
         "sleep 300 & echo $! > {0}/grandchild; echo $$ > {0}/child; touch {0}/ready; wait",
-        folder.path().display()
+        shell_quoted(folder.path())
     );
 
     let mut program = lockkeeper(&server)

@@ -3,7 +3,7 @@
 use super::fixture::{JAVA, JAVA_SHOWN, MARKUP, TIMEOUT, execute, holder, run, text, write_redisson_objects};
 use crate::exit;
 use lockkeeper::Keeper;
-use lockkeeper_testkit::{Matcher, Proxy, RedisCluster, RedisServer, wait_until};
+use lockkeeper_testkit::{Matcher, Proxy, RedisCluster, RedisServer, shell_quoted, wait_until};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -161,7 +161,7 @@ async fn every_master_of_a_cluster_is_listed() {
 #[test(wire)]
 fn a_holder_is_named_by_its_command_without_the_arguments() {
     let server = RedisServer::start();
-    let show = format!("{} show --json job", env!("CARGO_BIN_EXE_lockkeeper"));
+    let show = format!("{} show --json job", shell_quoted(env!("CARGO_BIN_EXE_lockkeeper")));
 
     // The columns are the URL's query, the command, and the program name that `show` must report.
     for (query, words, expected) in [

@@ -7,6 +7,7 @@ use super::exit;
 use super::launcher::{LONG_LEASE, Launcher, Lease, MARGIN_MS, Running};
 use super::processes::{guardian, is_reaped, is_running, is_stopped, wait_for};
 use super::screen::{INTERRUPT, SUSPEND, Screen};
+use lockkeeper_testkit::shell_quoted;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::time::{Duration, Instant};
@@ -223,8 +224,8 @@ fn the_keys_of_the_terminal_reach_a_worker() {
     let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     std::fs::write(launcher.path("script"), script(&launcher, IN_SESSION)).expect("written");
     let mut screen = Screen::shell();
-    let words = launcher.words(&["sh", "script"]).join(" ");
-    screen.command(&format!("cd {}; {words}", launcher.path("").display()));
+    let words = launcher.shell_line(&["sh", "script"]);
+    screen.command(&format!("cd {}; {words}", shell_quoted(launcher.path(""))));
     let (main, worker) = wait_for_both(&launcher);
 
     screen.type_keys(SUSPEND);

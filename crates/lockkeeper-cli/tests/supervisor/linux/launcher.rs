@@ -3,6 +3,7 @@
 use super::exit;
 use super::processes::wait_for;
 use super::stand_in;
+use lockkeeper_testkit::shell_quoted;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::fs::{self, File};
@@ -90,7 +91,12 @@ impl Launcher {
     }
 
     /// The command line that starts a supervisor with this command.
-    pub(crate) fn words(&self, command: &[&str]) -> Vec<String> {
+    pub(crate) fn shell_line(&self, command: &[&str]) -> String {
+        let words: Vec<_> = self.words(command).iter().map(shell_quoted).collect();
+        words.join(" ")
+    }
+
+    fn words(&self, command: &[&str]) -> Vec<String> {
         let (mode, lease) = match self.lease {
             Lease::Renewed(lease) => ("renewed", lease),
             Lease::Fixed(lease) => ("fixed", lease),

@@ -4,6 +4,7 @@ use super::exit;
 use super::launcher::{LONG_LEASE, Launcher, MARGIN_MS};
 use super::processes::{is_running, wait_for};
 use super::screen::Screen;
+use lockkeeper_testkit::shell_quoted;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -14,10 +15,10 @@ fn start_standby(launcher: &Launcher, screen: &mut Screen) -> (Pid, Pid) {
     launcher.make_lock_busy();
 
     let folder = launcher.path("");
-    let words = launcher.words(&["true"]).join(" ");
+    let words = launcher.shell_line(&["true"]);
     screen.command(&format!(
         "cd {}; env --default-signal=HUP {words} & echo $$ $! >ids",
-        folder.display()
+        shell_quoted(folder)
     ));
 
     let ids = launcher.wait_for_processes("ids");

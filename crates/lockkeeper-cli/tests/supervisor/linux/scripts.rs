@@ -11,6 +11,7 @@ use super::exit;
 use super::launcher::{LONG_LEASE, Launcher, MARGIN_MS, Running};
 use super::processes::{is_reaped, is_running, is_stopped, parent, wait_for};
 use super::screen::{INTERRUPT, Screen};
+use lockkeeper_testkit::shell_quoted;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -140,8 +141,8 @@ fn the_interrupt_key_is_not_repeated_and_sigterm_replaces_it_where_it_is_ignored
     .expect("written");
 
     let mut screen = Screen::shell();
-    let words = launcher.words(&["sh", "script"]).join(" ");
-    screen.command(&format!("cd {}; {words}", launcher.path("").display()));
+    let words = launcher.shell_line(&["sh", "script"]);
+    screen.command(&format!("cd {}; {words}", shell_quoted(launcher.path(""))));
 
     let leftover = launcher.wait_for_processes("leftover")[0];
     let script = launcher.wait_for_processes("ready")[0];
@@ -167,10 +168,10 @@ fn an_ignored_interrupt_key_counts_if_it_reaches_a_service_that_handles_it() {
     std::fs::write(launcher.path("script"), "env --default-signal=INT sh service; exit").expect("written");
 
     let mut screen = Screen::shell();
-    let words = launcher.words(&["sh", "script"]).join(" ");
+    let words = launcher.shell_line(&["sh", "script"]);
     screen.command(&format!(
         "cd {}; env --ignore-signal=INT {words}",
-        launcher.path("").display()
+        shell_quoted(launcher.path(""))
     ));
     let script = launcher.wait_for_processes("ready")[0];
 

@@ -4,14 +4,15 @@ use super::exit;
 use super::launcher::{LONG_LEASE, Launcher, Lease, MARGIN_MS};
 use super::processes::{is_running, is_stopped, parent, wait_for};
 use super::screen::{INTERRUPT, SUSPEND, Screen};
+use lockkeeper_testkit::shell_quoted;
 
 /// Writes the script to a file, and returns the shell command that runs it under a supervisor.
 ///
 /// Commands print sums such as `$((3 + 4))`, so that the terminal's echo of a command cannot pass for its output.
 fn supervised(launcher: &Launcher, script: &str) -> String {
     let path = launcher.path("script");
-    std::fs::write(&path, format!("cd {}\n{script}\n", launcher.path("").display())).expect("written");
-    launcher.words(&["sh", path.to_str().expect("text")]).join(" ")
+    std::fs::write(&path, format!("cd {}\n{script}\n", shell_quoted(launcher.path("")))).expect("written");
+    launcher.shell_line(&["sh", path.to_str().expect("text")])
 }
 
 /// The processes in the file `ready`, which begins with the main one, and their supervisor.
@@ -216,10 +217,8 @@ fn the_interrupt_key_ends_a_calling_script() {
         let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
         launcher.touch(state);
         let mut screen = Screen::shell();
-        screen.command(&format!(
-            "bash -c '{}; exit 5'",
-            supervised(&launcher, "echo >ready; read word")
-        ));
+        let script = supervised(&launcher, "echo >ready; read word") + "; exit 5";
+        screen.command(&format!("bash -c {}", shell_quoted(script)));
         wait_for(sign, || launcher.path(sign).exists());
 
         screen.type_keys(INTERRUPT);
