@@ -5,4 +5,5 @@ mod determinism;
 mod items;
 mod package;
 mod structure;
+mod test_script;
 mod untimed;
