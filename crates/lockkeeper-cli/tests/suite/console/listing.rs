@@ -209,3 +209,17 @@ async fn the_server_never_matches_the_wildcards_of_a_search() {
     let found = listed(&proxy.url(), &["order:*?*?*?!"]);
     assert_eq!(found.keys().collect::<Vec<_>>(), ["order:123!"]);
 }
+
+#[test(wire, multi_thread)]
+async fn a_quorum_is_listed_although_one_node_is_full() {
+    let nodes = [(); 3].map(|()| RedisServer::start());
+    let hosts = nodes.each_ref().map(|node| node.address().to_string());
+    let mut only_client = nodes[0].connection().await;
+    let mut limit = redis::cmd("CONFIG");
+    limit.arg(("SET", "maxclients", 1));
+    limit.exec_async(&mut only_client).await.unwrap();
+
+    let output = run(&format!("quorum://{}", hosts.join(",")), &["ls"]);
+
+    assert!(output.status.success(), "{output:?}");
+}

@@ -150,12 +150,14 @@ impl RedisConfig {
         config
     }
 
-    /// The settings that the driver applies to a new connection: RESP3, the login, the database and the library's name.
+    /// The settings that the driver applies to a new connection: RESP3 and the login.
+    ///
+    /// The driver must send only `HELLO`. A server that is full or in protected mode sends one error and closes the
+    /// connection, and the driver drops that error if it awaits further replies. Our handshake sends the rest.
     pub(super) fn driver_settings(&self) -> RedisConnectionInfo {
         let mut settings = RedisConnectionInfo::default()
             .set_protocol(ProtocolVersion::RESP3)
-            .set_db(self.database)
-            .set_lib_name("lockkeeper", env!("CARGO_PKG_VERSION"));
+            .set_skip_set_lib_name();
         if let Some(user) = &self.options.login.user {
             settings = settings.set_username(user);
         }

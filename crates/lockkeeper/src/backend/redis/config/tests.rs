@@ -47,7 +47,7 @@ fn a_url_is_read_in_full() {
 
     assert_eq!(redis.username(), Some("alice"));
     assert_eq!(redis.password(), Some("p@ss/w"));
-    assert_eq!(redis.db(), 3);
+    assert_eq!(config.database, 3);
     assert_eq!(redis.protocol(), ProtocolVersion::RESP3);
     assert!(config.info.tcp_settings().nodelay());
     assert_eq!(

@@ -3,6 +3,7 @@
 use std::net::TcpListener;
 
 use lockkeeper_testkit::RedisFeature;
+use tokio::io::AsyncWriteExt;
 
 use super::*;
 use crate::error::{Effect, Refusal};
@@ -112,18 +113,38 @@ async fn a_server_with_too_many_clients_reports_it() {
         .await
         .unwrap();
 
-    let error = connecting(&server.url(), &keeper).await.unwrap_err();
+    for url in [server.url(), server.url_for_db(3)] {
+        let error = connecting(&url, &keeper).await.unwrap_err();
+        let Error::Refused { refusal, .. } = error else {
+            panic!("{url}: {error:?}");
+        };
+        assert_eq!(refusal, Refusal::TooManyClients);
+        assert!(error.is_retryable());
+    }
+}
+
+/// Redis accepts the loopback interface even in protected mode, so a listener sends the start of its reply.
+#[test(wire = ["redis://HOST", "redis://HOST/3", "redis://:hunter2@HOST"])]
+async fn a_server_in_protected_mode_needs_a_password(url: &str) {
+    const REPLY: &[u8] = b"-DENIED Redis is running in protected mode because protected mode is enabled\r\n";
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = url.replace("HOST", &listener.local_addr().unwrap().to_string());
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            drop(stream.write_all(REPLY).await);
+        }
+    });
+
+    let error = connecting(&url, &Keeper::start()).await.unwrap_err();
+
+    let message = shown(&error);
+    assert!(message.contains("protected mode"), "{message}");
+    assert!(message.contains("set requirepass"), "{message}");
     assert!(
-        matches!(
-            &error,
-            Error::Refused {
-                refusal: Refusal::TooManyClients,
-                ..
-            }
-        ) || error.is_unreachable() && error.to_string().contains("maxclients"),
-        "{error:?}"
+        !message.contains("Redis is running"),
+        "the server's advice is quoted: {message}"
     );
-    assert!(error.is_retryable());
+    assert!(!error.is_retryable());
 }
 
 #[test(wire)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockkeeper::{Credentials, Error, Keeper, KeeperBuilder, Lease, MutexGuard, Refusal};
-use lockkeeper_testkit::{RedisServer, ReplicatedGroup, acl_rules, independent_masters, wait_until};
+use lockkeeper_testkit::{Proxy, RedisServer, ReplicatedGroup, acl_rules, independent_masters, wait_until};
 use redis::cmd;
 
 use super::cluster::tolerant_cluster;
@@ -327,4 +327,16 @@ async fn a_url_that_does_not_fit_the_server_gets_a_remedy() {
             assert!(error.to_string().contains(remedy), "{error}");
         }
     }
+}
+
+#[test(wire)]
+async fn a_connection_names_the_library() {
+    let server = RedisServer::start();
+    let proxy = Proxy::start(server.address());
+
+    Keeper::connect(&proxy.url()).await.unwrap();
+
+    let log = proxy.log();
+    let naming = log.iter().find(|request| request.argument(1) == "LIB-NAME");
+    assert_eq!(naming.unwrap().argument(2), "lockkeeper");
 }

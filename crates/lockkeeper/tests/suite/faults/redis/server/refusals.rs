@@ -445,16 +445,7 @@ async fn a_full_server_is_reported_and_waited_for() {
 
     // A new keeper cannot connect.
     let error = Keeper::connect(&redis.server().url()).await.unwrap_err();
-    assert!(!error.is_busy(), "{error:?}");
-    // The server closes the connection right after its error reply, which may get lost.
-    let reported = matches!(
-        error,
-        Error::Refused {
-            refusal: Refusal::TooManyClients,
-            ..
-        } | Error::Unreachable { .. }
-    );
-    assert!(reported, "{error:?}");
+    assert_eq!(refusal_of(&error), Refusal::TooManyClients);
 
     // The keeper that is already connected still works.
     drop(
@@ -480,4 +471,40 @@ async fn a_full_server_is_reported_and_waited_for() {
     set_max_clients(&mut admin, 1000).await;
     let (guard, _) = soon("the lock afterwards", waiting).await.unwrap().unwrap();
     guard.unlock().await.unwrap();
+}
+
+#[test(wire, multi_thread)]
+async fn a_hold_and_a_new_leader_outlast_a_full_server() {
+    let server = RedisServer::start();
+    let clock = SteeredClock::running();
+    let holder = Keeper::builder()
+        .clock(clock.clone())
+        .connect(&server.url())
+        .await
+        .unwrap();
+    let guard = holder.mutex("held").lease(Lease::renewed(HOUR)).lock().await.unwrap();
+
+    // A renewal becomes due while the holder cannot reconnect.
+    let mut admin = server.connection().await;
+    set_max_clients(&mut admin, 1).await;
+    cmd("CLIENT")
+        .arg(("KILL", "TYPE", "normal"))
+        .exec_async(&mut admin)
+        .await
+        .unwrap();
+    clock.put_forward(HOUR / 2);
+    wait_until("a failed renewal", SOON, async || guard.state() != HoldState::Held).await;
+
+    let newcomer = Keeper::builder()
+        .unreachable_after(ms(100))
+        .connect_lazy(&server.url())
+        .unwrap();
+    let mut candidacy = newcomer.election("leader").stand().unwrap();
+    soon("a failed campaign", candidacy.next_error()).await;
+    assert!(candidacy.set_up_error().is_none(), "this would end `lead`");
+
+    set_max_clients(&mut admin, 1000).await;
+
+    assert!(soon("a term", candidacy.changed()).await.unwrap().is_some());
+    wait_until("a renewal", SOON, async || guard.state() == HoldState::Held).await;
 }
