@@ -318,6 +318,7 @@ async fn a_url_that_does_not_fit_the_server_gets_a_remedy() {
 
     for (url, remedy) in [
         (format!("redis+cluster://{}", single.address()), "use redis://"),
+        (format!("redis+sentinel://{}/main", single.address()), "not a sentinel"),
         (format!("redis://{}/16", single.address()), "lower database number"),
         (format!("redis://{}/1", node.address()), "only database 0"),
     ] {
