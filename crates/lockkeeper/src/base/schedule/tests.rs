@@ -51,6 +51,26 @@ fn six_fields_must_say_how_a_day_and_a_weekday_combine() {
 }
 
 #[test]
+fn a_step_from_a_star_must_say_how_a_day_and_a_weekday_combine() {
+    for (expression, advice) in [
+        ("0 3 */1 * MON", "+MON"),
+        ("0 3 */2 * 1", "+1"),
+        ("0 3 15 * */2", "+*/2"),
+    ] {
+        let error = Schedule::cron(expression, "UTC").expect_err(expression);
+        assert!(error.to_string().contains(advice), "{error}");
+    }
+}
+
+#[test]
+fn a_seventh_field_allows_neither_a_year_nor_an_ambiguity() {
+    for (expression, advice) in [("0 0 0 * * ? 2030", "without a year"), ("0 0 0 ? * 2 *", "MON-FRI")] {
+        let error = Schedule::cron(expression, "UTC").expect_err(expression);
+        assert!(error.to_string().contains(advice), "{error}");
+    }
+}
+
+#[test]
 fn names_steps_and_the_numbers_of_a_crontab_are_accepted() {
     let saturday = utc("2027-01-02 00:01:00");
     for (expression, next) in [
@@ -63,6 +83,11 @@ fn names_steps_and_the_numbers_of_a_crontab_are_accepted() {
         ("0 0/5 * * * ?", "2027-01-02 00:05:00"),
         ("0 13 15 * MON", "2027-01-04 13:00:00"),
         ("0 0 13 15 * +MON", "2027-02-15 13:00:00"),
+        ("0 3 */1 * +MON", "2027-01-04 03:00:00"),
+        ("0 3 15 * +*/2", "2027-04-15 03:00:00"),
+        ("0 3 1-31/2 * MON", "2027-01-03 03:00:00"),
+        ("0 3 */2 * *", "2027-01-03 03:00:00"),
+        ("0 0 0 * * ? *", "2027-01-03 00:00:00"),
         ("3/5 * * * *", "2027-01-02 00:03:00"),
     ] {
         let schedule = Schedule::cron(expression, "UTC").unwrap();
