@@ -13,7 +13,7 @@ pub struct Verbosity {
     #[arg(long, short)]
     pub verbose: bool,
 
-    /// Do not report that another client has the lock; errors are still printed
+    /// Do not report that another client has the lock or has run the job; errors are still printed
     #[arg(long, short, conflicts_with = "verbose")]
     pub quiet: bool,
 }

@@ -5,13 +5,13 @@
 //! the command, and exit with 0.
 
 use std::process::{Command, Output, Stdio};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use lockkeeper_testkit::{Matcher, Proxy, RedisCluster, RedisFeature, RedisServer};
 use nix::sys::signal::Signal;
 use redis::cmd;
 
-use super::fixture::{Background, assert_ran, code, run, show, wait_for};
+use super::fixture::{Background, assert_ran, code, run, show, stderr, wait_for};
 use crate::exit;
 
 /// A period that no test is likely to cross.
@@ -117,7 +117,7 @@ async fn a_cron_job_needs_its_zone_and_reports_a_mark_in_the_future() {
     // The job is due at 03:00 in Berlin on each February 29, which is 02:00 in UTC.
     let leap_days = ["0 3 29 2 *", "--time-zone=Europe/Berlin"];
     assert_eq!(call(&leap_days), success("ran\n"));
-    assert_eq!(call(&leap_days), success(""));
+    assert_eq!(call(&[&leap_days[..], &["--quiet"]].concat()), success(""));
     let found = show(&server, "job");
     assert!(found["mark"].as_str().unwrap().ends_with("-02-29T02:00:00Z"));
 
@@ -214,6 +214,46 @@ async fn a_stop_signal_ends_the_wait_for_the_record() {
     let (status, printed) = job.wait_for_exit();
     assert_eq!(status.code(), Some(exit::UNRECORDED), "{status}");
     assert!(printed.contains("may run again"), "{printed}");
+}
+
+/// The options of a daily job that was due this many seconds ago, and that time as the CLI prints it.
+fn daily_job(seconds_ago: u64) -> ([String; 2], String) {
+    let due = humantime::format_rfc3339_seconds(SystemTime::now() - Duration::from_secs(seconds_ago)).to_string();
+    let fields: Vec<_> = due.trim_end_matches('Z').rsplit([':', 'T']).take(3).collect();
+    let schedule = format!("--once-per={} * * *", fields.join(" "));
+    ([schedule, "--time-zone=UTC".to_owned()], due)
+}
+
+#[test(wire = [(5, false), (11, true)])]
+fn a_skipped_call_gets_a_hint_only_long_after_its_time((minutes_late, has_hint): (u64, bool)) {
+    let server = RedisServer::start();
+    let ([schedule, zone], due) = daily_job(minutes_late * 60);
+    let words = ["run", &schedule, &zone, "job", "--", "echo", "ran"];
+    assert_eq!(outcome(&run(&server, &words)), success("ran\n"));
+
+    let skipped = run(&server, &words);
+
+    assert_eq!(code(&skipped), 0, "{skipped:?}");
+    assert_eq!(skipped.stdout, b"");
+    for part in [&due, "--time-zone"] {
+        assert_eq!(stderr(&skipped).contains(part), has_hint, "{skipped:?}");
+    }
+}
+
+#[test(timed)]
+fn a_call_that_has_only_waited_past_ten_minutes_gets_no_hint() {
+    const LEFT: Duration = Duration::from_secs(10);
+    let server = RedisServer::start();
+    let ([schedule, zone], _) = daily_job(10 * 60 - LEFT.as_secs());
+    let runner = Background::start(&server, &[&schedule, &zone], "job").wait_for_start();
+    let waiter = Background::start(&server, &[&schedule, &zone], "job");
+
+    std::thread::sleep(LEFT);
+    runner.assert_finishes();
+
+    let (status, printed) = waiter.wait_for_exit();
+    assert!(status.success(), "{status}");
+    assert_eq!(printed, "");
 }
 
 /// Cron would mail any output. The library's simulation checks how long the retries go on.
