@@ -270,14 +270,13 @@ async fn release_by(until: Instant, keeper: &Keeper, name: &str, release: Releas
     // An earlier failure says nothing about the release.
     drop(keeper.take_last_failure("releasing"));
 
-    let released = tokio::time::timeout_at(until, release(false)).await;
-    let released =
-        released.unwrap_or_else(|_| Err(Error::release_unconfirmed(name, "timed out waiting for the reply")));
-
-    match (released, keeper.take_last_failure("releasing")) {
-        (Err(Error::ReleaseUnconfirmed { name, .. }), Some(failure)) => {
-            Err(Error::release_unconfirmed(name, failure.to_string()))
-        }
-        (released, _) => released,
+    if let Ok(released) = tokio::time::timeout_at(until, release(false)).await {
+        return released;
     }
+
+    let detail = match keeper.take_last_failure("releasing") {
+        Some(failure) => failure.to_string(),
+        None => "timed out waiting for the reply".to_owned(),
+    };
+    Err(Error::release_unconfirmed(name, detail))
 }

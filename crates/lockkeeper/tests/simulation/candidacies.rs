@@ -145,3 +145,19 @@ async fn a_standby_resigns_in_time_without_its_server(store: Store) {
     assert!(is_expected, "{resigned:?}");
     assert!(took <= RESPONSE_TIMEOUT + ms(10), "{resigned:?}, {took:?}");
 }
+
+#[test(paused, model = STORES)]
+async fn a_refused_resignation_names_the_refusal(store: Store) {
+    // The release gives up after the first of these, and retries after the second.
+    for refusal in [Refusal::Permission, Refusal::ReadOnly] {
+        let fleet = Fleet::on(store);
+        let mut leader = stand(&fleet.keeper());
+        leader.changed().await.unwrap();
+
+        let _refusing = fleet.network.on(Matcher::requests()).refuse(refusal);
+        let error = leader.resign().await.unwrap_err();
+
+        assert!(matches!(error, Error::ReleaseUnconfirmed { .. }), "{error:?}");
+        assert!(error.to_string().contains(&refusal.to_string()), "{error}");
+    }
+}
