@@ -46,25 +46,30 @@ const OTHERS: [(&str, &str); 11] = [
     ("quiet", "Do not report that another client has the lock"),
 ];
 
-/// The end of `--help`.
-const ESSENTIALS: &str = "\
+/// The end of `--help`. `own_codes` are the exit codes that differ between the subcommands.
+fn essentials(own_codes: &str) -> String {
+    format!(
+        "\
 COMMAND gets LOCKKEEPER_NAME and the fencing token, LOCKKEEPER_TOKEN. If the lock is lost, COMMAND and all its \
 descendants get SIGTERM, and then SIGKILL.
 
-Exit codes: COMMAND's own, or 64 bad usage, 69 server unreachable, 74 job not recorded, 75 lock not acquired, 79 lock \
-lost, 128+n ended by signal n.
+Exit codes: COMMAND's own, or 64 bad usage, 69 server unreachable, {own_codes}, 128+n ended by signal n.
 
-The manual has all rules and more examples: lockkeeper man | man -l -";
+The manual has all rules and more examples: lockkeeper man | man -l -"
+    )
+}
 
 /// Shortens the help of a subcommand, if it is `run` or `elect`.
 pub(super) fn shortened(command: Command, size: HelpSize) -> Command {
-    if !matches!(command.get_name(), "run" | "elect") {
-        return command;
-    }
+    let own_codes = match command.get_name() {
+        "run" => "74 job not recorded, 75 lock not acquired, 79 lock lost",
+        "elect" => "79 leadership lost",
+        _ => return command,
+    };
 
     let (examples, end) = match size {
-        HelpSize::OneScreen => (1, "'--help' has more options and the exit codes."),
-        HelpSize::TwoScreens => (2, ESSENTIALS),
+        HelpSize::OneScreen => (1, "'--help' has more options and the exit codes.".to_owned()),
+        HelpSize::TwoScreens => (2, essentials(own_codes)),
     };
     let examples = matching(command.get_name())
         .take(examples)

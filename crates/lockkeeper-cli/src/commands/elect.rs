@@ -150,18 +150,22 @@ impl Campaign<'_> {
             ));
         }
 
-        let is_over =
-            self.arguments.once || ended.asked_to_end || matches!(ended.termination, Termination::NotStarted(_));
-        if is_over {
+        if ended.asked_to_end || matches!(ended.termination, Termination::NotStarted(_)) {
             return AfterTerm::End(ended.exit());
         }
+
+        let (next, announcement) = if self.arguments.once {
+            (AfterTerm::End(ended.exit()), "resigning")
+        } else {
+            (
+                AfterTerm::Term,
+                "campaigning again (with --once, lockkeeper exits instead)",
+            )
+        };
         if !ended.lost && !matches!(ended.termination, Termination::Exited(0)) {
-            print_error(format_args!(
-                "{}; campaigning again (with --once, lockkeeper exits instead)",
-                ended.termination
-            ));
+            print_error(format_args!("{}; {announcement}", ended.termination));
         }
-        AfterTerm::Term
+        next
     }
 
     fn request(&self, has_led: bool) -> LockRequest {

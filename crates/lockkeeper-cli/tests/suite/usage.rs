@@ -94,6 +94,14 @@ fn help_explains_the_exit_codes_and_the_environment() {
 }
 
 #[test]
+fn the_help_of_elect_has_only_its_own_exit_codes() {
+    let help = text(&lockkeeper(&["elect", "--help"]).stdout);
+    for (code, is_listed) in [("74", false), ("75", false), ("79", true)] {
+        assert_eq!(help.contains(code), is_listed, "{code} in\n{help}");
+    }
+}
+
+#[test]
 fn neither_colour_nor_password_is_printed_into_a_pipe() {
     for words in [&["--help"][..], &["run", "--help"], &["fly"], &["show"], &["man"]] {
         let output = lockkeeper(words);

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use lockkeeper_testkit::{Authority, RedisServer, shell_quoted};
 use nix::sys::signal::Signal;
 
-use super::fixture::{Background, Program, code, lockkeeper, run, show, wait_for, wait_for_subscriber};
+use super::fixture::{Background, Program, code, lockkeeper, run, show, stderr, wait_for, wait_for_subscriber};
 use crate::exit;
 
 fn candidate(server: &RedisServer, options: &[&str], name: &str) -> Background {
@@ -106,6 +106,26 @@ fn the_command_runs_again_at_the_next_term() {
     let terms: Vec<u64> = logged_terms().lines().map(|line| line.parse().unwrap()).collect();
     assert!(terms.is_sorted_by(|one, next| one < next), "a token fell: {terms:?}");
     wait_for("nobody leads", || show(&server, "jobs")["state"] == "free");
+}
+
+#[test(wire)]
+fn a_single_term_reports_a_failed_command() {
+    let server = RedisServer::start();
+
+    for (script, expected) in [
+        ("exit 0", ""),
+        ("exit 3", "lockkeeper: the command exited with code 3; resigning\n"),
+        (
+            "kill -9 $$",
+            "lockkeeper: the command was ended by signal 9; resigning\n",
+        ),
+    ] {
+        let output = run(
+            &server,
+            &["elect", "--once", "--quiet", "--shell", "jobs", "--", script],
+        );
+        assert_eq!(stderr(&output), expected);
+    }
 }
 
 /// SIGHUP, SIGUSR1 and SIGUSR2 usually ask a service to reload, so `elect` does not take them as requests to stop.
