@@ -52,7 +52,7 @@ pub struct UnlockArguments {
     #[arg(long)]
     pub json: bool,
 
-    /// The lock's name; put it after -- if it begins with a dash
+    /// The lock's name; put it after -- if it begins with a dash or contains a password
     // Without `parse_name`: an operator must be able to free any name that a program has locked.
     #[arg(value_name = "NAME")]
     pub name: String,

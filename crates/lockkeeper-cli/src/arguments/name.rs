@@ -2,7 +2,7 @@
 
 use lockkeeper::StoreUrl;
 
-/// Rejects a server's URL, whose password would be printed or stored. `tips.rs` keeps the URL out of the message.
+/// Rejects a server's URL, which belongs after `--url`.
 pub(super) fn parse_name(text: &str) -> Result<String, &'static str> {
     if StoreUrl::has_known_scheme(text) {
         return Err("this is the URL of a server, not a name");

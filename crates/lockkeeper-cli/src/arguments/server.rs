@@ -3,6 +3,7 @@
 //! The password must never appear in `ps`, logs or errors. So this module also takes it off the CLI's own command line,
 //! and out of the environment that child processes inherit.
 
+use super::leaks::{URL_OPTION, misplaced_password};
 use super::secret::Secret;
 use clap::Args;
 use lockkeeper::{Credentials, StoreUrl};
@@ -18,7 +19,6 @@ type CredentialsResult = Result<Credentials, Box<dyn std::error::Error + Send + 
 pub const PASSWORD_VARIABLE: &str = "LOCKKEEPER_PASSWORD";
 /// Environment variable for the server's URL.
 pub const URL_VARIABLE: &str = "LOCKKEEPER_URL";
-const URL_OPTION: &str = "--url";
 
 /// The options that name a server.
 #[derive(Args)]
@@ -177,6 +177,11 @@ pub type CleanCommandLine = (Vec<OsString>, Secret);
 pub fn hide_passwords(words: &[OsString]) -> Option<CleanCommandLine> {
     // `--url` before the subcommand is a usage error. Removing the option would hide that error.
     if words.get(1)?.to_string_lossy().starts_with(URL_OPTION) {
+        return None;
+    }
+
+    // The usage error for a misplaced password gives its position, which must not shift.
+    if misplaced_password(words).is_some() {
         return None;
     }
 

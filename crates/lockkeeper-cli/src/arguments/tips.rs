@@ -4,6 +4,24 @@ use clap::error::{ContextKind, ContextValue, Error, ErrorKind};
 use lockkeeper::StoreUrl;
 use std::ffi::OsString;
 
+use super::leaks::has_password;
+
+const URL_TIP: &str = "to name the server, set LOCKKEEPER_URL, or put '--url URL' after the subcommand";
+
+/// The error for an argument with a password, which it identifies only by its position.
+pub(super) fn password_error(position: usize, words: &[OsString]) -> Error {
+    let tip = match words[1].to_str() {
+        Some("unlock") => "to unlock such a name, put '--' before it".to_owned(),
+        Some(subcommand @ ("run" | "elect")) if lacks_separator(words) => separator_tip(subcommand),
+        _ => "leave it out; the lock server's password belongs in LOCKKEEPER_PASSWORD".to_owned(),
+    };
+    let message = format!(
+        "argument {position} seems to contain a password, which would be printed or stored\n\n  tip: {tip}\n  tip: \
+         {URL_TIP}\n"
+    );
+    Error::raw(ErrorKind::InvalidValue, message)
+}
+
 /// Replaces clap's tips where there are better ones. `words` is the whole command line.
 pub(super) fn with_tips(mut error: Error, words: &[OsString]) -> Error {
     let context = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
@@ -25,17 +43,15 @@ pub(super) fn with_tips(mut error: Error, words: &[OsString]) -> Error {
                 tips.push(format!("for flock's {option}, use {ours}"));
                 error.remove(ContextKind::SuggestedArg);
             }
-            if !words.iter().any(|word| word == "--") {
-                tips.push(format!(
-                    "put '--' before the command: 'lockkeeper {subcommand} NAME -- COMMAND'"
-                ));
+            if lacks_separator(words) {
+                tips.push(separator_tip(subcommand));
             }
         }
         _ => {}
     }
 
     if hide_quoted_url(&mut error) || has_url_as_name(words) {
-        tips.push("to name the server, set LOCKKEEPER_URL, or put '--url URL' after the subcommand".to_owned());
+        tips.push(URL_TIP.to_owned());
     }
 
     if !tips.is_empty() {
@@ -51,7 +67,9 @@ fn has_url_as_name(words: &[OsString]) -> bool {
     first_argument.is_some_and(StoreUrl::has_known_scheme)
 }
 
-/// Hides a URL or connection string that the error quotes, since it may have a password. Returns whether it did.
+/// Hides a URL or a password that the error quotes. Returns whether it did.
+///
+/// `leaks.rs` cannot recognise the password in a malformed URL, and allows one in `unlock NAME -- SECOND_NAME`.
 fn hide_quoted_url(error: &mut Error) -> bool {
     for kind in [
         ContextKind::InvalidArg,
@@ -59,12 +77,20 @@ fn hide_quoted_url(error: &mut Error) -> bool {
         ContextKind::InvalidValue,
     ] {
         let word = error.get(kind).map(ToString::to_string).unwrap_or_default();
-        if word.contains("://") || word.to_ascii_lowercase().contains("password=") {
+        if word.contains("://") || has_password(&word) {
             error.insert(kind, ContextValue::String("<URL>".to_owned()));
             return true;
         }
     }
     false
+}
+
+fn lacks_separator(words: &[OsString]) -> bool {
+    !words.iter().any(|word| word == "--")
+}
+
+fn separator_tip(subcommand: &str) -> String {
+    format!("put '--' before the command: 'lockkeeper {subcommand} NAME -- COMMAND'")
 }
 
 /// What to use with `lockkeeper run` instead of an option of `flock`.

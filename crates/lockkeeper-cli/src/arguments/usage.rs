@@ -2,8 +2,9 @@
 
 use super::examples::with_examples;
 use super::help::{HelpSize, shortened};
+use super::leaks::misplaced_password;
 use super::schedule::Schedule;
-use super::tips::with_tips;
+use super::tips::{password_error, with_tips};
 use super::{Arguments, Command, Kind, Layout, RunArguments};
 use crate::exit::Exit;
 use crate::output::{colour_wanted, sanitized};
@@ -82,6 +83,10 @@ fn command_with(help: HelpSize) -> clap::Command {
 /// Bad usage, or a request for help or the version.
 pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Arguments, UsageError> {
     let words: Vec<_> = words.into_iter().collect();
+    if let Some(position) = misplaced_password(&words) {
+        return Err(UsageError(password_error(position, &words)));
+    }
+
     let has_long_flag = words.iter().any(|word| word == "--help");
     let help = if has_long_flag {
         HelpSize::TwoScreens
@@ -242,6 +247,9 @@ mod tests {
         for name in [
             "https://example.org/page",
             "backup:redis://cache",
+            "migrate:postgres://app@db:5432/shop",
+            "docker://registry:5000/app@sha256:1f",
+            "reset-password:ann@example.org",
             "redis:backup",
             "quorum:vote",
         ] {

@@ -1,6 +1,7 @@
 //! The options that `run` and `elect` share: a command and its lease.
 
 use super::duration::parse_duration;
+use super::split_program;
 use clap::Args;
 use lockkeeper::Lease;
 use std::ffi::OsString;
@@ -66,13 +67,11 @@ impl WorkArguments {
     #[must_use]
     pub fn program(&self) -> &str {
         let command = self.command.first().and_then(|word| word.to_str());
-        let word = command.and_then(|command| command.split_whitespace().next());
+        let (path, rest) = split_program(command.unwrap_or_default().trim_start());
 
-        // With `--shell`, the first word may be an assignment such as `PASSWORD=secret`, which must not be shown.
-        let is_path = |word: &&str| word.chars().all(|one| one.is_alphanumeric() || "/._-+~@".contains(one));
-        let name = word
-            .filter(is_path)
-            .and_then(|path| path.rsplit('/').find(|part| !part.is_empty()));
+        // With `--shell`, the script may begin with something else, such as an assignment.
+        let is_program = rest.chars().next().is_none_or(char::is_whitespace);
+        let name = path.rsplit('/').find(|part| !part.is_empty()).filter(|_| is_program);
         name.unwrap_or(if self.shell { "sh" } else { "lockkeeper" })
     }
 

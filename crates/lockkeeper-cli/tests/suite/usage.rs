@@ -112,9 +112,26 @@ fn neither_colour_nor_password_is_printed_into_a_pipe() {
 }
 
 #[test]
-fn a_misplaced_url_is_not_quoted() {
-    for url in ["redis://:canary@host", "host:6380,Password=canary"] {
+fn a_misplaced_password_is_rejected_and_not_quoted() {
+    for url in [
+        "redis://:canary@host",
+        "redis://canary@host",
+        "host:6380,Password=canary",
+        "migrate:mysql://app:canary@db/shop",
+        "postgres://app:canary/1@db",
+        "unix:///socket?pass=canary",
+        "MYSQL_PWD=canary",
+    ] {
         for line in [
+            "run --wait 0 URL -- true",
+            "run name URL pg_dump",
+            "show -- URL",
+            "ls --password-file URL",
+            "unlock --force URL",
+            "unlock --force --reason URL name",
+            "unlock --force name -- URL",
+            "schema URL",
+            "--url URL ls",
             "doctor URL",
             "URL doctor",
             "show name URL",
@@ -149,6 +166,7 @@ fn a_misplaced_url_is_not_quoted() {
 fn a_url_is_rejected_as_a_name(line: &str) {
     for url in [
         "redis://:canary@host",
+        "redis://host:6379:canary",
         "Rediss+cluster://:canary@host:no-port",
         "postgres://app:canary@host/shop",
         "quorum:redis://:canary@one redis://two redis://three",
@@ -222,7 +240,7 @@ fn the_schema_is_printed_without_a_server() {
         assert_eq!(text(&output.stdout), lockkeeper::postgres::schema(name).unwrap());
     }
 
-    let output = lockkeeper(&["schema", "postgres://u:canary@host"]);
+    let output = lockkeeper(&["schema", "postgres://canary"]);
     let message = text(&output.stderr);
     assert_eq!(output.status.code(), Some(exit::USAGE));
     assert_eq!(output.stdout.len(), 0);
@@ -292,6 +310,8 @@ fn there_is_no_default_server() {
 fn a_common_mistake_gets_a_tip() {
     for (line, tip) in [
         ("run job echo hi", "put '--' before"),
+        ("run job PGPASSWORD=x pg_dump", "put '--' before"),
+        ("show --url redis://:x@host password=x", "argument 4 "),
         ("run job ls -l", "put '--' before"),
         ("elect job echo hi", "elect NAME -- COMMAND"),
         ("run -n job -- true", "--wait 0"),

@@ -1,4 +1,4 @@
-//! What `run` prints while it waits, `--verbose`, `--quiet` and `--busy-code`, and what `unlock` must not print.
+//! What `run` prints while it waits, `--verbose`, `--quiet` and `--busy-code`, and what the CLI must not print.
 
 use std::time::{Duration, Instant};
 
@@ -130,24 +130,47 @@ fn unlock_hides_the_password_of_a_url_that_is_given_as_the_name(option: &str) {
         "redis://:canary@host",
         "redis://:canary\"@host:no-port\r",
         "redis://:canary\"}@host",
+        "migrate:mysql://app:canary@host",
         "postgres://app@host/shop?password=canary",
     ] {
-        for variant in ["--", "--json", &without_permission] {
-            let output = run(&server, &["unlock", option, variant, name]);
+        for variant in [&[][..], &["--json"], &[&without_permission]] {
+            let output = run(&server, &[&["unlock", option], variant, &["--", name]].concat());
             let printed = stdout(&output) + &stderr(&output);
             assert!(!printed.contains("canary"), "{printed}");
         }
     }
 }
 
-#[test(wire = [("redis://:canary@host", "redis://host"), ("https://host/page", "https://host/page")])]
+#[test(wire = [
+    ("redis://:canary@host", "redis://host"),
+    ("migrate:postgres://app:canary@host", "<NAME>"),
+    ("https://host/page", "https://host/page"),
+])]
 async fn unlock_frees_a_name_that_is_a_url((name, shown): (&str, &str)) {
     let server = RedisServer::start();
     let keeper = lockkeeper::Keeper::connect(&server.url()).await.unwrap();
     let _guard = keeper.mutex(name).lock().await.unwrap();
 
-    let output = run(&server, &["unlock", "--force", name]);
+    let output = run(&server, &["unlock", "--force", "--", name]);
 
     assert!(stdout(&output).starts_with(&format!("{shown} freed")), "{output:?}");
     assert!(!keeper.inspect(name).await.unwrap().is_held());
+}
+
+#[test(wire = ["run", "elect"])]
+fn a_command_that_cannot_run_is_shown_without_its_password(subcommand: &str) {
+    let server = RedisServer::start();
+
+    for (word, shown, advice) in [
+        ("PGPASSWORD=canary", "PGPASSWORD", "put env before"),
+        ("mysqldump -pcanary shop", "mysqldump", "--shell"),
+        ("postgres://app:canary@db", "postgres", "--shell"),
+    ] {
+        let output = run(&server, &[subcommand, "--verbose", "job", "--", word, "canary"]);
+
+        let printed = stderr(&output);
+        assert!(printed.contains(&format!("cannot run {shown}…")), "{printed}");
+        assert!(printed.contains(advice), "{printed}");
+        assert!(!printed.contains("canary"), "{printed}");
+    }
 }
