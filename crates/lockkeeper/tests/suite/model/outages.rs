@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use lockkeeper::{Error, HoldState, Keeper, LossReason, ManualClock};
 use tokio::time::{Instant, advance, sleep};
 
-use crate::fixture::{HOUR, ms, soon, spawn};
+use crate::fixture::{HOUR, hourly, ms, runs, soon, spawn};
 
 #[test(paused)]
 async fn a_hold_outlasts_a_short_outage_and_is_lost_at_its_deadline() {
@@ -93,4 +93,15 @@ async fn both_loops_can_be_spawned_and_follow_a_manual_clock() {
 
     assert_eq!(*terms.lock().unwrap(), 2);
     assert_eq!(runs.lock().unwrap().clone(), vec![60, 120]);
+}
+
+#[test(paused)]
+async fn close_ends_a_job_call_that_cannot_read_its_mark() {
+    let keeper = Keeper::embedded();
+    let job = hourly(&keeper, "job").max_wait(HOUR);
+    keeper.set_embedded_reachable(false).unwrap();
+
+    let (ran, _) = tokio::join!(biased; soon("the end of the call", runs(&job)), keeper.close());
+
+    assert!(matches!(ran, Err(Error::Closed)), "{ran:?}");
 }
