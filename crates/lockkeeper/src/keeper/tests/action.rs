@@ -1,12 +1,13 @@
 //! What a thread does in a trial.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, poll_immediate};
 use tokio::time::sleep;
 
-use super::scene::{LEASE, MARGIN, Outcome, Scene};
+use super::scene::{BLOCKED_AFTER, LEASE, MARGIN, Outcome, Scene};
 use crate::{Error, Mutex, MutexGuard, RwLock};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +26,8 @@ pub(super) enum Action {
     Downgrade,
     /// Drops a downgrade whose request is in flight.
     CancelDowngrade,
+    /// Leaves the request of a downgrade in flight until the other action has resumed.
+    SlowDowngrade,
     Extend,
     /// Hands the lock off locally if a caller waits, and so does `DropGuard`.
     Unlock,
@@ -66,6 +69,17 @@ fn dropping(value: impl Send + 'static) -> Call {
     })
 }
 
+/// Pauses after the first poll of `call`.
+async fn stalling<T>(call: impl Future<Output = T>) -> T {
+    let mut call = pin!(call);
+    if let Some(output) = poll_immediate(&mut call).await {
+        return output;
+    }
+
+    sleep(2 * BLOCKED_AFTER).await;
+    call.await
+}
+
 impl Action {
     /// Whether it queues up in advance, so that the other action must get its guard first.
     pub(super) fn needs_holder(self) -> bool {
@@ -103,6 +117,10 @@ impl Action {
             Self::CancelDowngrade => {
                 let writer = scene.rwlock().write().await?;
                 finishing(poll_immediate(writer.downgrade()).map(Option::transpose))
+            }
+            Self::SlowDowngrade => {
+                let writer = scene.rwlock().write().await?;
+                acquiring!(stalling(writer.downgrade()))
             }
             Self::Extend => {
                 let guard = scene.mutex().lock().await?;

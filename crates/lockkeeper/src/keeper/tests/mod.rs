@@ -25,7 +25,7 @@ const CONCURRENT_TRIALS: usize = 12;
 /// An action that polls has more points on a slower machine.
 const MAX_POINTS: usize = 400;
 
-const BESIDE_CLOSE: [Action; 21] = [
+const BESIDE_CLOSE: [Action; 22] = [
     Lock,
     TryLock,
     LockFair,
@@ -38,6 +38,7 @@ const BESIDE_CLOSE: [Action; 21] = [
     Upgrade,
     Downgrade,
     CancelDowngrade,
+    SlowDowngrade,
     Extend,
     Unlock,
     DropGuard,

@@ -14,6 +14,9 @@ use crate::{CloseReport, Error, HoldState, Keeper, KeeperBuilder, Scope};
 /// For how long `close` waits for a guard that is not dropped.
 pub(super) const MARGIN: Duration = Duration::from_millis(10);
 
+/// An action that takes this long waits for the other one. It is enough for `close` to wait for work and margins.
+pub(super) const BLOCKED_AFTER: Duration = MARGIN.saturating_mul(8);
+
 /// Shorter than a waiter's longest sleep, so that a lost wake-up counts as a hang.
 pub(super) const HUNG_AFTER: Duration = Duration::from_secs(25);
 
@@ -92,11 +95,13 @@ impl Scene {
     }
 
     /// Work that outlasts the margin, so that it finishes only if `close` drains it.
-    pub(super) async fn work(self: Arc<Self>) -> Result<Outcome, Error> {
+    pub(super) fn work(self: Arc<Self>) -> impl Future<Output = Result<Outcome, Error>> {
         self.has_unfinished_work.store(true, Ordering::SeqCst);
-        tokio::time::sleep(2 * MARGIN).await;
-        self.has_unfinished_work.store(false, Ordering::SeqCst);
-        Ok(Outcome::Nothing)
+        async move {
+            tokio::time::sleep(2 * MARGIN).await;
+            self.has_unfinished_work.store(false, Ordering::SeqCst);
+            Ok(Outcome::Nothing)
+        }
     }
 
     pub(super) fn keep(&self, guard: AnyGuard) {
@@ -115,7 +120,7 @@ impl Scene {
                 ensure!(!report.timed_out, "close has timed out");
                 self.has_close_returned.store(true, Ordering::SeqCst);
             }
-            // Only a try can fail like this, if the other action or the machine is in its way.
+            // The other action or a stall of the machine can make a try fail.
             Ok(Outcome::Nothing) | Err(Error::Busy { .. } | Error::Unreachable { .. }) => {}
             Err(Error::Closed | Error::Lost { .. }) if self.is_closing() => {}
             Err(error) => return Err(error.into()),

@@ -3,16 +3,13 @@
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, Result, anyhow, ensure};
 
 use super::action::Action;
-use super::scene::{HUNG_AFTER, MARGIN, POLL_INTERVAL, Scene, Store};
+use super::scene::{BLOCKED_AFTER, HUNG_AFTER, POLL_INTERVAL, Scene, Store};
 use crate::base::preemption::{Point, pausing_at};
-
-/// An action that takes this long waits for the other one. It is enough for `close` to wait for work and margins.
-const BLOCKED_AFTER: Duration = MARGIN.saturating_mul(8);
 
 /// The action that is paused, and the *rival* that runs meanwhile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

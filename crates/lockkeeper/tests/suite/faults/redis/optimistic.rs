@@ -177,7 +177,7 @@ async fn most_of_a_thousand_buyers_succeed_with_the_default_attempts() {
     let sold = sell_to_crowd(&redis.updates, 1_000).await.iter().flatten().count();
     note!("{sold} sold in {:?}", began.elapsed());
 
-    assert!(sold > 900);
+    assert!(sold > 950);
     assert_eq!(redis.ask::<usize>(&["GET", "sold"]).await, sold);
 }
 
