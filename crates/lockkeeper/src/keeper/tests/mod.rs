@@ -8,6 +8,8 @@
 mod action;
 mod scene;
 mod trial;
+mod turn;
+mod upgrade;
 
 use std::thread;
 

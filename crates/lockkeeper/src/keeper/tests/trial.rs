@@ -1,7 +1,6 @@
 //! Runs two actions on two threads, in one order.
 
 use std::sync::Arc;
-use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
@@ -9,7 +8,8 @@ use anyhow::{Context, Result, anyhow, ensure};
 
 use super::action::Action;
 use super::scene::{BLOCKED_AFTER, HUNG_AFTER, POLL_INTERVAL, Scene, Store};
-use crate::base::preemption::{Point, pausing_at};
+use super::turn::Turn;
+use crate::base::preemption::Point;
 
 /// The action that is paused, and the *rival* that runs meanwhile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,21 +25,13 @@ pub(super) fn run(store: &Store, Pair(paused, rival): Pair, point: usize) -> Res
         (paused.prepare(&scene)?, rival.prepare(&scene)?)
     };
 
-    let (paused_turn, paused_progress) = mpsc::channel();
-    let (rival_turn, rival_progress) = mpsc::channel();
+    let (paused_turn, rival_turn) = Turn::pair();
     let first = spawn(&scene, move |scene| {
-        begin_turn(&paused_turn);
-        let pause = move || {
-            drop(paused_turn);
-            wait_for_turn(&rival_progress);
-        };
-        let (outcome, point) = pausing_at(point, pause, || scene.keeper.block_on(paused_call));
+        let (outcome, point) = paused_turn.run_first(point, || scene.keeper.block_on(paused_call));
         scene.check_outcome(outcome).map(|()| point)
     });
     let second = spawn(&scene, move |scene| {
-        wait_for_turn(&paused_progress);
-        begin_turn(&rival_turn);
-        scene.check_outcome(scene.keeper.block_on(rival_call))
+        rival_turn.run_second(|| scene.check_outcome(scene.keeper.block_on(rival_call)))
     });
 
     wait_for_both(&scene, || [first.is_finished(), second.is_finished()])?;
@@ -48,17 +40,6 @@ pub(super) fn run(store: &Store, Pair(paused, rival): Pair, point: usize) -> Res
 
     scene.check_end()?;
     Ok(point)
-}
-
-/// Reports that this thread runs. Its turn ends when it drops the sender.
-fn begin_turn(turn: &Sender<()>) {
-    let _ = turn.send(());
-}
-
-/// Waits until the other thread has begun its turn, and has then ended it or is blocked.
-fn wait_for_turn(other: &Receiver<()>) {
-    let _begun = other.recv();
-    let _ended = other.recv_timeout(BLOCKED_AFTER);
 }
 
 /// The thread is not scoped, so that a trial can report that it hangs.

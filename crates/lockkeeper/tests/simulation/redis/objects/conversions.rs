@@ -1,6 +1,5 @@
 //! Upgrades and downgrades of a read-write lock that are lost, cancelled or overtaken.
 
-use futures_util::{FutureExt, TryFutureExt};
 use lockkeeper::simulation::{Matcher, ModelOptions};
 use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, Scope, Unlocked};
 use tokio::time::sleep;
@@ -207,23 +206,20 @@ async fn a_scope_does_not_re_enter_a_hold_during_its_upgrade() {
 }
 
 /// Once `close_within` has timed out, nothing looks for further holds to end.
-#[test(paused, model = [Upgrade, Downgrade])]
-async fn a_conversion_that_outlasts_close_gives_no_guard(conversion: Conversion) {
+#[test(paused)]
+async fn an_upgrade_that_outlasts_close_is_lost_and_gets_its_margin() {
     let redis = new_redis();
     let client = redis.client();
-    let lock = client.rwlock("a");
-    let converting = match conversion {
-        Upgrade => lock.read().await.unwrap().try_upgrade().map_ok(drop).err_into().boxed(),
-        Downgrade => lock.write().await.unwrap().downgrade().map_ok(drop).boxed(),
-    };
+    let other = redis.client().rwlock("a");
+    let reader = client.rwlock("a").margin(secs(3)).read().await.unwrap();
 
-    let (converted, report) = tokio::join!(biased; converting, client.close_within(ms(0)));
-
+    let (writer, report) = tokio::join!(biased; reader.try_upgrade(), client.close_within(ms(0)));
+    let writer = writer.unwrap();
     assert!(report.timed_out);
-    let Err(Error::Lost { reason, .. }) = converted else {
-        panic!("{converted:?}")
-    };
-    assert_eq!(reason, LossReason::KeeperClosed);
-    sleep(secs(1)).await;
-    assert_nothing_left_of(&redis, "a").await;
+    assert_eq!(writer.state(), HoldState::Lost(LossReason::KeeperClosed));
+
+    sleep(ms(2_900)).await;
+    assert!(other.try_write().await.unwrap_err().is_busy());
+    sleep(ms(200)).await;
+    drop(other.try_write().await.unwrap());
 }

@@ -1,0 +1,51 @@
+//! Lets one thread run while another is paused.
+
+use std::sync::mpsc::{self, Receiver, Sender};
+
+use super::scene::BLOCKED_AFTER;
+use crate::base::preemption::{Point, pausing_at};
+
+/// One thread's side. It sends a message when its turn begins, and drops its sender when that ends.
+pub(super) struct Turn {
+    own: Sender<()>,
+    other: Receiver<()>,
+}
+
+impl Turn {
+    pub(super) fn pair() -> (Self, Self) {
+        let (first, of_first) = mpsc::channel();
+        let (second, of_second) = mpsc::channel();
+        (
+            Self {
+                own: first,
+                other: of_second,
+            },
+            Self {
+                own: second,
+                other: of_first,
+            },
+        )
+    }
+
+    /// Runs `call`, and gives the other thread its turn at `point`.
+    pub(super) fn run_first<T>(self, point: usize, call: impl FnOnce() -> T) -> (T, Point) {
+        let _ = self.own.send(());
+        let pause = move || {
+            drop(self.own);
+            wait_for_turn(&self.other);
+        };
+        pausing_at(point, pause, call)
+    }
+
+    /// Runs `call` once the other thread has paused, has finished or is blocked.
+    pub(super) fn run_second<T>(self, call: impl FnOnce() -> T) -> T {
+        wait_for_turn(&self.other);
+        let _ = self.own.send(());
+        call()
+    }
+}
+
+fn wait_for_turn(other: &Receiver<()>) {
+    let _begun = other.recv();
+    let _ended_or_blocked = other.recv_timeout(BLOCKED_AFTER);
+}
