@@ -14,7 +14,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::{DriverConnection, HostAndPort, RedisConfig, SentinelQuorum, Sentinels, connect};
+use super::{DriverConnection, HostAndPort, RedisConfig, SentinelQuorum, Sentinels};
 use crate::backend::redis::reply::text;
 use crate::base::lock;
 use crate::base::task::spawn;
@@ -113,7 +113,7 @@ impl Sentinels {
 
         let command = cmd("SUBSCRIBE").arg(FAILOVER_CHANNEL).clone();
         let subscribing = async {
-            let mut driver = connect(sentinel, &self.config, None, Box::new(on_push)).await.ok()?;
+            let mut driver = self.connect(sentinel, Box::new(on_push)).await.ok()?;
             let reply = driver.multiplexed.send_packed_command(&command).await.ok()?;
             (!matches!(reply, Value::ServerError(_))).then_some(driver)
         };
@@ -166,12 +166,6 @@ impl Sentinels {
         self.members.len() == 1
             && self.last_endpoint().is_some_and(|master| master.is_failing())
             && self.check_quorum(connection).await == SentinelQuorum::Missing
-    }
-
-    async fn check_quorum(&self, connection: &mut MultiplexedConnection) -> SentinelQuorum {
-        let command = self.command("CKQUORUM");
-        let reply = timeout(self.query_timeout(), self.ask(connection, &command)).await;
-        reply.map_or(SentinelQuorum::Unknown, |reply| SentinelQuorum::of(&reply))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use lockkeeper::Lease;
+use lockkeeper::{Keeper, Lease};
 use lockkeeper_testkit::replicated::MASTER_NAME;
 use lockkeeper_testkit::{Proxy, RedisFeature, RedisServer, Relay, ReplicatedGroup, free_address, wait_until};
 use redis::cmd;
@@ -150,6 +150,28 @@ async fn a_keeper_does_not_move_to_a_sentinel_without_a_quorum() {
     let opened = assert_keeper_stays_with(sentinel.address(), &master).await;
 
     assert_in_time!(opened > 0, "the keeper has not looked for another sentinel");
+}
+
+/// Both the new subscription and the lookups reach the stale sentinel at first.
+#[test(timed, multi_thread)]
+async fn a_keeper_that_has_lost_its_sentinel_does_not_return_to_the_old_master() {
+    let old = RedisServer::start();
+    let master = RedisServer::start();
+    let stale = cut_off_sentinel(&old).await;
+    let informed = Majority::reporting(&master);
+    let service = Proxy::start(informed.address());
+    let keeper = subscribed_keeper([&service]).await;
+    let holder = Keeper::connect(&master.url()).await.unwrap();
+    let _held = holder.mutex("held").lock().await.unwrap();
+
+    service.set_upstream(stale.address());
+    service.reset_all();
+    let mutex = keeper.mutex("held").max_wait(ms(500));
+    drop(mutex.lock().await.expect_err("two holders"));
+
+    service.set_upstream(informed.address());
+    drop(keeper.mutex("free").max_wait(SOON).lock().await.unwrap());
+    assert_eq!(old.calls("evalsha").await, 0);
 }
 
 #[test(timed, multi_thread)]
