@@ -22,7 +22,7 @@ use crate::engine::StepError;
 pub(super) struct Pool {
     pub(super) server: Arc<Server>,
     /// The runtime on the keeper's thread, which drives the connections, because it outlives those of the callers.
-    keeper: Handle,
+    pub(super) keeper: Handle,
     pub(super) idle: Arc<IdleConnections<Connection>>,
 }
 

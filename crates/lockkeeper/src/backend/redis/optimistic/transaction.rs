@@ -11,23 +11,25 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use redis::{Cmd, Pipeline, ServerError, Value};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
+use super::UpdateSlot;
 use crate::backend::recipes::stored::kind_of_found;
 use crate::backend::redis::connection::Connection;
-use crate::backend::redis::pool::Pool;
 use crate::backend::redis::refusal::server_refused;
 use crate::base::kind::ObjectKind;
+use crate::base::task::spawn;
 use crate::engine::{Cause, StepError};
 use crate::error::{Effect, Error};
 
 /// A connection that watches keys, and the values that it has read from them.
 ///
-/// Only [`commit`](Self::commit) returns the connection to the pool, once `EXEC` or `UNWATCH` has ended the `WATCH`.
-/// Dropping the transaction closes the connection instead, so that no later attempt inherits its watched keys.
-pub(super) struct Transaction {
-    connection: Connection,
+/// The connection returns to the pool only once `EXEC` or `UNWATCH` has ended the `WATCH`, so that no later attempt
+/// inherits its watched keys.
+pub(super) struct Transaction<'a> {
+    /// `None` once it is back in the pool.
+    connection: Option<Connection>,
+    slot: &'a UpdateSlot<'a>,
     /// The value of each key, in the order of the keys. `None` for a missing key.
     pub(super) values: Vec<Option<Vec<u8>>>,
 }
@@ -39,35 +41,36 @@ pub(super) enum CommitOutcome {
     Conflict,
 }
 
-impl Transaction {
+impl<'a> Transaction<'a> {
     /// Watches and reads the keys. If a pooled connection turns out to be broken, retries once on a new one.
     #[inline]
-    pub(super) fn begin<'a>(
-        pool: &'a Pool,
-        permit: &'a Arc<OwnedSemaphorePermit>,
-        keys: &'a [&[u8]],
-    ) -> BoxFuture<'a, Result<Self, Error>> {
+    pub(super) fn begin(slot: &'a UpdateSlot<'a>, keys: &'a [&[u8]]) -> BoxFuture<'a, Result<Self, Error>> {
         Box::pin(async move {
+            let pool = &slot.pool.connections;
             if let Some(connection) = pool.idle.take() {
-                match Self::read(connection, keys).await {
+                match Self::read(slot, connection, keys).await {
                     Err(Error::Unreachable { .. }) => {}
                     result => return result,
                 }
             }
 
-            let opened = pool.open(Arc::clone(permit)).await;
+            let opened = pool.open(Arc::clone(&slot.permit)).await;
             let connection = opened.map_err(|error| failed(error.cause, error.effect))?;
-            Self::read(connection, keys).await
+            Self::read(slot, connection, keys).await
         })
     }
 
-    async fn read(connection: Connection, keys: &[&[u8]]) -> Result<Self, Error> {
+    async fn read(slot: &'a UpdateSlot<'a>, connection: Connection, keys: &[&[u8]]) -> Result<Self, Error> {
         connection
             .require_master()
             .map_err(|error| failed(error.cause, error.effect))?;
 
         let values = Vec::with_capacity(keys.len());
-        let mut this = Self { connection, values };
+        let mut this = Self {
+            connection: Some(connection),
+            slot,
+            values,
+        };
         if keys.is_empty() {
             return Ok(this);
         }
@@ -79,7 +82,8 @@ impl Transaction {
         }
 
         // Reply 0 is that of `WATCH`, and reply `index` is that of the `GET` of `keys[index - 1]`.
-        for (index, reply) in this.send(&commands, Effect::None).await?.into_iter().enumerate() {
+        let replies = send(this.connection(), &commands, Effect::None).await?;
+        for (index, reply) in replies.into_iter().enumerate() {
             match reply {
                 Value::ServerError(error) if error.code() == "WRONGTYPE" && index > 0 => {
                     return Err(this.wrong_kind(keys[index - 1]).await);
@@ -96,13 +100,13 @@ impl Transaction {
 
     /// Writes the changes. If there are none, it does not check the watched keys.
     #[inline]
-    pub(super) fn commit(self, pool: &Pool, changes: Vec<Cmd>) -> BoxFuture<'_, Result<CommitOutcome, Error>> {
+    pub(super) fn commit(mut self, changes: Vec<Cmd>) -> BoxFuture<'a, Result<CommitOutcome, Error>> {
         Box::pin(async move {
             if changes.is_empty() {
-                // There is nothing to write, and the values were current when they were read. So the update has
-                // succeeded, and the reply to `UNWATCH` only decides whether the connection is reused.
-                if self.send(redis::pipe().cmd("UNWATCH"), Effect::None).await.is_ok() {
-                    pool.idle.put(self.connection);
+                // The values were current when they were read, so the update has succeeded. The reply to `UNWATCH` only
+                // decides whether the connection is reused.
+                if unwatch(self.connection()).await {
+                    self.check_in();
                 }
                 return Ok(CommitOutcome::Done);
             }
@@ -112,7 +116,7 @@ impl Transaction {
             for change in changes {
                 commands.add_command(change);
             }
-            let replies = self.send(commands.cmd("EXEC"), Effect::Possible).await?;
+            let replies = send(self.connection(), commands.cmd("EXEC"), Effect::Possible).await?;
 
             let outcome = match replies.last() {
                 Some(Value::Nil) => CommitOutcome::Conflict,
@@ -129,26 +133,31 @@ impl Transaction {
                 _ => return Err(not_understood(Effect::Possible)),
             };
 
-            pool.idle.put(self.connection);
+            self.check_in();
             Ok(outcome)
         })
     }
 
-    /// Sends a pipeline. `effect` is what the error reports if no reply arrives.
-    async fn send(&self, commands: &Pipeline, effect: Effect) -> Result<Vec<Value>, Error> {
-        let until = Instant::now() + self.connection.server.config.options.response_timeout;
-        let replies = self.connection.request_all(commands, until).await;
-        replies.map_err(|error| failed(error.cause, effect))
+    fn connection(&self) -> &Connection {
+        self.connection.as_ref().expect("the connection is checked in last")
     }
 
+    fn check_in(&mut self) {
+        if let Some(connection) = self.connection.take() {
+            self.slot.pool.connections.idle.put(connection);
+        }
+    }
+
+    /// Closes the connection, because a new one may not be refused, as after a failover.
     fn refused(&self, error: &ServerError, effect: Effect) -> Error {
-        failed(server_refused(&self.connection.server.config, error).cause, effect)
+        self.connection().close();
+        failed(server_refused(&self.connection().server.config, error).cause, effect)
     }
 
     /// The error for a key on which `GET` has failed with `WRONGTYPE`. It asks the server for the key's type, to name
     /// it.
     async fn wrong_kind(&self, key: &[u8]) -> Error {
-        let replies = self.send(redis::pipe().cmd("TYPE").arg(key), Effect::None).await;
+        let replies = send(self.connection(), redis::pipe().cmd("TYPE").arg(key), Effect::None).await;
         Error::WrongKind {
             name: String::from_utf8_lossy(key).chars().map(printable).collect(),
             wanted: ObjectKind::Other("string"),
@@ -158,6 +167,42 @@ impl Transaction {
             }),
         }
     }
+}
+
+impl Drop for Transaction<'_> {
+    /// Saves the connection of an abandoned attempt. Callers that time out in a long queue would otherwise cost the
+    /// server a new connection each.
+    fn drop(&mut self) {
+        let Some(connection) = self.connection.take().filter(|connection| !connection.is_closed()) else {
+            return;
+        };
+
+        let pool = &self.slot.pool.connections;
+        let idle = Arc::clone(&pool.idle);
+        let permit = Arc::clone(&self.slot.permit);
+        spawn(&pool.keeper, async move {
+            if unwatch(&connection).await {
+                idle.put(connection);
+            }
+            drop(permit);
+        });
+    }
+}
+
+/// Sends a pipeline. If no reply arrives, the connection is closed, and the error reports `effect`.
+async fn send(connection: &Connection, commands: &Pipeline, effect: Effect) -> Result<Vec<Value>, Error> {
+    let until = Instant::now() + connection.server.config.options.response_timeout;
+    let replies = connection.request_all(commands, until).await;
+    if replies.is_err() {
+        connection.close();
+    }
+    replies.map_err(|error| failed(error.cause, effect))
+}
+
+/// Returns whether the connection can be reused.
+async fn unwatch(connection: &Connection) -> bool {
+    let replies = send(connection, redis::pipe().cmd("UNWATCH"), Effect::None).await;
+    matches!(replies.as_deref(), Ok([Value::Okay]))
 }
 
 /// Escapes control characters, so that a key cannot forge a log line.

@@ -220,6 +220,21 @@ async fn callers_that_give_up_while_connecting_open_no_further_connections() {
 }
 
 #[test(wire)]
+async fn a_cancelled_update_costs_no_connection() {
+    let redis = UpdatedRedis::new().await;
+    let once = redis.updates.clone().attempts(1);
+    let before = redis.relay.accepted();
+
+    for _ in 0..4 * SLOTS {
+        sell_one(once.clone()).await.unwrap();
+        drop(poll_immediate(once.update(&["sold"], |_, _| ())).await);
+    }
+
+    let opened = redis.relay.accepted() - before;
+    assert_in_time!(opened <= SLOTS, "{opened} connections");
+}
+
+#[test(wire)]
 async fn close_ends_the_updates_that_have_not_sent_their_changes() {
     let redis = UpdatedRedis::new().await;
     let mut sales: Vec<_> = (0..2 * SLOTS)
@@ -283,7 +298,7 @@ async fn a_full_server_refuses_the_whole() {
     assert!(redis.ask::<bool>(&["EXISTS", "gone"]).await);
 }
 
-/// Dropping an update closes its connection, so that its `WATCH` cannot fail a later update.
+/// The `WATCH` of a dropped update must not fail a later update on the same connection.
 #[test(wire)]
 async fn a_dropped_update_leaves_nothing_watched() {
     let redis = UpdatedRedis::new().await;
