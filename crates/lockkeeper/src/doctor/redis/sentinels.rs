@@ -40,7 +40,7 @@ pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
             .remedy("List all sentinels in the URL.");
     }
 
-    if total < 3 {
+    if total < 3 && !views.is_empty() {
         let found = format!("the deployment has only {}", counted(total as u64, "sentinel"));
         out.add(Warning, "too-few-sentinels", &found)
             .why("If one sentinel fails, no majority is left to promote a replica.")

@@ -134,6 +134,7 @@ async fn assert_a_restricted_login_is_not_taken_for_silence(group: &ReplicatedGr
         "{report:?}"
     );
     assert_eq!(severity(&report, "sentinels-silent"), None, "{report:?}");
+    assert_eq!(severity(&report, "too-few-sentinels"), None, "{report:?}");
 }
 
 async fn assert_a_silent_sentinel_is_reported(group: &ReplicatedGroup) {
