@@ -7,7 +7,8 @@
 //! - Closing it, in `closing.rs`.
 //! - The calls for operators, which work on any kind of object: `inspection.rs`, `scan.rs`, `force.rs` and `stats.rs`.
 //!
-//! The methods that create handles, such as `Keeper::mutex`, are defined in `object/` next to each handle.
+//! The methods that create handles, such as `Keeper::mutex`, are defined in `object/` next to each handle. The
+//! handle in `optimistic.rs` stands for no object, so it is here.
 
 mod assembly;
 mod blocking;

@@ -61,8 +61,8 @@ impl Pool {
 
     /// Opens a connection at once.
     ///
-    /// The attempt outlives this future, and its connection then serves a later caller. It keeps `permit` until then, or
-    /// callers that give up and come back could open any number of connections.
+    /// The attempt outlives this future, and its connection then serves a later caller. It keeps `permit` until then,
+    /// or callers that give up and come back could open any number of connections.
     pub(super) async fn open(&self, permit: Arc<OwnedSemaphorePermit>) -> Result<Connection, StepError> {
         let (caller, opened) = oneshot::channel();
         let opening = self.opening();

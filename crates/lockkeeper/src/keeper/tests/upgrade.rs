@@ -36,6 +36,7 @@ fn assert_upgrade_keeps_lock_beside(rival: fn(&Scene)) {
             return;
         }
     }
+    panic!("the upgrade has more than {MAX_POINTS} points");
 }
 
 #[test]

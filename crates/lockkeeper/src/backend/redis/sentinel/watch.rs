@@ -14,7 +14,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::{DriverConnection, HostAndPort, RedisConfig, SentinelQuorum, Sentinels};
+use super::{DriverConnection, GET_MASTER, HostAndPort, RedisConfig, SentinelQuorum, Sentinels, connect};
 use crate::backend::redis::reply::text;
 use crate::base::lock;
 use crate::base::task::spawn;
@@ -113,7 +113,12 @@ impl Sentinels {
 
         let command = cmd("SUBSCRIBE").arg(FAILOVER_CHANNEL).clone();
         let subscribing = async {
-            let mut driver = self.connect(sentinel, Box::new(on_push)).await.ok()?;
+            let mut driver = connect(sentinel, &self.config, None, Box::new(on_push)).await.ok()?;
+            if self.has_one_address() {
+                let lookup = self.command(GET_MASTER);
+                self.ask_unless_stale(&mut driver.multiplexed, &lookup).await.ok()?;
+            }
+
             let reply = driver.multiplexed.send_packed_command(&command).await.ok()?;
             (!matches!(reply, Value::ServerError(_))).then_some(driver)
         };
@@ -163,7 +168,7 @@ impl Sentinels {
     /// A failing master alone is no reason to leave. The new connection could lead to a stale sentinel, and the
     /// handshakes of a fleet could keep the sentinels from failing over.
     async fn may_be_stale(&self, connection: &mut MultiplexedConnection) -> bool {
-        self.members.len() == 1
+        self.has_one_address()
             && self.last_endpoint().is_some_and(|master| master.is_failing())
             && self.check_quorum(connection).await == SentinelQuorum::Missing
     }

@@ -63,4 +63,7 @@ async fn a_short_lease_survives_a_nat_that_forgets_all_connections() {
 
     let lost = timeout(lease, guard.lost()).await;
     assert_in_time!(lost.is_err(), "{lost:?}");
+
+    // A distant keeper would have no time for a further round trip.
+    assert!(!proxy.log().iter().any(|request| request.contains("CKQUORUM")));
 }
