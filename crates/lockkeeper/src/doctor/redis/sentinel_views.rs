@@ -38,8 +38,9 @@ impl SentinelSurvey {
     /// Queries all sentinels concurrently. Returns `None` if the URL names none.
     pub(super) async fn of(config: &RedisConfig) -> Option<Self> {
         let (answers, quorums) = tokio::join!(ask_each(config, "MASTER"), ask_each(config, "CKQUORUM"));
+        let quorums = quorums?.into_iter().filter_map(|(_, result)| result.ok());
         let mut survey = Self {
-            quorums: quorums?.iter().map(|(_, result)| SentinelQuorum::of(result)).collect(),
+            quorums: quorums.map(|reply| SentinelQuorum::of(&reply)).collect(),
             ..Self::default()
         };
 

@@ -24,13 +24,16 @@ pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
     }
 
     if survey.refused > 0 || (!views.is_empty() && survey.quorum() == SentinelQuorum::Unknown) {
-        out.add(
-            Note,
-            "sentinels-hidden",
-            "a sentinel refused SENTINEL MASTER or SENTINEL CKQUORUM",
-        )
-        .why("The number of sentinels, their agreement and their quorum could not all be checked.")
-        .remedy("Run the diagnosis as a user with +sentinel|master and +sentinel|ckquorum.");
+        let found = "a sentinel refused SENTINEL MASTER or SENTINEL CKQUORUM";
+        if configured == 1 {
+            out.add(Warning, "sentinel-unchecked", found)
+                .why("With one address, a keeper needs both to recognise a sentinel that reports an old master.")
+                .remedy("Grant +sentinel|master and +sentinel|ckquorum to the user in sentinel-login.");
+        } else {
+            out.add(Note, "sentinels-hidden", found)
+                .why("The number of sentinels, their agreement and their quorum could not all be checked.")
+                .remedy("Run the diagnosis as a user with +sentinel|master and +sentinel|ckquorum.");
+        }
     }
 
     if configured < total {

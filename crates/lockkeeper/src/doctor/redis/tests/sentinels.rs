@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lockkeeper_testkit::{RedisFeature, RedisServer, ReplicatedGroup, wait_until};
 
-use super::{Severity, diagnosis, set, severity};
+use super::{Diagnosis, Severity, diagnosis, set, severity};
 
 /// The name by which the test kit's sentinels know their master.
 const MASTER_NAME: &str = "the-master";
@@ -22,6 +22,7 @@ async fn the_sentinels_of_a_master_are_checked() {
     assert_an_unlisted_sentinel_is_reported(&group).await;
     if RedisFeature::SentinelUsers.exists() {
         assert_a_restricted_login_is_not_taken_for_silence(&group).await;
+        assert_one_address_needs_both_checks(&group).await;
     }
 
     group.sentinels()[2].kill();
@@ -112,22 +113,27 @@ async fn assert_an_unlisted_sentinel_is_reported(group: &ReplicatedGroup) {
     );
 }
 
-/// This login may only ask for the master, so the sentinel refuses the doctor's other queries.
-async fn assert_a_restricted_login_is_not_taken_for_silence(group: &ReplicatedGroup) {
-    let user = redis::cmd("ACL")
-        .arg(&[
-            "SETUSER",
-            "app",
-            "on",
-            ">hunter2",
-            "&*",
-            "+sentinel|get-master-addr-by-name",
-        ])
-        .to_owned();
-    let _: () = group.sentinels()[2].query(&user).await;
+/// Diagnoses these sentinels as a user who may ask for the master's address, and has these further `rules`.
+async fn restricted_diagnosis(sentinels: &[RedisServer], rules: &[&str]) -> Diagnosis {
+    let user = [
+        "SETUSER",
+        "app",
+        "reset",
+        "on",
+        ">hunter2",
+        "&*",
+        "+sentinel|get-master-addr-by-name",
+    ];
+    for sentinel in sentinels {
+        let _: () = sentinel.query(redis::cmd("ACL").arg(&user).arg(rules)).await;
+    }
 
-    let url = format!("{}?sentinel-login=app:hunter2", url_of(&group.sentinels()[2..]));
-    let report = diagnosis(&url).await;
+    diagnosis(&format!("{}?sentinel-login=app:hunter2", url_of(sentinels))).await
+}
+
+async fn assert_a_restricted_login_is_not_taken_for_silence(group: &ReplicatedGroup) {
+    let report = restricted_diagnosis(&group.sentinels()[1..], &[]).await;
+
     assert_eq!(
         severity(&report, "sentinels-hidden"),
         Some(Severity::Note),
@@ -135,6 +141,20 @@ async fn assert_a_restricted_login_is_not_taken_for_silence(group: &ReplicatedGr
     );
     assert_eq!(severity(&report, "sentinels-silent"), None, "{report:?}");
     assert_eq!(severity(&report, "too-few-sentinels"), None, "{report:?}");
+}
+
+async fn assert_one_address_needs_both_checks(group: &ReplicatedGroup) {
+    let one = &group.sentinels()[2..];
+    let both = ["+sentinel|master", "+sentinel|ckquorum"];
+
+    for rule in both {
+        let report = restricted_diagnosis(one, &[rule]).await;
+        let found = severity(&report, "sentinel-unchecked");
+        assert_eq!(found, Some(Severity::Warning), "{rule}: {report:?}");
+    }
+
+    let report = restricted_diagnosis(one, &both).await;
+    assert_eq!(severity(&report, "sentinel-unchecked"), None, "{report:?}");
 }
 
 async fn assert_a_silent_sentinel_is_reported(group: &ReplicatedGroup) {

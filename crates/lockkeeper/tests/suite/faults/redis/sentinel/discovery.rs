@@ -204,7 +204,7 @@ async fn sentinels_that_were_reset_cost_no_hold() {
     for (sentinel, change) in group.sentinels().iter().zip(["REMOVE", "RESET", "RESET"]) {
         let () = sentinel.query(cmd("SENTINEL").arg(change).arg(MASTER_NAME)).await;
     }
-    // The keeper asks the sentinels before each new connection.
+    // A new connection needs a majority of the sentinels.
     let () = group.nodes()[0]
         .query(cmd("CLIENT").arg(&["KILL", "TYPE", "normal"]))
         .await;

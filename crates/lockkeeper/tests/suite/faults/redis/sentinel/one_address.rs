@@ -3,17 +3,21 @@
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use lockkeeper::{Keeper, Lease};
+use lockkeeper::{Error, Keeper, Lease, MutexGuard};
 use lockkeeper_testkit::replicated::MASTER_NAME;
-use lockkeeper_testkit::{Proxy, RedisFeature, RedisServer, Relay, ReplicatedGroup, free_address, wait_until};
+use lockkeeper_testkit::{Matcher, Proxy, RedisFeature, RedisServer, Relay, ReplicatedGroup, free_address, wait_until};
 use redis::cmd;
+use tokio::time::sleep;
 
-use crate::fixture::sentinel::{SOON, fixed_sentinel, subscribed_keeper, wait_for_pings, wait_until_replicated};
+use crate::fixture::sentinel::Epoch::{self, AfterFailover, BeforeFailover};
+use crate::fixture::sentinel::{
+    GET_MASTER, SOON, fixed_sentinel, questions, subscribed_keeper, wait_for_questions, wait_until_replicated,
+};
 use crate::fixture::{HOUR, ms};
 
 /// One of three sentinels, which has noticed that it reaches neither of the others.
-async fn cut_off_sentinel(master: &RedisServer) -> RedisServer {
-    let sentinel = fixed_sentinel(master.address(), &[free_address(), free_address()]);
+async fn cut_off_sentinel(master: &RedisServer, epoch: Epoch) -> RedisServer {
+    let sentinel = fixed_sentinel(master.address(), epoch, &[free_address(), free_address()]);
     let setting = ["SET", MASTER_NAME, "down-after-milliseconds", "100"];
     let () = sentinel.query(cmd("SENTINEL").arg(&setting)).await;
 
@@ -37,11 +41,11 @@ struct Majority {
 }
 
 impl Majority {
-    fn reporting(master: &RedisServer) -> Self {
+    fn reporting(master: &RedisServer, epoch: Epoch) -> Self {
         let cut_off = free_address();
         let link = free_address();
-        let first = fixed_sentinel(master.address(), &[link, cut_off]);
-        let second = fixed_sentinel(master.address(), &[first.address(), cut_off]);
+        let first = fixed_sentinel(master.address(), epoch, &[link, cut_off]);
+        let second = fixed_sentinel(master.address(), epoch, &[first.address(), cut_off]);
         Self {
             _link: Relay::between(link, second.address()),
             sentinels: [first, second],
@@ -65,8 +69,8 @@ async fn a_keeper_leaves_a_sentinel_that_has_missed_the_failover(old_master: Old
     let group = ReplicatedGroup::builder().replicas(1).sentinels(0).start().await;
     let old = &group.nodes()[0];
     let new = &group.nodes()[1];
-    let stale = cut_off_sentinel(old).await;
-    let informed = Majority::reporting(new);
+    let stale = cut_off_sentinel(old, BeforeFailover).await;
+    let informed = Majority::reporting(new, AfterFailover);
     let service = Proxy::start(stale.address());
     let keeper = subscribed_keeper([&service]).await;
     let guard = keeper.mutex("held").lease(Lease::renewed(HOUR)).lock().await.unwrap();
@@ -89,132 +93,234 @@ async fn a_keeper_leaves_a_sentinel_that_has_missed_the_failover(old_master: Old
 
     // Another subscription could lead back to the stale sentinel.
     let subscriptions = service.requests_of("SUBSCRIBE");
-    wait_for_pings(&service, 1).await;
+    wait_for_questions(&service, 1).await;
     assert_in_time!(
         service.requests_of("SUBSCRIBE") == subscriptions,
         "it has subscribed again"
     );
 }
 
-/// Kills the true master for a few checks of the quorum, and returns how many connections the keeper has opened.
+/// The servers after a partition that has cut the old master and its sentinel off. Keepers still reach all of them.
 ///
-/// Those lead to a sentinel whose old master still accepts writes, and would grant a lock that is held on the true one.
-async fn assert_keeper_stays_with(sentinel: SocketAddr, master: &RedisServer) -> u64 {
-    let old = RedisServer::start();
-    let stale = cut_off_sentinel(&old).await;
-    let service = Proxy::start(sentinel);
-    let keeper = subscribed_keeper([&service]).await;
-    let before = service.connections();
-    let pings = service.requests_of("PING");
+/// The lock `held` is held on the true master. The old one would grant it a second time.
+struct Partition {
+    old: RedisServer,
+    stale: RedisServer,
+    master: RedisServer,
+    informed: Majority,
+    _held: MutexGuard,
+}
 
-    service.set_upstream(stale.address());
-    master.kill();
+impl Partition {
+    async fn start() -> Self {
+        let old = RedisServer::start();
+        let master = RedisServer::start();
+        let holder = Keeper::connect(&master.url()).await.unwrap();
+        Self {
+            stale: cut_off_sentinel(&old, BeforeFailover).await,
+            informed: Majority::reporting(&master, AfterFailover),
+            _held: holder.mutex("held").lock().await.unwrap(),
+            old,
+            master,
+        }
+    }
+}
 
-    // Only a stall of its own sentinel could make the keeper ask the stale one.
-    wait_until("two further pings", SOON, async || {
-        assert_in_time!(keeper.inspect("a").await.is_err(), "the keeper uses the old master");
-        service.requests_of("PING") >= pings + 2
+/// Waits until the keeper uses the true master of a [`Partition`].
+async fn wait_for_true_master(keeper: &Keeper) {
+    let held = keeper.mutex("held");
+    wait_until("the true master", SOON, async || {
+        held.is_locked().await.unwrap_or(false)
     })
     .await;
-    service.connections() - before
 }
 
-#[test(timed, multi_thread)]
-async fn a_keeper_stays_with_a_sentinel_that_has_a_quorum() {
-    let master = RedisServer::start();
-    let informed = Majority::reporting(&master);
-
-    let opened = assert_keeper_stays_with(informed.address(), &master).await;
-
-    assert_in_time!(opened == 0, "{opened} connections");
+/// Closes the connections of all keepers.
+async fn disconnect_clients(master: &RedisServer) {
+    let _: u64 = master.query(cmd("CLIENT").arg(&["KILL", "TYPE", "normal"])).await;
 }
 
-#[test(timed, multi_thread)]
-async fn a_keeper_stays_with_a_sentinel_that_refuses_the_check() {
-    RedisFeature::SentinelUsers.require();
-    let master = RedisServer::start();
-    let sentinel = cut_off_sentinel(&master).await;
-    let rules = ["SETUSER", "default", "-sentinel", "+sentinel|get-master-addr-by-name"];
-    let () = sentinel.query(cmd("ACL").arg(&rules)).await;
-
-    let opened = assert_keeper_stays_with(sentinel.address(), &master).await;
-
-    assert_in_time!(opened == 0, "{opened} connections");
-}
-
-#[test(timed, multi_thread)]
-async fn a_keeper_does_not_move_to_a_sentinel_without_a_quorum() {
-    let master = RedisServer::start();
-    let sentinel = cut_off_sentinel(&master).await;
-
-    let opened = assert_keeper_stays_with(sentinel.address(), &master).await;
-
-    assert_in_time!(opened > 0, "the keeper has not looked for another sentinel");
-}
-
-/// Both the new subscription and the lookups reach the stale sentinel at first.
-#[test(timed, multi_thread)]
-async fn a_keeper_that_has_lost_its_sentinel_does_not_return_to_the_old_master() {
-    let old = RedisServer::start();
-    let master = RedisServer::start();
-    let stale = cut_off_sentinel(&old).await;
-    let informed = Majority::reporting(&master);
-    let service = Proxy::start(informed.address());
-    let keeper = subscribed_keeper([&service]).await;
-    let holder = Keeper::connect(&master.url()).await.unwrap();
-    let _held = holder.mutex("held").lock().await.unwrap();
-
-    service.set_upstream(stale.address());
+/// Closes the keeper's connection to its sentinel, and leads the next ones to `sentinel`.
+fn reroute(service: &Proxy, sentinel: SocketAddr) {
+    service.set_upstream(sentinel);
     service.reset_all();
-    let mutex = keeper.mutex("held").max_wait(ms(500));
-    drop(mutex.lock().await.expect_err("two holders"));
-
-    service.set_upstream(informed.address());
-    drop(keeper.mutex("free").max_wait(SOON).lock().await.unwrap());
-    assert_eq!(old.calls("evalsha").await, 0);
 }
 
 #[test(timed, multi_thread)]
-async fn the_address_gets_one_connection_a_second_until_the_master_is_back() {
-    let master = RedisServer::start();
-    let sentinel = cut_off_sentinel(&master).await;
-    let service = Proxy::start(sentinel.address());
+async fn a_keeper_leaves_a_cut_off_sentinel_although_its_master_works() {
+    let partition = Partition::start().await;
+    let service = Proxy::start(partition.stale.address());
     let keeper = subscribed_keeper([&service]).await;
-    let _renewed = keeper.mutex("held").lock().await.unwrap();
-    let began = Instant::now();
-    let before = service.connections();
 
-    master.kill();
-    drop(keeper.mutex("free").max_wait(ms(2_000)).lock().await.unwrap_err());
-    master.restart_empty();
-    drop(keeper.mutex("free").max_wait(SOON).lock().await.unwrap());
-    let outage = began.elapsed();
-    wait_for_pings(&service, 1).await;
+    service.set_upstream(partition.informed.address());
 
-    // One is for the last part of a second. A stall can cost one for the caller and one for the renewal.
-    let opened = service.connections() - before;
-    assert_in_time!(opened <= outage.as_secs() + 3, "{opened} connections in {outage:?}");
-    wait_until("a single connection", SOON, async || service.open_connections() == 1).await;
+    wait_for_true_master(&keeper).await;
 }
 
 #[test(long, multi_thread)]
-async fn an_idle_keeper_stops_looking_for_another_sentinel() {
-    let master = RedisServer::start();
-    let sentinel = cut_off_sentinel(&master).await;
-    let service = Proxy::start(sentinel.address());
+async fn a_slow_and_stale_sentinel_does_not_lead_a_keeper_back() {
+    let partition = Partition::start().await;
+    let service = Proxy::start(partition.stale.address());
+    let keeper = subscribed_keeper([&service]).await;
+    let lease = Lease::renewed(ms(3_000));
+    let _renewed = keeper.mutex("renewed").lease(lease).lock().await.unwrap();
+
+    let slow = service.on(Matcher::subscribers()).delay_requests(ms(900));
+    service.set_upstream(partition.informed.address());
+    disconnect_clients(&partition.old).await;
+    wait_for_true_master(&keeper).await;
+
+    slow.remove();
+    wait_for_questions(&service, 2).await;
+    disconnect_clients(&partition.master).await;
+
+    let second = keeper.mutex("held").max_wait(ms(1_000)).lock().await;
+    drop(second.expect_err("two holders"));
+}
+
+#[test(long, multi_thread)]
+async fn a_keeper_asks_again_if_its_new_sentinel_pauses_after_the_subscription() {
+    let partition = Partition::start().await;
+    let service = Proxy::start(partition.stale.address());
     let keeper = subscribed_keeper([&service]).await;
 
+    let next_connection = Matcher::subscribers().on_connection(service.connections() + 1);
+    let pause = service.on(next_connection.containing(GET_MASTER)).hold_requests();
+    reroute(&service, partition.informed.address());
+    pause.fired().await;
+    sleep(ms(2_400)).await;
+    pause.release();
+
+    wait_for_true_master(&keeper).await;
+}
+
+#[derive(Clone, Copy, Debug)]
+enum StaleSentinel {
+    Replies,
+    BreaksAtTheQuorum,
+}
+
+#[test(timed = [StaleSentinel::Replies, StaleSentinel::BreaksAtTheQuorum], multi_thread)]
+async fn a_keeper_that_has_lost_its_sentinel_does_not_return_to_the_old_master(stale: StaleSentinel) {
+    let partition = Partition::start().await;
+    let service = Proxy::start(partition.informed.address());
+    let keeper = subscribed_keeper([&service]).await;
+    let before = service.connections();
+
+    if let StaleSentinel::BreaksAtTheQuorum = stale {
+        let check = Matcher::any().containing("CKQUORUM");
+        service.on(check).times(u64::MAX).swallow_reply_then_reset();
+    }
+    reroute(&service, partition.stale.address());
+    wait_until("two attempts", SOON, async || service.connections() >= before + 2).await;
+    disconnect_clients(&partition.master).await;
+
+    let second = keeper.mutex("held").max_wait(ms(500)).lock().await;
+    drop(second.expect_err("two holders"));
+
+    service.clear();
+    service.set_upstream(partition.informed.address());
+    drop(keeper.mutex("free").max_wait(SOON).lock().await.unwrap());
+    assert_eq!(partition.old.calls("evalsha").await, 0);
+}
+
+/// Such a sentinel reaches its peers at once, but gets their news only within two seconds.
+#[test(timed, multi_thread)]
+async fn a_sentinel_that_has_just_restarted_does_not_lead_a_keeper_back() {
+    let partition = Partition::start().await;
+    let restarted = Majority::reporting(&partition.old, BeforeFailover);
+    let service = Proxy::start(partition.informed.address());
+    let keeper = subscribed_keeper([&service]).await;
+
+    reroute(&service, restarted.address());
+    wait_for_questions(&service, 2).await;
+
+    let second = keeper.mutex("held").try_lock().await;
+    assert_in_time!(matches!(second, Err(Error::Busy { .. })), "{second:?}");
+}
+
+#[test(timed, multi_thread)]
+async fn a_keeper_that_has_missed_the_failover_follows_the_last_sentinel() {
+    let old = RedisServer::start();
+    let master = RedisServer::start();
+    let dying = Majority::reporting(&old, BeforeFailover);
+    let survivor = cut_off_sentinel(&master, AfterFailover).await;
+    let service = Proxy::start(dying.address());
+    let keeper = subscribed_keeper([&service]).await;
+
+    old.kill();
+    reroute(&service, survivor.address());
+
+    drop(keeper.mutex("free").max_wait(SOON).lock().await.unwrap());
+}
+
+#[test(long, multi_thread)]
+async fn a_recreated_deployment_is_followed_although_its_epoch_is_lower() {
+    let old = RedisServer::start();
+    let master = RedisServer::start();
+    let removed = Majority::reporting(&old, AfterFailover);
+    let recreated = Majority::reporting(&master, BeforeFailover);
+    let service = Proxy::start(removed.address());
+    let keeper = subscribed_keeper([&service]).await;
+
+    old.kill();
+    reroute(&service, recreated.address());
+
+    drop(keeper.mutex("free").max_wait(SOON).lock().await.unwrap());
+}
+
+/// Kills the master, and checks for longer than any delay that the keeper opens no connection to another sentinel.
+async fn assert_keeper_stays_with(sentinel: SocketAddr, master: &RedisServer) {
+    let service = Proxy::start(sentinel);
+    let keeper = subscribed_keeper([&service]).await;
+    let before = service.connections();
+    let expected = questions(&service) + 8;
+
     master.kill();
-    wait_until("another subscription", SOON, async || {
+    wait_until("further questions", SOON, async || {
         drop(keeper.inspect("a").await.unwrap_err());
-        service.requests_of("SUBSCRIBE") > 1
+        questions(&service) >= expected
     })
     .await;
 
-    wait_until("pings without a new connection", SOON, async || {
-        let before = service.connections();
-        wait_for_pings(&service, 2).await;
-        service.connections() == before
-    })
-    .await;
+    let opened = service.connections() - before;
+    assert_in_time!(opened == 0, "{opened} connections");
+}
+
+#[test(long, multi_thread)]
+async fn a_keeper_stays_with_a_sentinel_that_has_a_quorum() {
+    let master = RedisServer::start();
+    let informed = Majority::reporting(&master, BeforeFailover);
+
+    assert_keeper_stays_with(informed.address(), &master).await;
+}
+
+#[test(long, multi_thread)]
+async fn a_keeper_stays_with_a_sentinel_that_refuses_the_checks() {
+    RedisFeature::SentinelUsers.require();
+    let master = RedisServer::start();
+    let sentinel = cut_off_sentinel(&master, BeforeFailover).await;
+    let rules = ["SETUSER", "default", "-sentinel", "+sentinel|get-master-addr-by-name"];
+    let () = sentinel.query(cmd("ACL").arg(&rules)).await;
+
+    assert_keeper_stays_with(sentinel.address(), &master).await;
+}
+
+#[test(long, multi_thread)]
+async fn callers_that_find_only_a_stale_sentinel_cause_few_connections() {
+    let partition = Partition::start().await;
+    let service = Proxy::start(partition.informed.address());
+    let keeper = subscribed_keeper([&service]).await;
+    let began = Instant::now();
+    let before = service.connections();
+
+    reroute(&service, partition.stale.address());
+    partition.master.kill();
+    drop(keeper.mutex("free").max_wait(ms(6_000)).lock().await.unwrap_err());
+
+    // The first three stays end at once, and each later one lasts at least a second.
+    let opened = service.connections() - before;
+    let elapsed = began.elapsed();
+    assert!(opened <= elapsed.as_secs() + 4, "{opened} connections in {elapsed:?}");
+    wait_until("a single connection", SOON, async || service.open_connections() == 1).await;
 }

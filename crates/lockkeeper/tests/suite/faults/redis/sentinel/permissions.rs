@@ -41,7 +41,7 @@ async fn each_permission_for_a_replicated_group_is_needed() {
     let master = &group.nodes()[0];
     let sentinel = &group.sentinels()[0];
     let of_master = ["+role", "+wait"];
-    let of_sentinel = "+sentinel|get-master-addr-by-name +subscribe +ping &+switch-master";
+    let of_sentinel = "+sentinel|get-master-addr-by-name +subscribe &+switch-master";
 
     set_user(sentinel, of_sentinel).await;
     set_user(master, &format!("{MUTEX} {}", of_master.join(" "))).await;
@@ -63,7 +63,7 @@ async fn each_permission_for_a_replicated_group_is_needed() {
 
     // The user may no longer ask the sentinel for the master's address.
     set_user(master, &format!("{MUTEX} {}", of_master.join(" "))).await;
-    set_user(sentinel, "+subscribe +ping &+switch-master").await;
+    set_user(sentinel, "+subscribe &+switch-master").await;
     let error = soon("a refusal", use_mutex(&group)).await.unwrap_err();
     assert!(matches!(error, Error::Refused { .. }), "{error:?}");
 }

@@ -1,0 +1,119 @@
+//! How the votes are counted, and how long they and their callers last.
+
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use lockkeeper_testkit::replicated::MASTER_NAME;
+use lockkeeper_testkit::{Matcher, Proxy, ReplicatedGroup, wait_until};
+use tokio::time::sleep;
+
+use super::*;
+
+const SOON: Duration = Duration::from_secs(30);
+
+fn sentinels_at(hosts: &str, parameters: &str) -> Sentinels {
+    let config = RedisConfig::from_url(&format!("redis+sentinel://{hosts}/{MASTER_NAME}?{parameters}")).unwrap();
+    Sentinels::new(&config, config.sentinels().unwrap())
+}
+
+/// A vote that counts for a second.
+fn vote_for(port: u16) -> Vote {
+    Vote::For {
+        master: ("node".to_owned(), port),
+        until: Instant::now() + Duration::from_secs(1),
+    }
+}
+
+fn failure() -> Vote {
+    Vote::Failed(StepError::not_sent("connection refused"))
+}
+
+#[test(paused)]
+async fn only_a_majority_for_another_master_retires_the_endpoint() {
+    let sentinels = sentinels_at("a,b,c", "");
+    sentinels.cast(0, vote_for(1));
+    sentinels.cast(1, vote_for(1));
+    let first = sentinels.endpoint().await.unwrap();
+
+    sentinels.cast(0, vote_for(2));
+    sentinels.cast(2, failure());
+    assert!(!first.retired.initialized());
+
+    sentinels.cast(1, vote_for(2));
+    assert!(first.retired.initialized());
+    assert_eq!(sentinels.endpoint().await.unwrap().config.server(), "node:2");
+    assert_eq!(*sentinels.failovers.borrow(), 1);
+}
+
+#[test(paused)]
+async fn a_vote_does_not_count_once_the_next_is_overdue() {
+    let sentinels = sentinels_at("a,b,c", "");
+    sentinels.cast(0, vote_for(1));
+    sleep(Duration::from_secs(1)).await;
+
+    sentinels.cast(1, vote_for(1));
+
+    assert!(sentinels.endpoint().now_or_never().is_none());
+}
+
+#[test(paused)]
+async fn a_caller_waits_for_failed_sentinels_until_they_have_failed_again() {
+    let sentinels = sentinels_at("a,b,c", "");
+    sentinels.cast(0, vote_for(1));
+    sentinels.cast(1, Vote::UnknownName);
+    sentinels.cast(2, failure());
+
+    let mut caller = Box::pin(sentinels.endpoint());
+    assert!((&mut caller).now_or_never().is_none());
+    sentinels.cast(1, Vote::UnknownName);
+    assert!((&mut caller).now_or_never().is_none());
+    sentinels.cast(2, failure());
+
+    let error = caller.now_or_never().unwrap().map(drop).unwrap_err();
+    let details = "of 3, 1 report node:1, 1 know no master of this name, 1 are unavailable (connection refused)";
+    assert!(format!("{error:?}").contains(details), "{error:?}");
+}
+
+/// An attempt to connect runs on its caller's runtime, but the votes are collected on the keeper's.
+#[test(paused)]
+async fn a_task_that_outlives_the_keeper_stops_waiting() {
+    let unwatched = sentinels_at("a,b,c", "");
+
+    let result = timeout(SOON, unwatched.endpoint()).await.expect("the wait ends");
+
+    let error = result.map(drop).unwrap_err();
+    assert!(format!("{error:?}").contains("3 have not replied"), "{error:?}");
+}
+
+/// A vote counts for six seconds from its question, so for 2.15 from such a late reply. With a pause of a second after
+/// each reply, these two sentinels would take turns.
+#[test(long, multi_thread)]
+async fn slow_sentinels_whose_replies_are_out_of_phase_make_a_majority() {
+    let latency = Duration::from_millis(3_850);
+    let shift = Duration::from_millis(2_425);
+    let group = ReplicatedGroup::builder().replicas(0).sentinels(2).start().await;
+    let [first, second] = [0, 1].map(|member| Proxy::start(group.sentinels()[member].address()));
+    let sentinels = sentinels_at(
+        &format!("{},{}", first.address(), second.address()),
+        "connect-timeout=20s",
+    );
+    let has_majority = async || {
+        matches!(
+            sentinels.state.borrow().votes.count(Instant::now()),
+            VoteCount::Majority(_)
+        )
+    };
+
+    let scene = async {
+        wait_until("the first majority", SOON, has_majority).await;
+
+        let question = || Matcher::command("SENTINEL");
+        first.on(question()).delay_replies(latency);
+        // The delays of two rules add up, so only the first of these replies is quicker.
+        second.on(question()).delay_replies(latency - shift).fired().await;
+        second.on(question()).delay_replies(shift).fired_times(2, SOON).await;
+
+        wait_until("a majority of slow replies", SOON, has_majority).await;
+    };
+    sentinels.watch_during(scene).await;
+}
