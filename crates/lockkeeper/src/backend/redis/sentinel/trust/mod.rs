@@ -21,9 +21,9 @@ use crate::backend::redis::reply::HostAndPort;
 /// How long a state must last to be *lasting*. Sentinels exchange their news every two seconds.
 const LASTING: Duration = Duration::from_secs(3);
 
-/// The most that the time between two questions counts. A sentinel that replies late may have been frozen, and then it
-/// has learnt nothing meanwhile.
-const MAX_STEP: Duration = LASTING.checked_div(2).unwrap();
+/// The most that the time between two questions counts: the usual second, and some slack for the timer. A sentinel that
+/// replies late may have been frozen, and then it has learnt nothing meanwhile.
+const MAX_STEP: Duration = Duration::from_millis(1_050);
 
 /// The longest random delay before the client leaves. If a fleet left at once, its handshakes would put the last living
 /// sentinel into TILT mode, which prevents a failover for half a minute.

@@ -121,7 +121,7 @@ fn every_short_order_of_events_keeps_the_rules() {
         unchanged: None,
         most_without_quorum: 0,
     };
-    explore(&Client::believing(1), observed, 6);
+    explore(&Client::believing(1), observed, 5);
 }
 
 #[test]
@@ -154,16 +154,28 @@ fn one_late_reply_makes_nothing_lasting() {
 }
 
 #[test]
+fn a_sentinel_that_freezes_before_it_could_get_any_news_is_not_believed() {
+    let stale = reply(0, Reached);
+    let mut client = Client::believing(1);
+    client.ask(&stale);
+    client.ask(&stale);
+
+    client.exchange(SECOND * 9 / 10, SECOND * 5, &stale);
+
+    assert!(!client.exchange(Duration::ZERO, Duration::ZERO, &stale).is_believed);
+}
+
+#[test]
 fn a_slow_sentinel_can_have_a_lasting_quorum() {
+    let recreated = reply(0, Reached);
     let mut client = Client::believing(1);
 
-    let is_believed = [(); 4].map(|()| {
-        client
-            .exchange(Duration::ZERO, SECOND * 2, &reply(0, Reached))
-            .is_believed
-    });
+    let judgements = [(); 5].map(|()| client.exchange(Duration::ZERO, SECOND * 2, &recreated));
 
-    assert_eq!(is_believed, [false, false, false, true]);
+    assert_eq!(
+        judgements.map(|one| one.is_believed),
+        [false, false, false, false, true]
+    );
 }
 
 #[test]

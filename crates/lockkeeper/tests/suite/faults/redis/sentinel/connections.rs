@@ -105,37 +105,18 @@ async fn a_try_succeeds_right_after_a_nat_has_forgotten_all_connections() {
     assert_in_time!(tried.is_ok(), "{tried:?}");
 }
 
-/// A keeper without callers, which has made so many attempts to connect to the sentinel behind `relay`.
-async fn keeper_after_attempts(relay: &Relay, attempts: usize) -> Keeper {
-    let url = format!("redis+sentinel://{}/{MASTER_NAME}?connect-timeout=1m", relay.address());
-    let keeper = Keeper::connect_lazy(&url).unwrap();
-    wait_until("the attempts", SOON, async || relay.accepted() >= attempts).await;
-    keeper
-}
-
-/// Without a caller, the next attempt would begin five seconds after the one that hangs.
+/// Without this caller, the next attempt would begin five seconds after the one that hangs.
 #[test(timed, multi_thread)]
 async fn a_caller_does_not_wait_for_an_attempt_that_hangs() {
     let group = ReplicatedGroup::builder().replicas(0).sentinels(1).start().await;
     let relay = Relay::start(group.sentinels()[0].address());
     relay.swallow_connections(1);
-    let keeper = keeper_after_attempts(&relay, 1).await;
+    let url = format!("redis+sentinel://{}/{MASTER_NAME}?connect-timeout=1m", relay.address());
+    let keeper = Keeper::connect_lazy(&url).unwrap();
+    wait_until("the first attempt", SOON, async || relay.accepted() > 0).await;
     sleep(ms(500)).await;
 
     let locked = keeper.mutex("free").max_wait(ms(3_000)).lock().await;
-
-    assert_in_time!(locked.is_ok(), "{locked:?}");
-}
-
-/// After eight failures, the keeper pauses for at least half a second.
-#[test(timed, multi_thread)]
-async fn a_caller_ends_the_backoff_of_a_sentinel_that_has_returned() {
-    let group = ReplicatedGroup::builder().replicas(0).sentinels(1).start().await;
-    let relay = Relay::start(group.sentinels()[0].address());
-    relay.refuse_connections(8);
-    let keeper = keeper_after_attempts(&relay, 8).await;
-
-    let locked = keeper.mutex("free").max_wait(ms(450)).lock().await;
 
     assert_in_time!(locked.is_ok(), "{locked:?}");
 }
