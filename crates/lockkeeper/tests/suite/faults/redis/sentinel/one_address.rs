@@ -231,7 +231,8 @@ async fn a_sentinel_that_has_just_restarted_does_not_lead_a_keeper_back() {
     let restarted = Majority::reporting(&partition.old, BeforeFailover);
     let service = Proxy::start(partition.informed.address());
     let keeper = subscribed_keeper([&service]).await;
-    wait_for_true_master(&keeper).await;
+    // This opens the callers' connection, which could not be opened later.
+    drop(keeper.mutex("free").lock().await.unwrap());
 
     reroute(&service, restarted.address());
     wait_for_questions(&service, 2).await;
