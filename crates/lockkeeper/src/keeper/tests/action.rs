@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, poll_immediate};
 use tokio::time::sleep;
 
-use super::scene::{BLOCKED_AFTER, LEASE, MARGIN, Outcome, Scene};
+use super::lock_under_test::{BLOCKED_AFTER, LEASE, LockUnderTest, MARGIN, Outcome};
 use crate::{Error, Mutex, MutexGuard, RwLock};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,49 +87,49 @@ impl Action {
     }
 
     /// Gets what the action needs, such as a guard, and returns the rest of the action.
-    pub(super) fn prepare(self, scene: &Arc<Scene>) -> Result<Call, Error> {
-        scene.keeper.block_on(self.call(Arc::clone(scene)))
+    pub(super) fn prepare(self, tested: &Arc<LockUnderTest>) -> Result<Call, Error> {
+        tested.keeper.block_on(self.call(Arc::clone(tested)))
     }
 
-    async fn call(self, scene: Arc<Scene>) -> Result<Call, Error> {
-        let keeper = scene.keeper.clone();
-        let name = scene.name.clone();
+    async fn call(self, tested: Arc<LockUnderTest>) -> Result<Call, Error> {
+        let keeper = tested.keeper.clone();
+        let name = tested.name.clone();
 
         Ok(match self {
             Self::Close => Box::pin(async move { Ok(Outcome::Closed(keeper.close().await)) }),
-            Self::Lock => acquiring!(scene.mutex().lock()),
-            Self::TryLock => acquiring!(scene.mutex().try_lock()),
+            Self::Lock => acquiring!(tested.mutex().lock()),
+            Self::TryLock => acquiring!(tested.mutex().try_lock()),
             Self::LockFair => acquiring!(keeper.fair_mutex(name).margin(MARGIN).lock()),
-            Self::LockAll => acquiring!(keeper.multi_lock([name, scene.second_name()]).margin(MARGIN).lock()),
+            Self::LockAll => acquiring!(keeper.multi_lock([name, tested.second_name()]).margin(MARGIN).lock()),
             Self::LockAny => acquiring!(keeper.any_mutex([name]).margin(MARGIN).lock()),
             Self::AcquirePermit => acquiring!(keeper.semaphore(name).permits(1).margin(MARGIN).acquire()),
             Self::Campaign => acquiring!(keeper.election(name).margin(MARGIN).campaign()),
-            Self::Read => acquiring!(scene.rwlock().read()),
-            Self::Write => acquiring!(scene.rwlock().write()),
+            Self::Read => acquiring!(tested.rwlock().read()),
+            Self::Write => acquiring!(tested.rwlock().write()),
             Self::Upgrade => {
-                let reader = scene.scope.read(&scene.rwlock()).await?;
+                let reader = tested.scope.read(&tested.rwlock()).await?;
                 acquiring!(reader.try_upgrade())
             }
             Self::Downgrade => {
-                let writer = scene.scope.write(&scene.rwlock()).await?;
+                let writer = tested.scope.write(&tested.rwlock()).await?;
                 acquiring!(writer.downgrade())
             }
             Self::CancelDowngrade => {
-                let writer = scene.rwlock().write().await?;
+                let writer = tested.rwlock().write().await?;
                 finishing(poll_immediate(writer.downgrade()).map(Option::transpose))
             }
             Self::SlowDowngrade => {
-                let writer = scene.rwlock().write().await?;
+                let writer = tested.rwlock().write().await?;
                 acquiring!(stalling(writer.downgrade()))
             }
             Self::Extend => {
-                let guard = scene.mutex().lock().await?;
+                let guard = tested.mutex().lock().await?;
                 acquiring!(async { guard.extend(LEASE).await.map(|()| guard) })
             }
-            Self::Unlock => finishing(scene.contended_guard().await?.unlock()),
-            Self::DropGuard => dropping(scene.contended_guard().await?),
+            Self::Unlock => finishing(tested.contended_guard().await?.unlock()),
+            Self::DropGuard => dropping(tested.contended_guard().await?),
             Self::UnlockOnPeer => {
-                let guard = scene.peer.mutex(name).lock().await?;
+                let guard = tested.peer.mutex(name).lock().await?;
                 finishing(async {
                     guard.unlock().await?;
                     // The keeper's own thread takes the lock meanwhile, for the paused caller.
@@ -137,21 +137,21 @@ impl Action {
                     Ok(())
                 })
             }
-            Self::DropHandle => dropping(scene.mutex()),
-            Self::Wait => scene.queued_call().await?,
-            Self::CancelWait => dropping(scene.queued_call().await?),
-            Self::Carry => Box::pin(async move { scene.mutex().carry(|_| scene.work()).await }),
-            Self::CarryGuard => scene.mutex().lock().await?.carry(|_| scene.work()).boxed(),
+            Self::DropHandle => dropping(tested.mutex()),
+            Self::Wait => tested.queued_call().await?,
+            Self::CancelWait => dropping(tested.queued_call().await?),
+            Self::Carry => Box::pin(async move { tested.mutex().carry(|_| tested.work()).await }),
+            Self::CarryGuard => tested.mutex().lock().await?.carry(|_| tested.work()).boxed(),
             Self::RunJob => finishing(async move {
                 let job = keeper.job(name).once_per(LEASE).margin(MARGIN);
-                job.run(|_| scene.work()).await
+                job.run(|_| tested.work()).await
             }),
-            Self::UseScope => finishing(async move { scene.scope.lock(&keeper.mutex(scene.second_name())).await }),
+            Self::UseScope => finishing(async move { tested.scope.lock(&keeper.mutex(tested.second_name())).await }),
         })
     }
 }
 
-impl Scene {
+impl LockUnderTest {
     fn mutex(&self) -> Mutex {
         self.keeper.mutex(&self.name).margin(MARGIN)
     }
@@ -168,7 +168,7 @@ impl Scene {
         Ok(second)
     }
 
-    /// A call that waits behind the other action's guard, or else behind one that the scene keeps.
+    /// A call that waits behind the other action's guard, or else behind one that the fixture keeps.
     async fn queued_call(&self) -> Result<Call, Error> {
         let mutex = self.mutex();
         if !mutex.is_locked().await? {

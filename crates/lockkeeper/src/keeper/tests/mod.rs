@@ -1,12 +1,12 @@
 //! Tries the orders in which two threads can use one keeper.
 //!
 //! A *trial* takes two [actions](action). It pauses the first at one [preemption point](crate::base::preemption) while
-//! the second runs, and then checks the [scene]. Each pair of actions gets a trial for every point.
+//! the second runs, and then checks the [lock](lock_under_test). Each pair of actions gets a trial for every point.
 //!
 //! A slow machine can end a pause early. That makes a trial weaker, but does not fail it.
 
 mod action;
-mod scene;
+mod lock_under_test;
 mod trial;
 mod turn;
 mod upgrade;
@@ -17,7 +17,7 @@ use lockkeeper_testkit::lanes::Runtime;
 use lockkeeper_testkit::{PostgresServer, RedisServer, with_parameters};
 
 use self::action::Action::{self, *};
-use self::scene::Store;
+use self::lock_under_test::Store;
 use self::trial::Pair;
 use crate::base::preemption::Point;
 

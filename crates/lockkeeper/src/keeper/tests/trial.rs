@@ -7,7 +7,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, anyhow, ensure};
 
 use super::action::Action;
-use super::scene::{BLOCKED_AFTER, HUNG_AFTER, POLL_INTERVAL, Scene, Store};
+use super::lock_under_test::{BLOCKED_AFTER, HUNG_AFTER, LockUnderTest, POLL_INTERVAL, Store};
 use super::turn::Turn;
 use crate::base::preemption::Point;
 
@@ -17,35 +17,38 @@ pub(super) struct Pair(pub(super) Action, pub(super) Action);
 
 /// Runs one trial. The error is a broken promise.
 pub(super) fn run(store: &Store, Pair(paused, rival): Pair, point: usize) -> Result<Point> {
-    let scene = Arc::new(Scene::new(store, format!("lock:{point}"))?);
+    let tested = Arc::new(LockUnderTest::new(store, format!("lock:{point}"))?);
     let (paused_call, rival_call) = if paused.needs_holder() {
-        let rival_call = rival.prepare(&scene)?;
-        (paused.prepare(&scene)?, rival_call)
+        let rival_call = rival.prepare(&tested)?;
+        (paused.prepare(&tested)?, rival_call)
     } else {
-        (paused.prepare(&scene)?, rival.prepare(&scene)?)
+        (paused.prepare(&tested)?, rival.prepare(&tested)?)
     };
 
     let (paused_turn, rival_turn) = Turn::pair();
-    let first = spawn(&scene, move |scene| {
-        let (outcome, point) = paused_turn.run_first(point, || scene.keeper.block_on(paused_call));
-        scene.check_outcome(outcome).map(|()| point)
+    let first = spawn(&tested, move |tested| {
+        let (outcome, point) = paused_turn.run_first(point, || tested.keeper.block_on(paused_call));
+        tested.check_outcome(outcome).map(|()| point)
     });
-    let second = spawn(&scene, move |scene| {
-        rival_turn.run_second(|| scene.check_outcome(scene.keeper.block_on(rival_call)))
+    let second = spawn(&tested, move |tested| {
+        rival_turn.run_second(|| tested.check_outcome(tested.keeper.block_on(rival_call)))
     });
 
-    wait_for_both(&scene, || [first.is_finished(), second.is_finished()])?;
+    wait_for_both(&tested, || [first.is_finished(), second.is_finished()])?;
     let point = join(first).context("the paused action")?;
     join(second).context("the rival")?;
 
-    scene.check_end()?;
+    tested.check_end()?;
     Ok(point)
 }
 
 /// The thread is not scoped, so that a trial can report that it hangs.
-fn spawn<T: Send + 'static>(scene: &Arc<Scene>, work: impl FnOnce(&Scene) -> T + Send + 'static) -> JoinHandle<T> {
-    let scene = Arc::clone(scene);
-    thread::spawn(move || work(&scene))
+fn spawn<T: Send + 'static>(
+    tested: &Arc<LockUnderTest>,
+    work: impl FnOnce(&LockUnderTest) -> T + Send + 'static,
+) -> JoinHandle<T> {
+    let tested = Arc::clone(tested);
+    thread::spawn(move || work(&tested))
 }
 
 fn join<T>(thread: JoinHandle<Result<T>>) -> Result<T> {
@@ -53,14 +56,14 @@ fn join<T>(thread: JoinHandle<Result<T>>) -> Result<T> {
 }
 
 /// Waits until both actions have ended. If one seems to wait for the other's guard, that guard is dropped.
-fn wait_for_both(scene: &Scene, have_ended: impl Fn() -> [bool; 2]) -> Result<()> {
+fn wait_for_both(tested: &LockUnderTest, have_ended: impl Fn() -> [bool; 2]) -> Result<()> {
     let began = Instant::now();
     let mut both_ran_at = began;
     loop {
         match have_ended() {
             [true, true] => return Ok(()),
             [false, false] => both_ran_at = Instant::now(),
-            _ if both_ran_at.elapsed() > BLOCKED_AFTER => scene.drop_guards(),
+            _ if both_ran_at.elapsed() > BLOCKED_AFTER => tested.drop_guards(),
             _ => {}
         }
 

@@ -2,7 +2,7 @@
 
 use std::sync::mpsc::{self, Receiver, Sender};
 
-use super::scene::BLOCKED_AFTER;
+use super::lock_under_test::BLOCKED_AFTER;
 use crate::base::preemption::{Point, pausing_at};
 
 /// One thread's side. It sends a message when its turn begins, and drops its sender when that ends.

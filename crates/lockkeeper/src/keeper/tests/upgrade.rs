@@ -6,28 +6,28 @@ use std::time::Duration;
 use futures_util::FutureExt;
 
 use super::MAX_POINTS;
-use super::scene::{LEASE, Scene, Store};
+use super::lock_under_test::{LEASE, LockUnderTest, Store};
 use super::turn::Turn;
 use crate::Error;
 use crate::base::preemption::Point;
 
 /// Runs `rival` at each point of an upgrade. The lock must stay held for whichever guard that returns.
-fn assert_upgrade_keeps_lock_beside(rival: fn(&Scene)) {
+fn assert_upgrade_keeps_lock_beside(rival: fn(&LockUnderTest)) {
     for point in 0..MAX_POINTS {
-        let scene = Scene::new(&Store::Embedded, format!("lock:{point}")).unwrap();
-        let Scene {
+        let tested = LockUnderTest::new(&Store::Embedded, format!("lock:{point}")).unwrap();
+        let LockUnderTest {
             keeper,
             peer,
             name,
             scope,
             ..
-        } = &scene;
+        } = &tested;
         let lock = keeper.rwlock(name).margin(LEASE / 4);
         let reader = keeper.block_on(scope.read(&lock)).unwrap();
 
         let (paused_turn, rival_turn) = Turn::pair();
         let (_guard, reached) = thread::scope(|threads| {
-            threads.spawn(|| rival_turn.run_second(|| rival(&scene)));
+            threads.spawn(|| rival_turn.run_second(|| rival(&tested)));
             paused_turn.run_first(point, || keeper.block_on(reader.try_upgrade().map(Ok::<_, Error>)))
         });
 
@@ -41,14 +41,14 @@ fn assert_upgrade_keeps_lock_beside(rival: fn(&Scene)) {
 
 #[test]
 fn close_gives_an_upgrade_its_margin() {
-    assert_upgrade_keeps_lock_beside(|scene| drop(scene.keeper.blocking_close_within(Duration::ZERO)));
+    assert_upgrade_keeps_lock_beside(|tested| drop(tested.keeper.blocking_close_within(Duration::ZERO)));
 }
 
 #[test]
 fn reentry_does_not_take_an_upgrade_for_a_loss() {
-    assert_upgrade_keeps_lock_beside(|scene| {
-        let lock = scene.keeper.rwlock(&scene.name).max_wait(Duration::ZERO);
-        let entered = scene.keeper.block_on(scene.scope.read(&lock));
+    assert_upgrade_keeps_lock_beside(|tested| {
+        let lock = tested.keeper.rwlock(&tested.name).max_wait(Duration::ZERO);
+        let entered = tested.keeper.block_on(tested.scope.read(&lock));
         assert!(!entered.as_ref().is_err_and(Error::is_lost), "{entered:?}");
     });
 }

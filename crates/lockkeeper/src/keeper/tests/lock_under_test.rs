@@ -57,7 +57,7 @@ pub(super) enum Outcome {
     Nothing,
 }
 
-pub(super) struct Scene {
+pub(super) struct LockUnderTest {
     pub(super) keeper: Keeper,
     /// Another process.
     pub(super) peer: Keeper,
@@ -69,7 +69,7 @@ pub(super) struct Scene {
     has_close_returned: AtomicBool,
 }
 
-impl Scene {
+impl LockUnderTest {
     pub(super) fn new(store: &Store, name: String) -> Result<Self> {
         let (keeper, peer) = match store {
             Store::Embedded => {
@@ -112,7 +112,7 @@ impl Scene {
         lock(&self.guards).clear();
     }
 
-    /// Checks the scene right after an action, while the other one may still be paused.
+    /// Checks the promises right after an action, while the other one may still be paused.
     pub(super) fn check_outcome(&self, outcome: Result<Outcome, Error>) -> Result<()> {
         match outcome {
             Ok(Outcome::Guard(guard)) => self.keep(guard),
@@ -133,7 +133,7 @@ impl Scene {
         Ok(())
     }
 
-    /// Checks the scene after both actions, and closes the keeper.
+    /// Checks the promises after both actions, and closes the keeper.
     pub(super) fn check_end(&self) -> Result<()> {
         // Closing would also release a hold that was leaked.
         let began = Instant::now();
