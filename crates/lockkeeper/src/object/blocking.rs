@@ -188,29 +188,36 @@ impl<G> BlockingGuard<G> {
     }
 }
 
-impl BlockingGuard<MutexGuard> {
-    /// Leaves the mutex locked until its fixed lease expires, like [`MutexGuard::leave_to_expire`].
-    ///
-    /// This thread can then no longer re-enter the lock.
-    ///
-    /// # Errors
-    /// The errors of that method.
-    ///
-    /// # Examples
-    /// ```
-    /// let lease = lockkeeper::Lease::fixed(std::time::Duration::from_secs(60));
-    /// let form = lockkeeper::Keeper::embedded().mutex("lock:form:1").lease(lease);
-    /// form.blocking_try_lock()?.leave_to_expire()?;
-    /// assert!(form.blocking_try_lock().unwrap_err().is_busy());
-    /// # Ok::<(), lockkeeper::Error>(())
-    /// ```
-    pub fn leave_to_expire(self) -> Result<(), LeaveToExpireError<Self>> {
-        self.guard.leave_to_expire().map_err(|failed| LeaveToExpireError {
-            guard: Self::new(failed.guard.0, MutexGuard),
-            error: failed.error,
-        })
-    }
+/// Forwards `leave_to_expire` to each of these wrapped guards.
+macro_rules! forward_leave_to_expire {
+    ($($guard:ident),+) => {$(
+        impl BlockingGuard<$guard> {
+            /// Leaves the lock in place until its fixed lease expires, like [`MutexGuard::leave_to_expire`].
+            ///
+            /// This thread can then no longer re-enter the lock.
+            ///
+            /// # Errors
+            /// The errors of that method.
+            ///
+            /// # Examples
+            /// ```
+            /// let lease = lockkeeper::Lease::fixed(std::time::Duration::from_secs(60));
+            /// let prices = lockkeeper::Keeper::embedded().rwlock("lock:prices").lease(lease);
+            /// prices.blocking_write()?.leave_to_expire()?;
+            /// assert!(prices.blocking_try_read().unwrap_err().is_busy());
+            /// # Ok::<(), lockkeeper::Error>(())
+            /// ```
+            pub fn leave_to_expire(self) -> Result<(), LeaveToExpireError<Self>> {
+                self.guard.leave_to_expire().map_err(|failed| LeaveToExpireError {
+                    guard: Self::new(failed.guard.0, $guard),
+                    error: failed.error,
+                })
+            }
+        }
+    )+};
 }
+
+forward_leave_to_expire!(MutexGuard, RwLockReadGuard, RwLockWriteGuard);
 
 impl BlockingGuard<RwLockReadGuard> {
     /// Upgrades to the write lock if there is no other reader, like [`RwLockReadGuard::try_upgrade`].

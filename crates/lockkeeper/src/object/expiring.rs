@@ -1,50 +1,68 @@
-//! Leaves a mutex to expire: its guard ends without a release, as when Java code locks with a lease and never unlocks.
+//! Leaves a hold to expire: its guard ends without a release, as when Java code locks with a lease and never unlocks.
 
 use super::mutex::MutexGuard;
+use super::rwlock::{RwLockReadGuard, RwLockWriteGuard};
+use super::semaphore::SemaphorePermit;
 use crate::error::Error;
 
-impl MutexGuard {
-    /// Consumes the guard, and leaves the mutex locked until its fixed lease expires.
-    ///
-    /// Use it to allow something once per lease, such as submitting a form. The lease is measured from the grant, or
-    /// from an [extension](Self::extend). The call sends no request and never blocks.
-    ///
-    /// The lock is then busy for every caller, including this one and its [`Scope`](crate::Scope). The keeper no longer
-    /// counts it as held, and reports no loss. Its [views](crate::HoldView) report it as released.
-    ///
-    /// On **Redis**, the lock outlives [`Keeper::close`](crate::Keeper::close) and the process. On **PostgreSQL, etcd
-    /// and ZooKeeper**, it is released when its lease expires or on `close`. If the process exits without `close`, the
-    /// lock is released when its [session](crate::guide::etcd_and_zookeeper#sessions) expires, which can be before or
-    /// after the end of the lease.
-    ///
-    /// # Errors
-    /// A [`LeaveToExpireError`] gives the guard back. Its `error` is:
-    ///
-    /// - [`Error::Invalid`] if the lease is renewed, if re-entrant guards share the hold, or if this is a leader's
-    ///   guard. The lock is still held.
-    /// - [`Error::Lost`] if the hold is lost.
-    ///
-    /// # Examples
-    /// ```
-    /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-    /// use lockkeeper::{Keeper, Lease};
-    /// use std::time::Duration;
-    ///
-    /// let form = Keeper::embedded().mutex("lock:form:1").lease(Lease::fixed(Duration::from_secs(60)));
-    /// form.try_lock().await?.leave_to_expire()?;
-    /// assert!(form.try_lock().await.unwrap_err().is_busy());
-    /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
-    /// ```
-    #[doc(alias("forget", "leak"))]
-    pub fn leave_to_expire(self) -> Result<(), LeaveToExpireError> {
-        self.0.leave_to_expire().map_err(|(inner, error)| LeaveToExpireError {
-            guard: Self(inner),
-            error,
-        })
-    }
+/// Gives each of these guards the method `leave_to_expire`.
+macro_rules! leave_to_expire_method {
+    ($($guard:ident),+) => {$(
+        impl $guard {
+            /// Consumes the guard, and leaves its hold in place until its fixed lease expires.
+            ///
+            /// Use it to allow something once per lease, such as submitting a form. The lease is measured from the
+            /// grant, or from an [extension](Self::extend). The call sends no request and never blocks.
+            ///
+            /// The hold then counts as another holder's for every caller, including this one and its
+            /// [`Scope`](crate::Scope). The keeper no longer counts it as held, and reports no loss. Its
+            /// [views](crate::HoldView) report it as released.
+            ///
+            /// On **Redis**, the hold outlives [`Keeper::close`](crate::Keeper::close) and the process. On
+            /// **PostgreSQL, etcd and ZooKeeper**, it is released when its lease expires or on `close`. If the process
+            /// exits without `close`, the hold is released when its
+            /// [session](crate::guide::etcd_and_zookeeper#sessions) expires, which can be before or after the end of
+            /// the lease.
+            ///
+            /// # Errors
+            /// A [`LeaveToExpireError`] gives the guard back. Its `error` is:
+            ///
+            /// - [`Error::Invalid`] if the lease is renewed, if re-entrant guards share the hold, or if this is a
+            ///   leader's guard. The guard is still valid.
+            /// - [`Error::Lost`] if the hold is lost.
+            ///
+            /// # Examples
+            /// ```
+            /// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+            /// use lockkeeper::{Keeper, Lease};
+            /// use std::time::Duration;
+            ///
+            /// let keeper = Keeper::embedded();
+            /// let lease = Lease::fixed(Duration::from_secs(60));
+            ///
+            /// let form = keeper.mutex("lock:form:1").lease(lease);
+            /// form.try_lock().await?.leave_to_expire()?;
+            /// assert!(form.try_lock().await.unwrap_err().is_busy());
+            ///
+            /// let prices = keeper.rwlock("lock:prices").lease(lease);
+            /// prices.read().await?.leave_to_expire()?;
+            /// assert!(prices.try_write().await.unwrap_err().is_busy());
+            /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
+            /// ```
+            #[doc(alias("forget", "leak"))]
+            pub fn leave_to_expire(self) -> Result<(), LeaveToExpireError<Self>> {
+                self.0.leave_to_expire().map_err(|(inner, error)| LeaveToExpireError {
+                    guard: Self(inner),
+                    error,
+                })
+            }
+        }
+    )+};
 }
 
-/// The error of [`MutexGuard::leave_to_expire`], which gives the guard back.
+leave_to_expire_method!(MutexGuard, RwLockReadGuard, RwLockWriteGuard, SemaphorePermit);
+
+/// The error of a guard's [`leave_to_expire`](MutexGuard::leave_to_expire), which gives the guard back.
 ///
 /// Converting it into an [`Error`], as `?` does, drops the guard. A boxed error such as `anyhow::Error` keeps the
 /// guard until that error is dropped, and cannot hold a blocking guard. So convert it first, with

@@ -2,7 +2,7 @@
 //!
 //! Java's requests are `KIND lock NAME [LEASE]` and `KIND tryLock NAME [WAIT [LEASE]]`, with times in milliseconds.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use lockkeeper::{Error, Keeper, Lease, Polling, RwLock};
 use lockkeeper_testkit::wait_until;
@@ -99,6 +99,21 @@ async fn no_reader_shortens_anothers_lease() {
     );
     java.tell("read unlock rwlock-2").await;
     assert_eq!(time_left("rwlock-2").await, NO_KEY);
+}
+
+#[tokio::test]
+async fn a_writer_of_java_waits_for_a_reader_that_is_left_to_expire() {
+    let redis = shared_redis();
+    let java = redis.thread("rwlock-left");
+    let lease = seconds(2);
+    let lock = redis.keeper().await.rwlock("rwlock-left").lease(Lease::fixed(lease));
+    let began = Instant::now();
+    lock.read().await.unwrap().leave_to_expire().unwrap();
+
+    soon("Java's write lock", java.tell("write lock rwlock-left 60000")).await;
+
+    assert!(began.elapsed() >= lease, "{:?}", began.elapsed());
+    java.tell("write unlock rwlock-left").await;
 }
 
 #[tokio::test]

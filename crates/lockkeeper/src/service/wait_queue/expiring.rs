@@ -1,4 +1,4 @@
-//! Ends a mutex's guard without a release, so that the lock lasts until its fixed lease expires.
+//! Ends a guard without a release, so that its hold lasts until its fixed lease expires.
 //!
 //! The wait queue forgets the hold. Local callers then find the lock busy on the server, as if another process held it.
 

@@ -1,21 +1,43 @@
-//! `leave_to_expire` gives up a mutex's guard without unlocking, so the lock stays busy until its lease expires.
+//! `leave_to_expire` gives up a guard without unlocking, so its hold lasts until its lease expires.
 //!
 //! The call needs a fixed lease and a hold that no other guard shares. Otherwise its error gives the guard back.
-//! `real_clock` and the simulation check when the lock expires.
+//! `real_clock` and the simulation check when a mutex expires.
+
+use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, InvalidInput, Lease, LossReason, Scope, Unlocked};
+use tokio::time::{Instant, sleep};
 
 use super::blocking::Pair;
 use super::capability::Capability;
 use super::{StoreSet, StoreUnderTest};
-use crate::fixture::ms;
+use crate::fixture::{ms, soon};
 
 const STORES: StoreSet = StoreSet::BOTH_LAYOUTS;
+const OTHER_OBJECTS: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
 
 const FIXED: Lease = Lease::fixed(ms(60_000));
 
+/// The lease of the cases that wait for its end.
+const SHORT: Duration = ms(1_500);
+
 fn is_invalid(error: &Error, expected: InvalidInput) -> bool {
     matches!(error, Error::Invalid { what, .. } if *what == expected)
+}
+
+/// Asserts that `rival` waits for a [`SHORT`] lease that was requested at `began`. In virtual time, it waits no longer.
+async fn assert_waits_for_lease<G>(
+    store: &StoreUnderTest,
+    began: Instant,
+    rival: impl Future<Output = Result<G, Error>>,
+) {
+    let _guard = soon("the end of the lease", rival).await.unwrap();
+
+    let waited = began.elapsed();
+    assert!(waited >= SHORT, "released after {waited:?}");
+    if store.url().is_none() {
+        assert!(waited <= SHORT + ms(20), "released after {waited:?}");
+    }
 }
 
 #[test(on = STORES.core())]
@@ -94,4 +116,76 @@ async fn a_leaders_guard_comes_back(store: StoreUnderTest) {
     let failed = leadership.leave_to_expire().unwrap_err();
     assert!(is_invalid(&failed.error, InvalidInput::Call), "{failed:?}");
     assert_eq!(failed.guard.unlock().await.unwrap(), Unlocked::Freed);
+}
+
+#[test(on = OTHER_OBJECTS.timed())]
+async fn a_read_lock_lasts_for_its_lease_while_another_reader_passes(store: StoreUnderTest) {
+    let own = store.keeper().await.rwlock("lock").lease(Lease::fixed(SHORT));
+    let other = store.keeper().await.rwlock("lock");
+    let began = Instant::now();
+    own.read().await.unwrap().leave_to_expire().unwrap();
+
+    sleep(SHORT / 3).await;
+    other.read().await.unwrap().unlock().await.unwrap();
+
+    assert_waits_for_lease(&store, began, other.write()).await;
+}
+
+#[test(on = OTHER_OBJECTS.timed())]
+async fn a_write_lock_lasts_for_its_lease_even_for_its_own_keeper(store: StoreUnderTest) {
+    let own = store.keeper().await.rwlock("lock").lease(Lease::fixed(SHORT));
+    let began = Instant::now();
+
+    own.write().await.unwrap().leave_to_expire().unwrap();
+
+    assert_waits_for_lease(&store, began, own.read()).await;
+}
+
+#[test(on = OTHER_OBJECTS.timed())]
+async fn an_upgraded_lock_lasts_for_its_lease(store: StoreUnderTest) {
+    let own = store.keeper().await.rwlock("lock").lease(Lease::fixed(SHORT));
+    let other = store.keeper().await.rwlock("lock");
+    let reader = own.read().await.unwrap();
+    let began = Instant::now();
+
+    reader.try_upgrade().await.unwrap().leave_to_expire().unwrap();
+
+    assert_waits_for_lease(&store, began, other.read()).await;
+}
+
+#[test(on = OTHER_OBJECTS.timed())]
+async fn a_downgraded_lock_lasts_for_its_lease(store: StoreUnderTest) {
+    let own = store.keeper().await.rwlock("lock").lease(Lease::fixed(SHORT));
+    let other = store.keeper().await.rwlock("lock");
+    let writer = own.write().await.unwrap();
+    let began = Instant::now();
+
+    writer.downgrade().await.unwrap().leave_to_expire().unwrap();
+
+    assert_waits_for_lease(&store, began, other.write()).await;
+}
+
+#[test(on = OTHER_OBJECTS.timed())]
+async fn permits_last_for_their_lease(store: StoreUnderTest) {
+    let own = store.keeper().await.semaphore("permits").lease(Lease::fixed(SHORT));
+    let other = store.keeper().await.semaphore("permits");
+    own.try_set_permits(3).await.unwrap();
+    let began = Instant::now();
+
+    own.acquire_many(2).await.unwrap().leave_to_expire().unwrap();
+
+    // The third permit is free, so this waits only as long as both others are held.
+    assert_waits_for_lease(&store, began, other.acquire_many(2)).await;
+}
+
+#[test(on = OTHER_OBJECTS)]
+fn a_thread_is_excluded_by_a_read_or_write_lock_that_it_left_to_expire(pair: &Pair) {
+    let read = pair.first.rwlock("read").lease(FIXED);
+    let written = pair.first.rwlock("written").lease(FIXED);
+
+    read.blocking_read().unwrap().leave_to_expire().unwrap();
+    written.blocking_write().unwrap().leave_to_expire().unwrap();
+
+    assert!(read.blocking_try_write().unwrap_err().is_busy());
+    assert!(written.blocking_try_read().unwrap_err().is_busy());
 }
