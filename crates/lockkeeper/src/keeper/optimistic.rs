@@ -81,6 +81,10 @@ impl Updates {
     /// `keys` before the write, that is a *conflict*, and nothing is written. The update then pauses, with exponential
     /// backoff, and calls `decide` again with the new values. It returns the result of the last call to `decide`.
     ///
+    /// The keys are read one after another, so `decide` may see a mix of values that never existed together. That
+    /// attempt then has a conflict, even if it changes nothing, and its result is discarded. So `decide` should have no
+    /// side effects, and must not panic on inconsistent values.
+    ///
     /// `decide` may also write keys that are not in `keys`, but those keys are not checked for conflicts. If the server
     /// checks hash slots, all keys that are read or written must be in one slot.
     ///

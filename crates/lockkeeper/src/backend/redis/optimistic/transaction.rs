@@ -98,31 +98,37 @@ impl<'a> Transaction<'a> {
         Ok(this)
     }
 
-    /// Writes the changes. If there are none, it does not check the watched keys.
+    /// Writes the changes, if any, unless a watched key has changed.
     #[inline]
     pub(super) fn commit(mut self, changes: Vec<Cmd>) -> BoxFuture<'a, Result<CommitOutcome, Error>> {
         Box::pin(async move {
-            if changes.is_empty() {
-                // The values were current when they were read, so the update has succeeded. The reply to `UNWATCH` only
-                // decides whether the connection is reused.
+            // A single value was current when it was read, so it needs no check. Several values do, because another
+            // client may have written between their `GET`s.
+            if changes.is_empty() && self.values.len() <= 1 {
+                // The reply to `UNWATCH` only decides whether the connection is reused.
                 if unwatch(self.connection()).await {
                     self.check_in();
                 }
                 return Ok(CommitOutcome::Done);
             }
 
+            let effect = if changes.is_empty() {
+                Effect::None
+            } else {
+                Effect::Possible
+            };
             let mut commands = redis::pipe();
             commands.cmd("MULTI");
             for change in changes {
                 commands.add_command(change);
             }
-            let replies = send(self.connection(), commands.cmd("EXEC"), Effect::Possible).await?;
+            let replies = send(self.connection(), commands.cmd("EXEC"), effect).await?;
 
             let outcome = match replies.last() {
                 Some(Value::Nil) => CommitOutcome::Conflict,
                 Some(Value::Array(results)) => match first_error(results) {
                     // One command failed, but the others ran.
-                    Some(error) => return Err(self.refused(error, Effect::Possible)),
+                    Some(error) => return Err(self.refused(error, effect)),
                     None => CommitOutcome::Done,
                 },
                 // The server refused a command while it queued them after `MULTI`, and so ran none. `EXEC` then replies
@@ -130,7 +136,7 @@ impl<'a> Transaction<'a> {
                 Some(Value::ServerError(aborted)) => {
                     return Err(self.refused(first_error(&replies).unwrap_or(aborted), Effect::None));
                 }
-                _ => return Err(not_understood(Effect::Possible)),
+                _ => return Err(not_understood(effect)),
             };
 
             self.check_in();

@@ -131,6 +131,38 @@ async fn a_change_in_between_is_seen_and_decided_anew() {
 }
 
 #[test(wire)]
+async fn an_update_without_changes_is_checked_only_if_it_reads_several_keys() {
+    let redis = UpdatedRedis::new().await;
+    let updates = redis.updates.clone().attempts(2);
+    let mut meddler = meddler(&redis);
+    let mut meddle = |_: &[_], _: &mut Changes| meddler.incr::<_, _, u64>("a", 1).unwrap();
+
+    let of_one_key = updates.update(&["a"], &mut meddle).await;
+    let of_two_keys = updates.update(&["a", "b"], &mut meddle).await;
+    let undisturbed = updates
+        .update(&["a", "b"], |values, _| number(values[0].as_ref()))
+        .await;
+
+    assert_eq!(of_one_key.unwrap(), 1);
+    assert!(
+        matches!(of_two_keys, Err(Error::AttemptsExhausted { attempts: 2, .. })),
+        "{of_two_keys:?}"
+    );
+    assert_eq!(undisturbed.unwrap(), 3);
+}
+
+#[test(wire)]
+async fn an_unanswered_check_of_an_update_without_changes_has_no_effect() {
+    let redis = UpdatedRedis::new().await;
+
+    let outcome = redis.updates.update(&["a", "b"], |_, _| redis.server.kill()).await;
+
+    let error = outcome.unwrap_err();
+    assert_unreachable(&error);
+    assert_eq!(error.effect(), Effect::None);
+}
+
+#[test(wire)]
 async fn a_conflict_every_time_is_reported_and_nothing_is_written() {
     let redis = UpdatedRedis::new().await;
     let mut meddler = meddler(&redis);
