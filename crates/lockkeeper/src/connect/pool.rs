@@ -62,6 +62,26 @@ impl<C: Reusable> IdleConnections<C> {
         lock(&self.connections).clear();
     }
 
+    /// Returns a task that closes all but the last used connection every ten seconds, until this value is dropped.
+    ///
+    /// A fleet would otherwise keep the connections of its largest burst, and could use up those of the server.
+    #[cfg(feature = "redis")]
+    pub(crate) fn keep_shrinking(self: &Arc<Self>) -> impl Future<Output = ()> + use<C> {
+        const INTERVAL: std::time::Duration = std::time::Duration::from_secs(10);
+
+        let this = Arc::downgrade(self);
+        async move {
+            loop {
+                tokio::time::sleep(INTERVAL).await;
+                let Some(this) = this.upgrade() else { return };
+
+                let mut connections = lock(&this.connections);
+                let surplus = connections.len().saturating_sub(1);
+                connections.drain(..surplus);
+            }
+        }
+    }
+
     /// Waits for an idle connection, and meanwhile starts `open` on `runtime` whenever the `pace` allows it.
     ///
     /// It fails as soon as an attempt of any caller fails. An attempt outlives this future, and its connection then
@@ -214,6 +234,27 @@ mod tests {
 
         assert_eq!(lock(&pool.attempts).len(), 20);
         assert!(pool.created.elapsed() > Duration::from_secs(6));
+    }
+
+    #[cfg(feature = "redis")]
+    #[test(paused)]
+    async fn the_pool_shrinks_to_one_connection_every_ten_seconds() {
+        let idle = IdleConnections::new(4);
+        let shrinking = tokio::spawn(idle.keep_shrinking());
+        sleep(Duration::from_secs(1)).await;
+
+        for _ in 0..2 {
+            for _ in 0..4 {
+                idle.put(());
+            }
+            sleep(Duration::from_secs(8)).await;
+            assert_eq!(lock(&idle.connections).len(), 4);
+            sleep(Duration::from_secs(2)).await;
+            assert_eq!(lock(&idle.connections).len(), 1);
+        }
+
+        drop(idle);
+        timeout(Duration::from_secs(10), shrinking).await.unwrap().unwrap();
     }
 
     #[test(paused)]

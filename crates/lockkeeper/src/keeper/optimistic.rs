@@ -35,8 +35,12 @@ impl Keeper {
 /// If concurrent changes are rare, this is cheaper than a lock. It needs no lease and no owner, and a crash leaves
 /// nothing behind. Under contention a lock is better, because each conflict means doing the work again.
 ///
-/// A keeper runs at most 16 updates at once, each on a connection that it keeps for later ones. Further updates wait in
-/// the order of their arrival, so a crowd on one key also delays the updates of other keys.
+/// A keeper runs at most 16 updates at once, each on a connection of its own. Every ten seconds, it closes all idle
+/// ones but one. Further updates wait in the order of their arrival, so a crowd on one key also delays the updates of
+/// other keys.
+///
+/// **Spawn updates that run at the same time.** An update that is not polled keeps its slot, as can happen in
+/// `buffer_unordered`. Sixteen of those make all other updates fail.
 ///
 /// Get this handle from [`Keeper::optimistic`]. It is cheap to clone, and keeps its keeper running.
 ///
@@ -95,7 +99,7 @@ impl Updates {
     /// - [`Error::AttemptsExhausted`] if every attempt had a conflict.
     /// - [`Error::WrongKind`] if a key is not a string.
     /// - [`Error::Unreachable`] or [`Error::Refused`], whose [`effect`](Error::effect) says whether the changes may
-    ///   have been written. A queued update fails without effect once the server has answered no update for the URL's
+    ///   have been written. A queued update fails without effect once no update has finished an attempt for the URL's
     ///   `connect-timeout` plus `response-timeout`, four seconds by default.
     /// - [`Error::Closed`] if the keeper has closed before `decide` is called. Nothing was written.
     pub async fn update<K: AsRef<[u8]>, T>(

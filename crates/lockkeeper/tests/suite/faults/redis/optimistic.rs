@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use futures_util::future::{join_all, poll_immediate};
 use lockkeeper::redis::{Changes, Updates};
 use lockkeeper::{Effect, Error, Keeper, ObjectKind, Refusal};
-use lockkeeper_testkit::{RedisServer, Relay};
+use lockkeeper_testkit::{RedisServer, Relay, wait_until};
 use redis::{Commands, Connection, FromRedisValue, cmd};
 
-use crate::fixture::{assert_unreachable, spawn};
+use crate::fixture::{LONG_TIMEOUT, assert_unreachable, spawn};
 
 /// How many updates of a keeper run at once.
 const SLOTS: usize = 16;
@@ -264,6 +264,36 @@ async fn a_cancelled_update_costs_no_connection() {
 
     let opened = redis.relay.accepted() - before;
     assert_in_time!(opened <= SLOTS, "{opened} connections");
+}
+
+#[test(timed)]
+async fn the_connections_of_a_burst_close_again_except_for_one() {
+    let redis = UpdatedRedis::new().await;
+    let count_connections = async || {
+        let clients = redis.server.client_list().await;
+        clients.iter().filter(|client| client.command() == "exec").count()
+    };
+
+    sell_to_crowd(&redis.updates, 4 * SLOTS).await;
+
+    assert_in_time!(count_connections().await > 1, "the burst was too slow");
+    wait_until("one connection", LONG_TIMEOUT, async || count_connections().await == 1).await;
+}
+
+#[test(wire)]
+async fn an_update_behind_others_that_are_not_polled_blames_the_queue() {
+    let redis = UpdatedRedis::new().await;
+    let mut stalled: Vec<_> = (0..SLOTS).map(|_| Box::pin(sell_one(redis.updates.clone()))).collect();
+    for sale in &mut stalled {
+        assert!(poll_immediate(sale).await.is_none());
+    }
+
+    tokio::time::pause();
+    let error = sell_one(redis.updates.clone()).await.unwrap_err();
+
+    assert_unreachable(&error);
+    assert_eq!(error.effect(), Effect::None);
+    assert!(error.to_string().contains("queue"), "{error}");
 }
 
 #[test(wire)]
