@@ -197,7 +197,11 @@ impl KeeperBuilder {
     /// Sets a function that provides the credentials for each new connection.
     ///
     /// Use it for passwords that are rotated or expire. It replaces any fixed password, for all servers but the
-    /// sentinels. Open connections are not authenticated again: if the server closes one, the keeper opens another.
+    /// sentinels. If the server closes a connection, the keeper opens another.
+    ///
+    /// The function may also name a new user. On PostgreSQL and etcd, the keeper logs in again whenever it is denied a
+    /// permission, so it keeps its locks, although a call may fail. On Redis, open connections keep their user. So
+    /// delete the old user there rather than its rights, which closes its connections.
     ///
     /// The keeper calls the function before each connection attempt. Calls may overlap, and there are several per
     /// second during an outage. So cache credentials that are expensive to get. The argument is the server's address:

@@ -14,7 +14,7 @@ use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
-use tonic::{Request, Status, Streaming};
+use tonic::{Code, Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use super::keys::KeyRoot;
@@ -136,15 +136,21 @@ impl MemberConnection {
         self.token.try_lock().ok()?.clone()
     }
 
-    /// Sends a request without a timeout. If the token has expired, it logs in and sends the request again.
+    /// Sends a request without a timeout. If a new login may help, it logs in and sends the request again.
     pub(super) async fn call<R: Rpc>(&self, request: &R) -> Result<R::Response, StepError> {
         let token = self.token.lock().await.clone();
         let mut result = self.send(request.clone(), token.clone()).await;
-        if result.as_ref().is_err_and(status::needs_login) {
+        if result.as_ref().is_err_and(|status| self.may_login_help(status)) {
             let token = Box::pin(self.log_in(token)).await?;
             result = self.send(request.clone(), token).await;
         }
         result.map_err(|status| self.error(&status))
+    }
+
+    fn may_login_help(&self, status: &Status) -> bool {
+        // A credentials function may by now name another user, who has the permission that this one has lost.
+        let may_change_user = self.config.options.credentials.is_some();
+        status::needs_login(status) || (may_change_user && status.code() == Code::PermissionDenied)
     }
 
     /// Opens a watch stream. The server responds only after the first request.

@@ -32,7 +32,7 @@ use tokio::time::{self, Instant};
 
 use super::connection::PostgresConnection;
 use super::copy::{TableCopy, copy_tables};
-use super::error::{malformed_reply, within};
+use super::error::{MUST_COPY, malformed_reply, within};
 use super::pool::{ConnectionPool, PooledConnection, random_id};
 use super::procedure::ProcedureCall;
 use super::schema::admit;
@@ -267,7 +267,7 @@ impl CallQueue {
         let sent = Instant::now();
         let reply = self.call_on(&mut pooled, &call).await;
         self.note_result(&pooled.connection, sent, reply.as_ref().err());
-        if !reply.as_ref().is_err_and(ends_connection) {
+        if !reply.as_ref().is_err_and(|error| self.ends_connection(error)) {
             self.pool.put(pooled);
         }
         reply
@@ -311,7 +311,7 @@ impl CallQueue {
         // Noting half of the duration makes the timeout only double.
         self.pace.note(sent.elapsed() / 2);
 
-        if let Some(error) = error.filter(|error| ends_connection(error)) {
+        if let Some(error) = error.filter(|error| self.ends_connection(error)) {
             self.pool.note_failure();
 
             // A timeout or an error reply points to a problem of the server, so the waiting calls would fail in the
@@ -324,6 +324,20 @@ impl CallQueue {
                 }
                 self.fail_waiting(&error.cause);
             }
+        }
+    }
+
+    /// Whether the connection must be closed after this error, because a new one may succeed, perhaps at another server
+    /// or as another user.
+    fn ends_connection(&self, error: &StepError) -> bool {
+        match error.cause {
+            Cause::Tls(..) | Cause::Refused(Refusal::Durability | Refusal::ReadOnly, _) => true,
+            // The server keeps the connections of a revoked user open. A credentials function may by now name another.
+            // `MUST_COPY` is no real refusal, and a read-only login gets it at each read.
+            Cause::Refused(Refusal::Permission, _) if *error != MUST_COPY => {
+                self.pool.search.config.session.options.credentials.is_some()
+            }
+            _ => error.is_unanswered(),
         }
     }
 
@@ -342,13 +356,4 @@ impl CallQueue {
             _ => timeout,
         }
     }
-}
-
-/// Whether the connection must be closed after this error, because a new one may succeed, perhaps at another server.
-const fn ends_connection(error: &StepError) -> bool {
-    error.is_unanswered()
-        || matches!(
-            error.cause,
-            Cause::Tls(..) | Cause::Refused(Refusal::Durability | Refusal::ReadOnly, _)
-        )
 }

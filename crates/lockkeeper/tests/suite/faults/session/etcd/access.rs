@@ -142,6 +142,40 @@ async fn an_invalid_token_is_replaced_with_current_credentials() {
     drop((for_a.await.unwrap().unwrap(), for_b.await.unwrap().unwrap()));
 }
 
+#[test(stores = ["user revoke-role shop locks", "user delete shop"])]
+async fn a_keeper_leaves_a_revoked_user_and_keeps_its_hold(revocation: &str) {
+    let server = with_user(&["/locks/"]).await;
+    for line in ["user add next:hunter2", "user grant-role next locks", "auth enable"] {
+        etcdctl(&server, line);
+    }
+
+    let user = Arc::new(Mutex::new("shop"));
+    let current = Arc::clone(&user);
+    let credentials = move |_| std::future::ready(Ok(Credentials::password("hunter2").user(*current.lock().unwrap())));
+    let url = with_parameters(&format!("etcd://{}/locks", server.address(0)), LASTING);
+    let keeper = Keeper::builder().credentials(credentials).connect(&url).await.unwrap();
+    let guard = keeper.mutex("a").lock().await.unwrap();
+
+    *user.lock().unwrap() = "next";
+    etcdctl(&server, &format!("--user=root:root {revocation}"));
+
+    keeper.mutex("b").lock().await.unwrap().unlock().await.unwrap();
+    guard.unlock().await.unwrap();
+}
+
+#[test(stores)]
+async fn a_refusal_costs_no_login_without_a_credentials_function() {
+    let server = with_user(&["a/", "lockkeeper_"]).await;
+    etcdctl(&server, "auth enable");
+    let [keeper] = keepers(&format!("etcd://shop:hunter2@{}", server.address(0))).await;
+    let logins = || metric(&server, &["grpc_server_started_total", "Authenticate"]);
+    let before = logins().await;
+
+    assert_denied(&keeper.mutex("b").lock().await.unwrap_err(), "readwrite");
+
+    assert_eq!(logins().await, before);
+}
+
 #[test(stores)]
 async fn tls_checks_both_certificates() {
     let authority = Authority::new();

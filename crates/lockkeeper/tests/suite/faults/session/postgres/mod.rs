@@ -14,6 +14,7 @@ mod installing;
 mod looking;
 mod pgpool;
 mod roles;
+mod rotation;
 mod schema;
 mod teams;
 mod tenants;
