@@ -10,12 +10,12 @@
 //! Each id also contains the keeper's [`ProcessId`], with which an inspection finds the description of the holder.
 
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use crc::{CRC_32_ISO_HDLC, Crc};
 
 use super::process::ProcessId;
-use super::{Locked, lock, random};
+use super::random;
 
 /// An owner id, such as `uuid:number`. It identifies one acquisition on the server.
 ///
@@ -46,7 +46,7 @@ impl Owner {
         &self.0
     }
 
-    /// The UUID, which all owner ids of one keeper in one process share.
+    /// The UUID, which all owner ids of one keeper share.
     pub(crate) fn process(&self) -> &str {
         self.0.split(':').next().unwrap_or_default()
     }
@@ -150,14 +150,8 @@ pub(crate) const PERMIT_DIGITS: usize = 32;
 /// Redisson's permit ids are entirely random.
 const PERMIT_SIGNATURE: &str = "6c6b";
 
-/// Generates a keeper's owner ids. A forked child gets a new UUID, so it never shares an id with its parent.
+/// Generates a keeper's owner ids.
 pub(crate) struct OwnerSource {
-    identity: Mutex<ProcessIdentity>,
-}
-
-/// The part that all owner ids of a keeper share. It is replaced after a fork.
-struct ProcessIdentity {
-    fork: forkguard::Guard,
     /// The UUID. Its last twelve digits are `id`.
     uuid: Arc<str>,
     id: ProcessId,
@@ -170,23 +164,17 @@ impl OwnerSource {
     }
 
     pub(crate) fn of(id: ProcessId) -> Self {
+        let mut bytes: [u8; 16] = random::bytes();
+        bytes[10..].copy_from_slice(&id.0);
         Self {
-            identity: Mutex::new(ProcessIdentity::new(id)),
+            uuid: uuid_version_4(bytes).into(),
+            id,
         }
     }
 
     /// The UUID that starts every owner id of this process.
     pub(crate) fn process(&self) -> Arc<str> {
-        Arc::clone(&self.current().uuid)
-    }
-
-    /// Returns the identity, after replacing it if this process is a forked child.
-    fn current(&self) -> Locked<'_, ProcessIdentity> {
-        let mut identity = lock(&self.identity);
-        if identity.fork.detected_fork() {
-            *identity = ProcessIdentity::new(ProcessId::random());
-        }
-        identity
+        Arc::clone(&self.uuid)
     }
 
     /// A new owner id. Its number is random, because a counter would repeat in a cloned process or VM.
@@ -194,14 +182,14 @@ impl OwnerSource {
         // The number has 63 bits, and setting the highest of them gives it 19 digits. Redisson's number is a thread id,
         // which is far shorter. So the length distinguishes the two libraries' waiters in a shared queue.
         let number = u64::from_le_bytes(random::bytes()) >> 1 | 1 << 62;
-        let id = [&self.current().uuid, ":", itoa::Buffer::new().format(number)].concat();
+        let id = [&self.uuid, ":", itoa::Buffer::new().format(number)].concat();
         Owner(id.into())
     }
 
     /// A new owner id for a semaphore hold: one id per permit, concatenated.
     pub(crate) fn next_permits(&self, permits: u32) -> Owner {
         let mut ids = String::with_capacity(PERMIT_DIGITS * permits as usize);
-        let process = self.current().id;
+        let process = self.id;
         for _ in 0..permits {
             let random = u64::from_le_bytes(random::bytes());
             ids.push_str(&format!("{random:016x}{PERMIT_SIGNATURE}{process}"));
@@ -219,18 +207,6 @@ impl fmt::Debug for OwnerSource {
 impl ProcessId {
     pub(crate) fn random() -> Self {
         Self(random::bytes())
-    }
-}
-
-impl ProcessIdentity {
-    fn new(id: ProcessId) -> Self {
-        let mut bytes: [u8; 16] = random::bytes();
-        bytes[10..].copy_from_slice(&id.0);
-        Self {
-            fork: forkguard::new(),
-            uuid: uuid_version_4(bytes).into(),
-            id,
-        }
     }
 }
 

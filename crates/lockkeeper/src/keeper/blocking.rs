@@ -52,6 +52,8 @@ impl Keeper {
     /// # Ok::<(), lockkeeper::Error>(())
     /// ```
     pub fn block_on<T, E: From<Error>>(&self, future: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+        // The future's timers and tasks would need the keeper's thread.
+        self.core.check_not_inherited()?;
         block_on(&self.core, future)?
     }
 }

@@ -109,6 +109,8 @@ impl Updates {
     ) -> Result<T, Error> {
         let keys: Vec<&[u8]> = keys.iter().map(AsRef::as_ref).collect();
         let core = &self.keeper.core;
+        core.check_open()?;
+
         let slot = tokio::select! {
             biased;
             () = core.closes() => return Err(Error::Closed),

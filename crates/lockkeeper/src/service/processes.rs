@@ -172,6 +172,10 @@ impl Core {
 
     /// Fills in whether the process of each holder is connected to the server, where that is not yet known.
     pub(crate) async fn look_up_holder_connections(&self, mut holders: Vec<&mut Holder>) {
+        if self.flush.is_inherited() {
+            return;
+        }
+
         holders.retain(|holder| {
             holder
                 .process

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use lockkeeper::{Layout, Lease, Unlocked};
 use redis::cmd;
 
-use crate::fixture::worker::Worker;
+use crate::fixture::worker::{Worker, start};
 use crate::fixture::{HOUR, ProxiedRedis, SOON, ms, soon, spawn};
 
 const LEASE: Duration = ms(800);
@@ -100,11 +100,11 @@ async fn a_forked_child_holds_nothing() {
     let held = worker.ask("lock forked 3600000").await;
     let owner = held.split(' ').nth(1).unwrap().to_owned();
 
-    // The child reports the guard's state, re-entry, unlock, and whether a new lock gets a new owner id.
+    // The child reports the guard's state, re-entry, unlock, and whether a new lock fails because of the fork.
     let seen = worker.ask("fork other").await;
     assert_eq!(
         seen,
-        r#"Lost(Forked) false Err(Lost { name: "forked", reason: Forked }) Ok(true)"#
+        r#"Lost(Forked) false Err(Lost { name: "forked", reason: Forked }) true"#
     );
     assert_eq!(
         redis.holder("forked").await.as_deref(),
@@ -113,4 +113,14 @@ async fn a_forked_child_holds_nothing() {
     );
 
     worker.send("exit");
+}
+
+#[test(wire, multi_thread)]
+async fn a_forked_child_fails_each_new_call_at_once_and_closes_nothing() {
+    let redis = ProxiedRedis::new(Layout::Redisson);
+
+    let mut worker = Worker(start("daemon", &[redis.server().url()]));
+
+    assert_eq!(worker.answer().await, "[]");
+    assert!(redis.is_locked("held").await);
 }
