@@ -183,7 +183,7 @@ impl Core {
             return Ok(slot);
         }
 
-        let closed = FailureStreak::of(StepError::not_sent("the keeper is closed"), retry_deadline.since);
+        let closed = FailureStreak::of(StepError::none(Cause::Closed), retry_deadline.since);
         tokio::select! {
             biased;
             () = self.closes() => Err(closed),

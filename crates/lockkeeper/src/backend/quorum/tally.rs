@@ -68,6 +68,7 @@ impl<'a> NodeTally<'a> {
                 NodeOutcome::Unreachable(no_reply(&format!("reply{note}"), *silence))
             }
             Cause::Late | Cause::Revoked => NodeOutcome::Unreachable("too slow".to_owned()),
+            Cause::Closed => NodeOutcome::Unreachable("the keeper is closed".to_owned()),
             Cause::ResultLost => NodeOutcome::Unreachable("the reply was lost".to_owned()),
             Cause::Refused(refusal, detail) => NodeOutcome::Refused(*refusal, detail.clone()),
             Cause::WrongKind(found) => {

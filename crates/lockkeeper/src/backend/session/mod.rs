@@ -295,7 +295,7 @@ impl SessionEngine {
                 return Ok(Answer::new(Reply::Acquired(acquired), sent));
             }
             // The keeper has closed, and all entries have ended with their sessions. The release must not fail, because
-            // the service would then retry it for a whole lease.
+            // the service would then warn that the hold lasts until its lease expires.
             Step::Release(_) if self.closed.initialized() => async { Ok(Reply::released(Released::NotThere)) }.boxed(),
             Step::Release(step) => self.release(step).map_ok(Reply::released).boxed(),
             Step::ReturnTicket(step) => return Err(StepError::not_offered(&step.target)),

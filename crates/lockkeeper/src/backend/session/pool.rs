@@ -25,7 +25,7 @@ use super::{SessionEngine, timeouts};
 use crate::base::clock::{AtomicMoment, Clock, Moment};
 use crate::base::lease::DEFAULT_LEASE;
 use crate::base::{Locked, lock, task};
-use crate::engine::StepError;
+use crate::engine::{Cause, StepError};
 
 /// How long a session stays open without a use.
 const SESSION_IDLE_TIME: Duration = Duration::from_secs(10);
@@ -224,7 +224,7 @@ impl SessionEngine {
     fn use_slot(&self, lease: Option<Duration>) -> Result<Arc<SlotUsers>, StepError> {
         let pool = &mut *self.live_pool();
         if self.closed.initialized() {
-            return Err(StepError::not_sent("the keeper is closed"));
+            return Err(StepError::none(Cause::Closed));
         }
 
         let choice = match lease {

@@ -5,6 +5,7 @@
 //! also have a *record*, which stores their state.
 
 mod backlog;
+mod closing;
 mod deadlines;
 mod idle;
 mod leases;

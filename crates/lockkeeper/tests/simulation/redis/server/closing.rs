@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use lockkeeper::simulation::Matcher;
 use lockkeeper::{CloseReport, Error, HoldState, Keeper, Layout, Lease, LossReason, Refusal};
 use tokio::time::sleep;
@@ -33,6 +34,30 @@ async fn a_direct_attempt_reports_that_the_keeper_closed() {
     assert_eq!(closing.await.unwrap(), CloseReport::default());
     assert_eq!(client.traffic("seat").acquires, 1);
     assert_eq!(redis.server().inspect("seat").waiting.len(), 0);
+}
+
+#[test(paused)]
+async fn an_operation_that_waits_for_a_slot_reports_that_the_keeper_closed() {
+    const BURST: u32 = 1_000;
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let client = redis.client();
+    let latch = client.keeper.latch("l");
+    latch.try_set_count(BURST).await.unwrap();
+
+    let burst = join_all((0..BURST).map(|_| latch.count_down()));
+    let closing = async {
+        sleep(ms(1)).await;
+        client.keeper.close().await
+    };
+    let (results, _) = tokio::join!(biased; burst, closing);
+
+    let errors: Vec<_> = results.into_iter().filter_map(Result::err).collect();
+    assert!(!errors.is_empty());
+    for error in &errors {
+        assert!(matches!(error, Error::Closed), "{error:?}");
+    }
+    let left = redis.client().keeper.latch("l").count().await.unwrap();
+    assert_eq!(left as usize, errors.len());
 }
 
 /// `close` waits until an in-flight grant is released.
