@@ -1,7 +1,7 @@
 //! Lets a unit test pause its own thread inside the library, as the operating system could.
 //!
 //! A thread passes a *preemption point* before it locks one of the library's mutexes, and another after it has unlocked
-//! that mutex. `keeper/tests/` pauses a call at each of its points in turn.
+//! that mutex. `keeper/tests/` pauses a thread at each of its points in turn.
 
 use std::cell::Cell;
 use std::ops::{Deref, DerefMut};
@@ -18,22 +18,23 @@ struct PlannedPause {
     pause: Box<dyn FnOnce()>,
 }
 
-/// Whether a call has got as far as the point of its pause.
+/// Whether a thread has got as far as the point of its pause.
 pub(crate) enum Point {
     Reached,
     NotReached,
 }
 
-/// Runs `call`, and inside it `pause` when this thread reaches its preemption point number `point`, counted from 0.
-///
-/// If the call has too few points, `pause` is dropped.
-pub(crate) fn pausing_at<T>(point: usize, pause: impl FnOnce() + 'static, call: impl FnOnce() -> T) -> (T, Point) {
+/// Makes this thread run `pause` when it reaches its preemption point number `point`, counted from 0.
+pub(crate) fn plan_pause(point: usize, pause: impl FnOnce() + 'static) {
     PLANNED.set(Some(PlannedPause {
         points_before: point,
         pause: Box::new(pause),
     }));
-    let output = call();
-    (output, PLANNED.take().map_or(Point::Reached, |_| Point::NotReached))
+}
+
+/// Drops this thread's planned pause if it has not run yet.
+pub(crate) fn end_plan() -> Point {
+    PLANNED.take().map_or(Point::Reached, |_| Point::NotReached)
 }
 
 fn pass_point() {

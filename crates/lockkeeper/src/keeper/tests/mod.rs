@@ -1,7 +1,8 @@
 //! Tries the orders in which two threads can use one keeper.
 //!
-//! A *trial* takes two [actions](action). It pauses the first at one [preemption point](crate::base::preemption) while
-//! the second runs, and then checks the [lock](lock_under_test). Each pair of actions gets a trial for every point.
+//! A *trial* takes two [actions](action), and starts the first. It pauses that action's thread, or the keeper's own, at
+//! one [preemption point](crate::base::preemption) while the second runs. Then it checks the [lock](lock_under_test).
+//! Each pair of actions gets a trial for every point.
 //!
 //! A slow machine can end a pause early. That makes a trial weaker, but does not fail it.
 
@@ -18,7 +19,7 @@ use lockkeeper_testkit::{PostgresServer, RedisServer, with_parameters};
 
 use self::action::Action::{self, *};
 use self::lock_under_test::Store;
-use self::trial::Pair;
+use self::trial::{Pair, PausedThread};
 use crate::base::preemption::Point;
 
 /// Trials mostly sleep, so several run at once.
@@ -82,13 +83,23 @@ fn pairs() -> Vec<Pair> {
 
 #[test(model = pairs())]
 fn threads_may_run_in_any_order(pair: Pair) {
-    explore(&Store::Embedded, pair);
+    explore_caller(&Store::Embedded, pair);
+}
+
+#[test(long = pairs())]
+fn threads_may_run_in_any_order_with_the_keepers_thread(pair: Pair) {
+    let pauses = explore(&Store::Embedded, pair, PausedThread::Keeper);
+
+    // Some pairs need no background task, but a cancelled wait always wakes the dispatcher.
+    if pair.0 == CancelWait {
+        assert!(pauses > 0, "the keeper's thread was never paused");
+    }
 }
 
 #[test(long = pairs())]
 fn threads_may_run_in_any_order_on_redis(pair: Pair) {
     let server = RedisServer::start();
-    explore(&Store::at(&server.url()), pair);
+    explore_caller(&Store::at(&server.url()), pair);
 }
 
 #[test(long = pairs())]
@@ -99,16 +110,21 @@ fn threads_may_run_in_any_order_on_postgres(pair: Pair) {
         server.sql(&crate::postgres::schema(&schema).unwrap()).await;
         with_parameters(&server.url(), &format!("lockkeeper-schema={schema}"))
     });
-    explore(&Store::at(&url), pair);
+    explore_caller(&Store::at(&url), pair);
 }
 
-/// Runs a trial for each point of the pair's first action.
-fn explore(store: &Store, pair: Pair) {
+fn explore_caller(store: &Store, pair: Pair) {
+    let pauses = explore(store, pair, PausedThread::Caller);
+    assert!(pauses > 0, "the first action of {pair:?} was never paused");
+}
+
+/// Runs a trial for each point of the paused thread. Returns the number of those points.
+fn explore(store: &Store, pair: Pair, paused: PausedThread) -> usize {
     let mut faults = Vec::new();
     let mut pauses = 0;
     for first in (0..MAX_POINTS).step_by(CONCURRENT_TRIALS) {
         let results: Vec<_> = thread::scope(|threads| {
-            let start = |point| threads.spawn(move || trial::run(store, pair, point));
+            let start = |point| threads.spawn(move || trial::run(store, pair, paused, point));
             let trials: Vec<_> = (first..first + CONCURRENT_TRIALS).map(start).collect();
             trials.into_iter().map(|trial| trial.join().unwrap()).collect()
         });
@@ -126,11 +142,7 @@ fn explore(store: &Store, pair: Pair) {
         }
     }
 
-    let Pair(paused, rival) = pair;
-    assert!(
-        faults.is_empty(),
-        "{paused:?} was paused while {rival:?} ran: {faults:#?}"
-    );
-    assert!(pauses > 0, "{paused:?} was never paused");
+    assert!(faults.is_empty(), "{paused:?} was paused in {pair:?}: {faults:#?}");
     note!("{pauses} points");
+    pauses
 }

@@ -9,25 +9,42 @@ use anyhow::{Context, Result, anyhow, ensure};
 use super::action::Action;
 use super::lock_under_test::{BLOCKED_AFTER, HUNG_AFTER, LockUnderTest, POLL_INTERVAL, Store};
 use super::turn::Turn;
-use crate::base::preemption::Point;
+use crate::base::preemption::{Point, end_plan};
+use crate::base::task::run_on;
 
-/// The action that is paused, and the *rival* that runs meanwhile.
+/// The action that starts first, and the *rival* that runs during the pause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Pair(pub(super) Action, pub(super) Action);
 
+/// The thread that a trial pauses.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum PausedThread {
+    /// The thread that runs the first action.
+    Caller,
+    /// The keeper's own thread, which runs background tasks such as the dispatcher.
+    Keeper,
+}
+
 /// Runs one trial. The error is a broken promise.
-pub(super) fn run(store: &Store, Pair(paused, rival): Pair, point: usize) -> Result<Point> {
+pub(super) fn run(store: &Store, Pair(first, rival): Pair, paused: PausedThread, point: usize) -> Result<Point> {
     let tested = Arc::new(LockUnderTest::new(store, format!("lock:{point}"))?);
-    let (paused_call, rival_call) = if paused.needs_holder() {
+    let (first_call, rival_call) = if first.needs_holder() {
         let rival_call = rival.prepare(&tested)?;
-        (paused.prepare(&tested)?, rival_call)
+        (first.prepare(&tested)?, rival_call)
     } else {
-        (paused.prepare(&tested)?, rival.prepare(&tested)?)
+        (first.prepare(&tested)?, rival.prepare(&tested)?)
     };
 
     let (paused_turn, rival_turn) = Turn::pair();
     let first = spawn(&tested, move |tested| {
-        let (outcome, point) = paused_turn.run_first(point, || tested.keeper.block_on(paused_call));
+        let call = || tested.keeper.block_on(first_call);
+        let (outcome, point) = match paused {
+            PausedThread::Caller => paused_turn.run_first(point, call),
+            PausedThread::Keeper => {
+                on_keepers_thread(tested, move || paused_turn.take_until(point))?;
+                (call(), Point::NotReached)
+            }
+        };
         tested.check_outcome(outcome).map(|()| point)
     });
     let second = spawn(&tested, move |tested| {
@@ -35,11 +52,23 @@ pub(super) fn run(store: &Store, Pair(paused, rival): Pair, point: usize) -> Res
     });
 
     wait_for_both(&tested, || [first.is_finished(), second.is_finished()])?;
-    let point = join(first).context("the paused action")?;
+    let point_of_caller = join(first).context("the first action")?;
     join(second).context("the rival")?;
+    let point = match paused {
+        PausedThread::Caller => point_of_caller,
+        PausedThread::Keeper => on_keepers_thread(&tested, end_plan)?,
+    };
 
     tested.check_end()?;
     Ok(point)
+}
+
+fn on_keepers_thread<T: Send + 'static>(
+    tested: &LockUnderTest,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T> {
+    let executor = &tested.keeper.core.executor;
+    Ok(run_on(executor.handle(), async { work() }).blocking_recv()?)
 }
 
 /// The thread is not scoped, so that a trial can report that it hangs.

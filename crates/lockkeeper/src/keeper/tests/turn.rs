@@ -3,7 +3,7 @@
 use std::sync::mpsc::{self, Receiver, Sender};
 
 use super::lock_under_test::BLOCKED_AFTER;
-use crate::base::preemption::{Point, pausing_at};
+use crate::base::preemption::{Point, end_plan, plan_pause};
 
 /// One thread's side. It sends a message when its turn begins, and drops its sender when that ends.
 pub(super) struct Turn {
@@ -27,14 +27,19 @@ impl Turn {
         )
     }
 
-    /// Runs `call`, and gives the other thread its turn at `point`.
-    pub(super) fn run_first<T>(self, point: usize, call: impl FnOnce() -> T) -> (T, Point) {
+    /// Begins the turn of the calling thread, which gives the other thread its turn at `point`.
+    pub(super) fn take_until(self, point: usize) {
         let _ = self.own.send(());
-        let pause = move || {
+        plan_pause(point, move || {
             drop(self.own);
             wait_for_turn(&self.other);
-        };
-        pausing_at(point, pause, call)
+        });
+    }
+
+    /// Runs `call`, and gives the other thread its turn at `point`, or else at the end.
+    pub(super) fn run_first<T>(self, point: usize, call: impl FnOnce() -> T) -> (T, Point) {
+        self.take_until(point);
+        (call(), end_plan())
     }
 
     /// Runs `call` once the other thread has paused, has finished or is blocked.
