@@ -20,6 +20,7 @@ fn orphans_are_reaped_and_the_command_keeps_its_exit_code() {
     for words in [&["run", "job"][..], &["elect", "--once", "--quiet", "chief"]] {
         let mut command = lockkeeper(&server);
         command.args(words).args(["--", "sh", "-c", SCRIPT]);
+        command.stderr(Stdio::null());
         let mut program = Program(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
 
         let orphans = BufReader::new(program.0.stdout.take().unwrap()).lines().take(50);
