@@ -12,7 +12,7 @@
 
   <properties>
     <!-- Override with -Dredisson.version=3.52.0. Each version is built into its own folder. -->
-    <redisson.version>4.7.0</redisson.version>
+    <redisson.version>4.8.0</redisson.version>
     <slf4j.version>2.0.17</slf4j.version>
     <maven.compiler.release>17</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>

@@ -17,7 +17,7 @@ pub const VERSION_VARIABLE: &str = "LOCKKEEPER_REDISSON";
 /// The version of Redisson that the tests run with.
 #[must_use]
 pub fn version() -> String {
-    env::var(VERSION_VARIABLE).unwrap_or_else(|_| "4.7.0".to_owned())
+    env::var(VERSION_VARIABLE).unwrap_or_else(|_| "4.8.0".to_owned())
 }
 
 /// Whether each unlock leaves a latch key behind, for up to 20 seconds.
