@@ -174,3 +174,16 @@ fn a_command_that_cannot_run_is_shown_without_its_password(subcommand: &str) {
         assert!(!printed.contains("canary"), "{printed}");
     }
 }
+
+#[test(wire)]
+fn a_script_that_is_not_executable_gets_no_advice_about_the_shell() {
+    let server = RedisServer::start();
+    let script = server.folder().join("nightly report");
+    std::fs::write(&script, "#!/bin/sh\n").unwrap();
+
+    let output = run(&server, &["run", "job", "--", script.to_str().unwrap()]);
+
+    let printed = stderr(&output);
+    assert!(printed.contains("Permission denied"), "{printed}");
+    assert!(!printed.contains("--shell"), "{printed}");
+}
