@@ -52,6 +52,9 @@ pub use url::StoreUrl;
 ///
 /// Use one keeper per process and deployment. It is cheap to clone.
 ///
+/// Create it [after a fork, or after a snapshot is restored](crate::guide::shutdown#forks-and-snapshots). In a forked
+/// child, the calls of an inherited keeper fail with [`Error::Invalid`].
+///
 /// # Examples
 /// ```
 /// # async fn example() -> Result<(), lockkeeper::Error> {
