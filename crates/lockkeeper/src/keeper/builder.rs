@@ -199,8 +199,8 @@ impl KeeperBuilder {
     /// Use it for passwords that are rotated or expire. It replaces any fixed password, for all servers but the
     /// sentinels. If the server closes a connection, the keeper opens another.
     ///
-    /// The function may also name a new user. On PostgreSQL and etcd, the keeper logs in again whenever it is denied a
-    /// permission, so it keeps its locks, although a call may fail. On Redis, open connections keep their user. So
+    /// The function may also name a new user. On PostgreSQL and etcd, the keeper changes to that user when it is denied
+    /// a permission, so it keeps its locks, although a call may fail. On Redis, open connections keep their user. So
     /// delete the old user there rather than its rights, which closes its connections.
     ///
     /// The keeper calls the function before each connection attempt. Calls may overlap, and there are several per

@@ -21,6 +21,7 @@ use super::keys::KeyRoot;
 use super::messages::{AuthenticateRequest, RangeRequest, Rpc, WatchCreateRequest, WatchRequest, WatchResponse};
 use super::{status, transport};
 use crate::backend::session::config::SessionConfig;
+use crate::base::lock;
 use crate::connect::HostAddress;
 use crate::connect::url::Login;
 use crate::engine::{Cause, StepError};
@@ -44,6 +45,8 @@ pub(super) struct MemberConnection {
     grpc: Grpc<Channel>,
     /// Locked during a login, so that concurrent requests share one. Each login costs the server a password hash.
     token: Mutex<AuthToken>,
+    /// The user of the token, if this connection has logged in by itself.
+    user: std::sync::Mutex<Option<String>>,
     /// The Raft term that the latest `probe` has seen, or 0 before the first. The term rises with each leader election.
     term: AtomicU64,
     /// When the member last replied to a search, but so late that the client had begun to doubt it.
@@ -69,6 +72,7 @@ impl MemberConnection {
             config,
             grpc: Grpc::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES),
             token: Mutex::new(token),
+            user: std::sync::Mutex::default(),
             term: AtomicU64::new(0),
             last_late_probe: std::sync::Mutex::default(),
             retirement: SetOnce::new(),
@@ -140,17 +144,35 @@ impl MemberConnection {
     pub(super) async fn call<R: Rpc>(&self, request: &R) -> Result<R::Response, StepError> {
         let token = self.token.lock().await.clone();
         let mut result = self.send(request.clone(), token.clone()).await;
-        if result.as_ref().is_err_and(|status| self.may_login_help(status)) {
+        let may_login_help = match &result {
+            Err(status) if status::needs_login(status) => true,
+            Err(status) if status.code() == Code::PermissionDenied => Box::pin(self.has_user_changed(&token)).await,
+            _ => false,
+        };
+
+        if may_login_help {
             let token = Box::pin(self.log_in(token)).await?;
             result = self.send(request.clone(), token).await;
         }
         result.map_err(|status| self.error(&status))
     }
 
-    fn may_login_help(&self, status: &Status) -> bool {
-        // A credentials function may by now name another user, who has the permission that this one has lost.
-        let may_change_user = self.config.options.credentials.is_some();
-        status::needs_login(status) || (may_change_user && status.code() == Code::PermissionDenied)
+    /// Whether the credentials function now names another user than the one whose token was `denied` a permission.
+    ///
+    /// A login as the same user would not help. It would cost the server a password hash, and delay all other requests.
+    async fn has_user_changed(&self, denied: &AuthToken) -> bool {
+        let options = &self.config.options;
+        if options.credentials.is_none() {
+            return false;
+        }
+
+        // The caller must get the denial, and not this error, which would retire a connection that works.
+        let Ok(login) = options.current_login(&self.config.servers()).await else {
+            return false;
+        };
+
+        let token = self.token.lock().await;
+        *token != *denied || *lock(&self.user) != login.user
     }
 
     /// Opens a watch stream. The server responds only after the first request.
@@ -191,7 +213,7 @@ impl MemberConnection {
         }
 
         let request = AuthenticateRequest {
-            name: user.unwrap_or_default(),
+            name: user.clone().unwrap_or_default(),
             password: password.unwrap_or_default(),
         };
         *token = match self.send(request, None).await {
@@ -204,6 +226,7 @@ impl MemberConnection {
         if let Some(token) = &mut *token {
             token.set_sensitive(true);
         }
+        *lock(&self.user) = user;
         Ok(token.clone())
     }
 

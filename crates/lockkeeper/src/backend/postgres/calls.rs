@@ -30,7 +30,6 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::{self, Instant};
 
-use super::connection::PostgresConnection;
 use super::copy::{TableCopy, copy_tables};
 use super::error::{MUST_COPY, malformed_reply, within};
 use super::pool::{ConnectionPool, PooledConnection, random_id};
@@ -47,6 +46,10 @@ use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
 const MAX_SENDERS: usize = 1;
+
+/// How old a connection must be before a denied permission ends it. A permanent denial would otherwise cost a login for
+/// each call.
+const MIN_AGE_FOR_NEW_LOGIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 enum QueuedCall {
@@ -244,7 +247,7 @@ impl CallQueue {
             let copy = within(self.call_timeout(), &connection.server, copy_tables(connection))
                 .await
                 .map(Arc::new);
-            self.note_result(connection, sent, copy.as_ref().err());
+            self.note_result(&pooled, sent, copy.as_ref().err());
 
             // After a failed copy, the connection may still be in a transaction, so it is dropped.
             if copy.is_ok() {
@@ -266,8 +269,11 @@ impl CallQueue {
     async fn call(&self, mut pooled: PooledConnection, call: ProcedureCall) -> Result<String, StepError> {
         let sent = Instant::now();
         let reply = self.call_on(&mut pooled, &call).await;
-        self.note_result(&pooled.connection, sent, reply.as_ref().err());
-        if !reply.as_ref().is_err_and(|error| self.ends_connection(error)) {
+        self.note_result(&pooled, sent, reply.as_ref().err());
+        if !reply
+            .as_ref()
+            .is_err_and(|error| self.ends_connection(&pooled, sent, error))
+        {
             self.pool.put(pooled);
         }
         reply
@@ -304,38 +310,44 @@ impl CallQueue {
     }
 
     /// Adapts the timeout to the duration of a request, and handles a failure that ends its connection.
-    fn note_result(&self, connection: &PostgresConnection, sent: Instant, error: Option<&StepError>) {
+    fn note_result(&self, pooled: &PooledConnection, sent: Instant, error: Option<&StepError>) {
         // The timeout adapts to a slow server: `pace` allows the next request four times the duration that is noted
         // here. A request that has timed out is noted too, so each timeout in a row would be four times as long as the
         // one before. One unanswered request would then soon block this queue long after its caller had given up.
         // Noting half of the duration makes the timeout only double.
         self.pace.note(sent.elapsed() / 2);
 
-        if let Some(error) = error.filter(|error| self.ends_connection(error)) {
+        if let Some(error) = error.filter(|error| self.ends_connection(pooled, sent, error)) {
             self.pool.note_failure();
 
             // A timeout or an error reply points to a problem of the server, so the waiting calls would fail in the
-            // same way. If only the connection broke, they stay in the queue, because a new connection may work at
-            // once.
-            if matches!(error.cause, Cause::NoReply(..) | Cause::Refused(..)) {
+            // same way. If only the connection broke, or its user was denied, they stay in the queue, because a new
+            // connection may work at once.
+            let blames_server = match error.cause {
+                Cause::Refused(refusal, _) => refusal != Refusal::Permission,
+                Cause::NoReply(..) => true,
+                _ => false,
+            };
+            if blames_server {
                 // A failed flush can mean that this server has been replaced as the primary.
                 if self.kind != CallKind::Unflushed {
-                    self.pool.search.avoid(connection.started);
+                    self.pool.search.avoid(pooled.connection.started);
                 }
                 self.fail_waiting(&error.cause);
             }
         }
     }
 
-    /// Whether the connection must be closed after this error, because a new one may succeed, perhaps at another server
-    /// or as another user.
-    fn ends_connection(&self, error: &StepError) -> bool {
+    /// Whether the connection must be closed after the request from the time `sent` has failed. That is so if a new one
+    /// may succeed, perhaps at another server or as another user.
+    fn ends_connection(&self, pooled: &PooledConnection, sent: Instant, error: &StepError) -> bool {
         match error.cause {
             Cause::Tls(..) | Cause::Refused(Refusal::Durability | Refusal::ReadOnly, _) => true,
             // The server keeps the connections of a revoked user open. A credentials function may by now name another.
             // `MUST_COPY` is no real refusal, and a read-only login gets it at each read.
             Cause::Refused(Refusal::Permission, _) if *error != MUST_COPY => {
-                self.pool.search.config.session.options.credentials.is_some()
+                let may_change_user = self.pool.search.config.session.options.credentials.is_some();
+                may_change_user && sent >= pooled.added + MIN_AGE_FOR_NEW_LOGIN
             }
             _ => error.is_unanswered(),
         }

@@ -163,6 +163,36 @@ async fn a_keeper_leaves_a_revoked_user_and_keeps_its_hold(revocation: &str) {
     guard.unlock().await.unwrap();
 }
 
+#[derive(Clone, Copy, Debug)]
+enum CredentialsFunction {
+    NamesTheSameUser,
+    Fails,
+}
+
+#[test(stores = [CredentialsFunction::NamesTheSameUser, CredentialsFunction::Fails])]
+async fn a_refusal_costs_no_login_unless_the_user_has_changed(function: CredentialsFunction) {
+    let server = with_user(&["a/", "lockkeeper_"]).await;
+    etcdctl(&server, "auth enable");
+    let current = Arc::new(Mutex::new(CredentialsFunction::NamesTheSameUser));
+    let seen = Arc::clone(&current);
+    let credentials = move |_| {
+        std::future::ready(match *seen.lock().unwrap() {
+            CredentialsFunction::NamesTheSameUser => Ok(Credentials::password("hunter2").user("shop")),
+            CredentialsFunction::Fails => Err("the vault is down".into()),
+        })
+    };
+    let url = with_parameters(&format!("etcd://{}", server.address(0)), LASTING);
+    let keeper = Keeper::builder().credentials(credentials).connect(&url).await.unwrap();
+    let logins = || metric(&server, &["grpc_server_started_total", "Authenticate"]);
+    let before = logins().await;
+
+    *current.lock().unwrap() = function;
+    assert_denied(&keeper.mutex("b").lock().await.unwrap_err(), "readwrite");
+
+    assert_eq!(logins().await, before);
+    drop(keeper.mutex("a").lock().await.unwrap());
+}
+
 #[test(stores)]
 async fn a_refusal_costs_no_login_without_a_credentials_function() {
     let server = with_user(&["a/", "lockkeeper_"]).await;
