@@ -203,10 +203,10 @@ impl KeeperBuilder {
     /// a permission, so it keeps its locks, although a call may fail. On Redis, open connections keep their user. So
     /// delete the old user there rather than its rights, which closes its connections.
     ///
-    /// The keeper calls the function before each connection attempt. Calls may overlap, and there are several per
-    /// second during an outage. So cache credentials that are expensive to get. The argument is the server's address:
-    /// `host:port` for a single Redis or PostgreSQL server or one node of a quorum or cluster, and otherwise the list
-    /// of members or sentinels.
+    /// The keeper calls the function before each connection attempt, and on etcd after each denial. Calls may overlap,
+    /// and there are several per second during an outage. So cache credentials that are expensive to get. The argument
+    /// is the server's address: `host:port` for a single Redis or PostgreSQL server or one node of a quorum or cluster,
+    /// and otherwise the list of members or sentinels.
     ///
     /// On Kubernetes, the password is the bearer token, and the keeper calls the function before each request.
     ///
