@@ -282,11 +282,14 @@ async fn names_and_tokens_keep_the_order_in_which_they_were_added(store: StoreUn
 async fn one_lock_through_two_keepers_is_an_error(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
-    let twice = first.multi_lock(["a", "b"]).mutex(second.mutex("b"));
+    let twice = |name: &str| first.multi_lock(["a", name]).mutex(second.mutex(name));
 
-    assert_invalid(soon("an error", twice.lock()).await, "the same lock \"b\"");
-    assert_invalid(twice.try_lock().await, "the same lock \"b\"");
+    assert_invalid(soon("an error", twice("b").lock()).await, "the same lock \"b\"");
+    // That call releases "b" in the background, so both keepers could still find it busy.
+    assert_invalid(twice("c").try_lock().await, "the same lock \"c\"");
+
     wait_until_free(&first, "b").await;
+    wait_until_free(&first, "c").await;
 }
 
 #[test(on = STORES.shared_layer())]
