@@ -41,6 +41,9 @@ RETURN ARRAY[
 -- Finishes a request. It commits the change, which unlocks its slots. Then it sends the `messages`, reads the names in
 -- `reads`, and flushes if `needs_flush` is set. If it has read names, it wraps the reply in an object with their
 -- snapshots.
+--
+-- The client depends on this procedure's name. If an error's context includes it, the change may have been committed.
+-- So all work that follows the commit of a change belongs here.
 CREATE PROCEDURE lockkeeper.conclude(
     route bigint, me bigint, messages lockkeeper.message[], reads jsonb, needs_flush boolean, INOUT reply text
 ) LANGUAGE plpgsql AS $$

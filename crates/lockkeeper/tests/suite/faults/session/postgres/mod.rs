@@ -7,6 +7,7 @@ mod commits;
 mod costs;
 mod crashes;
 mod doctor;
+mod effects;
 mod expiry;
 mod failover;
 mod fence;
