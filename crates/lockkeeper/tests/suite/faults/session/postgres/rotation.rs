@@ -1,12 +1,12 @@
 //! A credentials function names a new user, and the old one loses its rights while its connections stay open.
 
-use std::collections::BTreeSet;
 use std::future::ready;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockkeeper::{Credentials, Keeper, Lease, Refusal, Unlocked};
+use lockkeeper::{Credentials, Error, Keeper, Lease, Refusal, Unlocked};
 use lockkeeper_testkit::with_parameters;
 use tokio::time::sleep;
 
@@ -14,11 +14,22 @@ use super::roles::{Database, HELD, OWNER, READER, look};
 use super::{HOUR, assert_refused, lock, mutex, quiet, wait_for_heartbeat};
 use crate::fixture::{ms, wait_for};
 
+/// The keeper does not change the user of a younger connection.
+const MIN_AGE: Duration = Duration::from_secs(1);
+
 impl Database {
     /// A keeper whose credentials function returns the current value of `user`.
     async fn keeper_following(&self, user: &Arc<Mutex<&'static str>>) -> Keeper {
         let user = Arc::clone(user);
-        let credentials = move |_| ready(Ok(Credentials::password("unused").user(*user.lock().unwrap())));
+        self.keeper_asking(move || Ok(user.lock().unwrap().to_string())).await
+    }
+
+    /// A keeper whose credentials function calls `user`.
+    async fn keeper_asking(&self, user: impl Fn() -> Result<String, &'static str> + Send + Sync + 'static) -> Keeper {
+        let credentials = move |_| {
+            let login = user().map(|user| Credentials::password("unused").user(user));
+            ready(login.map_err(Into::into))
+        };
         let url = with_parameters(&self.server.url(), "connect-timeout=20s");
         Keeper::builder().credentials(credentials).connect(&url).await.unwrap()
     }
@@ -57,13 +68,12 @@ async fn a_keeper_leaves_a_revoked_user_and_keeps_its_hold(revocation: &str) {
 
 /// Each lease needs a session of its own, so these calls wait in one queue, and share no request.
 #[test(timed, multi_thread)]
-async fn the_calls_behind_a_denied_one_get_the_new_user() {
+async fn a_denied_call_and_those_behind_it_get_the_new_user() {
     let database = Database::start().await;
     database.add_two_users().await;
     let user = Arc::new(Mutex::new("first"));
     let keeper = database.keeper_following(&user).await;
-    // The keeper does not replace a younger connection.
-    sleep(ms(1_000)).await;
+    sleep(MIN_AGE).await;
 
     *user.lock().unwrap() = "second";
     database.admin.sql("REVOKE app FROM first").await;
@@ -73,29 +83,92 @@ async fn the_calls_behind_a_denied_one_get_the_new_user() {
     };
     let results = join_all([20, 30, 40, 50].map(lock_for)).await;
 
-    let failures = results.iter().filter(|result| result.is_err()).count();
-    assert_in_time!(failures <= 2, "{results:?}");
+    assert_in_time!(results.iter().all(Result::is_ok), "{results:?}");
+}
+
+#[test(multi_thread, timed = ["REVOKE app FROM first", "DROP ROLE first"])]
+async fn a_job_whose_user_changes_during_its_run_writes_its_mark(revocation: &str) {
+    let database = Database::start().await;
+    database.add_two_users().await;
+    let user = Arc::new(Mutex::new("first"));
+    let keeper = database.keeper_following(&user).await;
+    let job = keeper.job("a").once_per(24 * HOUR);
+
+    let change_user = async |_| {
+        sleep(2 * MIN_AGE).await;
+        *user.lock().unwrap() = "second";
+        database.admin.sql(revocation).await;
+        Ok::<_, Error>(())
+    };
+
+    // Without its mark, the run would fail with `Error::Unrecorded`.
+    assert_eq!(job.run(change_user).await.unwrap(), Some(()));
+}
+
+#[test(multi_thread, timed = ["REVOKE analyst FROM first", "DROP ROLE first"])]
+async fn a_read_only_login_changes_its_user(revocation: &str) {
+    let database = Database::start().await;
+    let _guard = lock(&database.keeper(OWNER).await, "a").await;
+    let users = format!("CREATE ROLE first LOGIN IN ROLE {READER}");
+    database.admin.sql(&users).await;
+    let user = Arc::new(Mutex::new("first"));
+    let keeper = database.keeper_following(&user).await;
+    sleep(MIN_AGE).await;
+
+    *user.lock().unwrap() = READER;
+    database.admin.sql(revocation).await;
+
+    // An inspection is never retried, so the first one may fail.
+    if let Err(error) = keeper.inspect("a").await {
+        assert!(error.is_retryable(), "{error:?}");
+    }
+    assert_eq!(look(&keeper).await.map(Result::unwrap), HELD);
 }
 
 #[test(timed, multi_thread)]
-async fn a_permanent_denial_costs_at_most_one_connection_a_second() {
+async fn a_denial_keeps_the_connection_unless_the_function_names_another_user() {
     let database = Database::start().await;
     quiet(&database.url(OWNER)).await;
-    let keeper = database.keeper_following(&Arc::new(Mutex::new(READER))).await;
-    let began = Instant::now();
-    let mut connections = BTreeSet::new();
+    let is_down = Arc::new(AtomicBool::new(false));
+    let fails = Arc::clone(&is_down);
+    let user = move || {
+        if fails.load(Ordering::SeqCst) {
+            return Err("the vault is down");
+        }
+        Ok(READER.to_owned())
+    };
+    let keeper = database.keeper_asking(user).await;
+    let connection = database.oldest_connection_of(READER).await;
+    sleep(MIN_AGE).await;
 
-    for _ in 0..20 {
+    for down in [true, false] {
+        is_down.store(down, Ordering::SeqCst);
         assert_refused(mutex(&keeper, "a").lock().await, Refusal::Permission, "");
+
         keeper.inspect("a").await.unwrap();
-        connections.extend(database.oldest_connection_of(READER).await);
+        assert_eq!(database.oldest_connection_of(READER).await, connection);
+    }
+}
+
+#[test(timed, multi_thread)]
+async fn a_missing_grant_does_not_make_the_function_create_user_after_user() {
+    let database = Database::start().await;
+    quiet(&database.url(OWNER)).await;
+    for number in 0..20 {
+        let user = format!("CREATE ROLE user{number} LOGIN IN ROLE {READER}");
+        database.admin.sql(&user).await;
     }
 
-    let elapsed = began.elapsed();
-    assert!(
-        connections.len() as u64 <= elapsed.as_secs() + 3,
-        "{connections:?} in {elapsed:?}"
-    );
+    let calls = Arc::new(AtomicU32::new(0));
+    let counter = Arc::clone(&calls);
+    let next_user = move || Ok(format!("user{}", counter.fetch_add(1, Ordering::SeqCst)));
+    let keeper = database.keeper_asking(next_user).await;
+    sleep(MIN_AGE).await;
+
+    assert_refused(mutex(&keeper, "a").lock().await, Refusal::Permission, "");
+
+    // One call for the first connection, one for the comparison, and one for the second connection.
+    assert_in_time!(calls.load(Ordering::SeqCst) <= 3, "{calls:?}");
 }
 
 #[test(stores, multi_thread)]
