@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockkeeper::simulation::Matcher;
-use lockkeeper::{CloseReport, Error, HoldState, Keeper, Layout, Lease, LossReason, Refusal};
+use lockkeeper::{CloseReport, Effect, Error, HoldState, Keeper, Layout, Lease, LossReason, Refusal};
 use tokio::time::sleep;
 
 use super::time_until_unreachable;
@@ -208,4 +208,45 @@ async fn closing_in_a_black_hole_ends_on_time_and_is_honest() {
     assert_eq!(report.freed.len(), 0);
     assert_eq!(report.unconfirmed, ["stuck"]);
     assert_eq!(guard.state(), HoldState::Lost(LossReason::KeeperClosed));
+}
+
+#[test(paused)]
+async fn a_closed_acquire_does_not_deny_the_permit_that_it_took() {
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let client = redis.client();
+    let observer = redis.client().counting_semaphore("s");
+    observer.release(1).await.unwrap();
+
+    client.link.on(acquires("s")).lose_replies();
+    let semaphore = client.counting_semaphore("s");
+    let closing = async {
+        sleep(ms(100)).await;
+        client.link.partition();
+        client.close().await
+    };
+    let (result, _) = tokio::join!(semaphore.acquire(), closing);
+
+    let error = result.unwrap_err();
+    assert_eq!(observer.available_permits().await.unwrap(), 0);
+    assert!(matches!(error, Error::Closed), "{error:?}");
+    assert_eq!(error.effect(), Effect::Possible);
+}
+
+#[test(paused)]
+async fn a_closed_participant_does_not_deny_the_barrier_that_it_opened() {
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let client = redis.client();
+    client.link.on(Matcher::requests()).delay_replies(secs(1));
+    let own = client.barrier("b", 2);
+    let other = redis.client().barrier("b", 2);
+
+    let closing = async {
+        other.wait().await.unwrap();
+        client.close().await
+    };
+    let (result, _) = tokio::join!(own.wait(), closing);
+
+    let error = result.unwrap_err();
+    assert!(matches!(error, Error::Closed), "{error:?}");
+    assert_eq!(error.effect(), Effect::Possible);
 }
