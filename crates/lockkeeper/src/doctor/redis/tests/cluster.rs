@@ -46,7 +46,7 @@ async fn assert_any_node_leads_to_all_masters(cluster: &RedisCluster) {
         let report = report_on(&url).await;
         assert_eq!(report.len(), 4, "the whole, and each master");
         assert_eq!(report[0].guarantee.unwrap().deployment, "a cluster");
-        assert_eq!(ids(&report[0]), Vec::<&str>::new(), "{report:?}");
+        assert_eq!(ids(&report[0]), ["slow-failover"], "{report:?}");
         for node in &report[1..] {
             assert_eq!(node.guarantee.unwrap().id, "P6");
             assert_eq!(severity(node, "unconfirmed-replicas"), Some(Severity::Warning));
@@ -117,4 +117,16 @@ async fn slots_without_a_master_are_reported() {
         Some(Severity::Serious),
         "{report:?}"
     );
+}
+
+#[test(stores)]
+async fn a_node_timeout_above_a_third_of_the_default_lease_is_reported() {
+    let cluster = RedisCluster::start(1, false).await;
+
+    for (timeout, expected) in [("15000", Some(Severity::Note)), ("10000", None)] {
+        let _: () = cluster.master(0).query(&set("cluster-node-timeout", timeout)).await;
+
+        let report = report_on(&cluster.url()).await;
+        assert_eq!(severity(&report[0], "slow-failover"), expected, "{report:?}");
+    }
 }

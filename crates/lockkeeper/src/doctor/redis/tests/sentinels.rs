@@ -17,6 +17,7 @@ async fn the_sentinels_of_a_master_are_checked() {
         .await;
 
     assert_healthy_sentinels_have_no_findings(&group).await;
+    assert_a_slow_failover_is_reported(&group).await;
     assert_min_replicas_raise_the_guarantee(&group).await;
     assert_all_replicas_must_confirm(&group).await;
     assert_an_unlisted_sentinel_is_reported(&group).await;
@@ -65,6 +66,18 @@ async fn assert_healthy_sentinels_have_no_findings(group: &ReplicatedGroup) {
     // The master has the default settings, which do cause warnings.
     assert_eq!(severity(&report, "unconfirmed-replicas"), Some(Severity::Warning));
     assert_eq!(severity(&report, "old-master-goes-on"), Some(Severity::Warning));
+}
+
+async fn assert_a_slow_failover_is_reported(group: &ReplicatedGroup) {
+    for (down_after, expected) in [("10000", None), ("60000", Some(Severity::Note))] {
+        for sentinel in group.sentinels() {
+            let setting = ["SET", MASTER_NAME, "down-after-milliseconds", down_after];
+            let _: () = sentinel.query(redis::cmd("SENTINEL").arg(&setting)).await;
+        }
+
+        let report = diagnosis(&group.url()).await;
+        assert_eq!(severity(&report, "slow-failover"), expected, "{report:?}");
+    }
 }
 
 /// These settings stop a master that has lost its replicas. They stay for the later scenes.
