@@ -2,18 +2,21 @@
 //!
 //! It also runs the one example of the chapter on Redisson that needs a server.
 
+use std::cell::RefCell;
 use std::time::Duration;
 
-use lockkeeper::{Error, Keeper, Layout};
+use lockkeeper::{Error, Keeper, Layout, Lease, Mutex};
 use lockkeeper_testkit::{Need, PostgresServer, RedisServer, needs};
 use redis::aio::MultiplexedConnection;
 use rslock::LockManager;
 use tokio::net::TcpStream;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_postgres::{Client, Config, NoTls};
 
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-// The next six functions are verbatim copies from the guide. `this_file_has_the_code_of_the_chapter` compares them.
+// The next seven functions are verbatim copies from the guide. `this_file_has_the_code_of_the_chapter` compares them.
 
 async fn with_rslock(locks: &LockManager, work: impl Future<Output = Outcome>) -> Outcome {
     let lock = locks.lock("lock:order:1", Duration::from_secs(30)).await?;
@@ -33,6 +36,18 @@ async fn with_lockkeeper(keeper: &Keeper, work: impl Future<Output = Outcome> + 
 async fn set_nx(redis: &mut MultiplexedConnection, value: &str) -> Outcome<bool> {
     let arguments = ["lock:order:1", value, "NX", "PX", "30000"];
     Ok(redis::cmd("SET").arg(&arguments).query_async(redis).await?)
+}
+
+async fn beside_old_job(keeper: &Keeper, work: impl AsyncFn() -> Outcome) -> Outcome {
+    let job = keeper.job("lock:report").once_per(Duration::from_secs(3600));
+    let old_key = keeper.mutex("job-lock:default:report").layout(Layout::Plain);
+
+    job.repeat(async |_| match old_key.try_lock().await {
+        Ok(guard) => guard.run(|_| work()).await,
+        Err(error) if error.is_busy() => Ok(()), // an old process has this run
+        Err(error) => Err(error.into()),
+    })
+    .await
 }
 
 async fn with_both(keeper: &Keeper, client: &mut Client, work: impl Future<Output = Outcome>) -> Outcome {
@@ -73,7 +88,7 @@ fn this_file_has_the_code_of_the_chapter() {
 
     // Each function of that text, up to its closing brace, must appear in this file.
     let functions: Vec<_> = chapter.split("\nfn ").skip(1).collect();
-    assert_eq!(functions.len(), 6);
+    assert_eq!(functions.len(), 7);
     for function in functions {
         let (code, _) = function.split_once("\n}\n").unwrap();
         assert!(include_str!("switching.rs").contains(code), "{code}");
@@ -233,4 +248,123 @@ async fn from_advisory_locks() {
     // The second process has released both locks. The third one now keeps it out.
     assert!(try_advisory().await);
     with_lockkeeper(&third, assert_busy(second)).await.unwrap();
+}
+
+const HOUR: Duration = Duration::from_secs(3600);
+const MINUTE: Duration = Duration::from_secs(60);
+const OLD_KEY: &str = "job-lock:default:report";
+
+/// What the old code does with its key after the work.
+#[derive(Clone, Copy)]
+enum OldKey {
+    Freed,
+    LeftToExpire,
+}
+
+/// An old replica and two new ones of an hourly job, in virtual time.
+struct Rollout {
+    keeper: Keeper,
+    /// Which code has done each run.
+    runs: RefCell<Vec<&'static str>>,
+}
+
+impl Rollout {
+    /// Returns at a full hour.
+    async fn start() -> Self {
+        let keeper = Keeper::builder().layout(Layout::Plain).embedded();
+        let is_due = Notify::new();
+        let clock = keeper.job("clock").once_per(HOUR).repeat(async |_| {
+            is_due.notify_one();
+            Outcome::Ok(())
+        });
+        tokio::select! {
+            outcome = clock => panic!("{outcome:?}"),
+            () = is_due.notified() => {}
+        }
+
+        let runs = RefCell::default();
+        Self { keeper, runs }
+    }
+
+    /// Trying this mutex is the same as `SET NX PX`, as `from_set_nx` shows.
+    fn old_key(&self) -> Mutex {
+        let lease = Lease::fixed(10 * MINUTE);
+        self.keeper.mutex(OLD_KEY).layout(Layout::Plain).lease(lease)
+    }
+
+    async fn work(&self, code: &'static str) -> Outcome {
+        self.runs.borrow_mut().push(code);
+        sleep(2 * MINUTE).await;
+        Ok(())
+    }
+
+    /// Runs for four scheduled times, for which it is a minute early and a minute late in turn.
+    async fn old_replica(&self, key: OldKey) {
+        let start = Instant::now();
+        for minutes in [59, 121, 179, 241] {
+            sleep_until(start + minutes * MINUTE).await;
+            let Ok(guard) = self.old_key().try_lock().await else {
+                continue;
+            };
+
+            self.work("old").await.unwrap();
+            match key {
+                OldKey::Freed => drop(guard),
+                OldKey::LeftToExpire => guard.leave_to_expire().unwrap(),
+            }
+        }
+        sleep(HOUR / 2).await;
+    }
+
+    async fn runs_with(&self, key: OldKey, new_replica: impl AsyncFn() -> Outcome) -> Vec<&'static str> {
+        let new_replicas = async {
+            sleep(HOUR / 2).await;
+            tokio::try_join!(new_replica(), new_replica())
+        };
+        tokio::select! {
+            outcome = new_replicas => panic!("{outcome:?}"),
+            () = self.old_replica(key) => self.runs.take(),
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn from_a_job_that_frees_its_key() {
+    let rollout = Rollout::start().await;
+    let replica = async || beside_old_job(&rollout.keeper, || rollout.work("new")).await;
+
+    let runs = rollout.runs_with(OldKey::Freed, replica).await;
+
+    assert_eq!(runs, ["old", "new", "old", "new"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn from_a_job_that_lets_its_key_expire() {
+    let rollout = Rollout::start().await;
+    let work = async |_| {
+        match rollout.old_key().try_lock().await {
+            Err(error) if error.is_busy() => return Ok(()),
+            attempt => attempt?.leave_to_expire()?,
+        }
+        rollout.work("new").await
+    };
+    let replica = async || rollout.keeper.job("lock:report").once_per(HOUR).repeat(&work).await;
+
+    let runs = rollout.runs_with(OldKey::LeftToExpire, replica).await;
+
+    assert_eq!(runs, ["old", "new", "old", "new"]);
+}
+
+/// This is the mistake of which the chapter warns.
+#[tokio::test(start_paused = true)]
+async fn a_job_that_is_named_after_the_old_key_repeats_the_old_runs() {
+    let rollout = Rollout::start().await;
+    let replica = async || {
+        let job = rollout.keeper.job(OLD_KEY).once_per(HOUR).at_most_once();
+        job.repeat(|_| rollout.work("new")).await
+    };
+
+    let runs = rollout.runs_with(OldKey::Freed, replica).await;
+
+    assert_eq!(runs, ["old", "new", "new", "old", "new", "new"]);
 }
