@@ -22,7 +22,7 @@ pub(crate) mod quorum;
 pub(crate) mod recipes;
 #[cfg(feature = "redis")]
 pub(crate) mod redis;
-#[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
+#[cfg(feature = "__sessions")]
 pub(crate) mod session;
 #[cfg(feature = "zookeeper")]
 pub(crate) mod zookeeper;

@@ -189,7 +189,7 @@ impl ReplyPace {
     /// Like [`timeout`](Self::timeout), for a wait whose expiry closes the connection.
     ///
     /// Reconnecting is costly, so this timeout starts at twice the `configured` one, if the lease allows.
-    #[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
+    #[cfg(feature = "__sessions")]
     pub(crate) fn silence_timeout(&self, configured: Duration, lease: Duration) -> Duration {
         // `timeout_after` multiplies by four, so half of `configured` gives twice `configured`.
         self.timeout(timeout_after(configured / 2, configured, lease), lease)

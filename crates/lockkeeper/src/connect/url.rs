@@ -178,9 +178,10 @@ pub(crate) fn without_passwords(url: &str) -> String {
 ///
 /// Lockkeeper reads that login as a user. But `redis-cli` reads it as a password, so it may well be one.
 pub(crate) fn printable(url: &str) -> String {
-    match store_of(url) {
-        Ok("redis") => with_only_users(url, |login| Login::parse(login).user.filter(|_| login.contains(':'))),
-        _ => without_passwords(url),
+    if store_of(url).is_ok_and(|store| store == StoreKind::Redis) {
+        with_only_users(url, |login| Login::parse(login).user.filter(|_| login.contains(':')))
+    } else {
+        without_passwords(url)
     }
 }
 
@@ -391,18 +392,44 @@ pub(crate) fn quorum_urls(url: &str) -> Option<&str> {
     url.trim().strip_prefix("quorum:").filter(|urls| !urls.starts_with('/'))
 }
 
-/// Returns the store that a URL names, as the name of its cargo feature.
-pub(crate) fn store_of(url: &str) -> Result<&'static str, Error> {
+/// A store that a URL can name, whether or not its cargo feature is enabled.
+///
+/// Match it without a catch-all arm, so that the compiler finds each place that a new store needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StoreKind {
+    Redis,
+    Etcd,
+    ZooKeeper,
+    Postgres,
+    Kubernetes,
+}
+
+impl StoreKind {
+    /// The error for a build without this store's cargo feature.
+    #[allow(dead_code, reason = "a build with all stores does not need it")]
+    pub(crate) fn missing_feature(self) -> Error {
+        missing_feature(match self {
+            Self::Redis => "redis",
+            Self::Etcd => "etcd",
+            Self::ZooKeeper => "zookeeper",
+            Self::Postgres => "postgres",
+            Self::Kubernetes => "kubernetes",
+        })
+    }
+}
+
+/// Returns the store that a URL names.
+pub(crate) fn store_of(url: &str) -> Result<StoreKind, Error> {
     if quorum_urls(url).is_some() {
-        return Ok("redis");
+        return Ok(StoreKind::Redis);
     }
     let scheme = scheme_of(url)?;
     match scheme.split('+').next().unwrap_or_default() {
-        "redis" | "rediss" | "valkey" | "valkeys" | "unix" | "quorum" => Ok("redis"),
-        "postgres" | "postgresql" => Ok("postgres"),
-        _ if matches!(&*scheme, "etcd" | "etcds") => Ok("etcd"),
-        _ if matches!(&*scheme, "zookeeper" | "zookeepers") => Ok("zookeeper"),
-        _ if matches!(&*scheme, "kubernetes" | "kubernetes+http") => Ok("kubernetes"),
+        "redis" | "rediss" | "valkey" | "valkeys" | "unix" | "quorum" => Ok(StoreKind::Redis),
+        "postgres" | "postgresql" => Ok(StoreKind::Postgres),
+        _ if matches!(&*scheme, "etcd" | "etcds") => Ok(StoreKind::Etcd),
+        _ if matches!(&*scheme, "zookeeper" | "zookeepers") => Ok(StoreKind::ZooKeeper),
+        _ if matches!(&*scheme, "kubernetes" | "kubernetes+http") => Ok(StoreKind::Kubernetes),
         _ => Err(unknown_scheme(&scheme)),
     }
 }

@@ -15,7 +15,7 @@ mod kubernetes;
 #[cfg(feature = "redis")]
 pub(crate) mod redis;
 pub(crate) mod report;
-#[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
+#[cfg(feature = "__sessions")]
 mod session;
 mod trials;
 
@@ -26,7 +26,7 @@ use self::report::{Findings, SettingsReport};
 use crate::base::name::Name;
 use crate::base::per_server::PerServer;
 use crate::base::process::ProcessId;
-use crate::connect::url::store_of;
+use crate::connect::url::{StoreKind, store_of};
 use crate::error::Error;
 use crate::keeper::{KeeperBuilder, StoreUrl};
 
@@ -80,8 +80,9 @@ fn diagnose<'a>(
 ) -> BoxFuture<'a, Result<Vec<Diagnosis>, Error>> {
     Box::pin(async move {
         let url = StoreUrl::parse(url)?;
+        let store = store_of(url.reveal())?;
         #[cfg(feature = "kubernetes")]
-        if store_of(url.reveal())? == "kubernetes" {
+        if store == StoreKind::Kubernetes {
             return Ok(vec![kubernetes::diagnose(builder, url.reveal(), name).await?]);
         }
 
@@ -96,13 +97,20 @@ fn diagnose<'a>(
         let SettingsReport {
             mut diagnoses,
             allows_trials,
-        } = match store_of(url.reveal())? {
+        } = match store {
             #[cfg(feature = "redis")]
-            "redis" => on_redis(&builder, &url, names.first()).await,
-            #[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
-            "etcd" | "postgres" | "zookeeper" => session::diagnose(builder.clone(), url.reveal()).await,
-            // This is never reached, because `StoreUrl::parse` has rejected a store whose cargo feature is missing.
-            _ => Err::<SettingsReport, _>(Error::Closed),
+            StoreKind::Redis => on_redis(&builder, &url, names.first()).await,
+            #[cfg(feature = "__sessions")]
+            StoreKind::Etcd | StoreKind::Postgres | StoreKind::ZooKeeper => {
+                session::diagnose(builder.clone(), url.reveal()).await
+            }
+
+            #[cfg(not(feature = "redis"))]
+            StoreKind::Redis => Err(store.missing_feature()),
+            #[cfg(not(feature = "__sessions"))]
+            StoreKind::Etcd | StoreKind::Postgres | StoreKind::ZooKeeper => Err(store.missing_feature()),
+            // A build with this store has returned above.
+            StoreKind::Kubernetes => Err::<SettingsReport, _>(store.missing_feature()),
         }?;
 
         if allows_trials && !names.is_empty() {

@@ -24,10 +24,7 @@ pub(crate) struct Acquire {
     /// The part of `lease_ms` that was added for local hand-offs, in milliseconds.
     ///
     /// A store with sessions needs the caller's own lease to choose a session, and subtracts this field to get it.
-    #[cfg_attr(
-        not(any(feature = "etcd", feature = "postgres", feature = "zookeeper")),
-        expect(dead_code, reason = "no engine has sessions")
-    )]
+    #[cfg_attr(not(feature = "__sessions"), expect(dead_code, reason = "no engine has sessions"))]
     pub(crate) extra_ms: u64,
     /// How many consecutive fencing tokens to reserve, at least 1. The server may grant fewer.
     ///
@@ -189,10 +186,7 @@ pub(crate) struct ForceRelease(pub(crate) Arc<Target>);
 pub(crate) struct Renew {
     pub(crate) target: Arc<Target>,
     pub(crate) owner: Owner,
-    #[cfg_attr(
-        not(any(feature = "etcd", feature = "postgres", feature = "zookeeper")),
-        expect(dead_code, reason = "no engine has sessions")
-    )]
+    #[cfg_attr(not(feature = "__sessions"), expect(dead_code, reason = "no engine has sessions"))]
     pub(crate) kind: RenewalKind,
     /// The new TTL in milliseconds. If more time is left already, the server keeps that, up to `longest_ms`.
     pub(crate) lease_ms: u64,
@@ -235,10 +229,7 @@ pub(crate) enum Acquired {
     Granted { first_token: u64, block: u32 },
     /// Granted on a store with sessions. `first_token` and `block` are as in `Granted`. The hold ends with its session
     /// at the latest.
-    #[cfg_attr(
-        not(any(feature = "etcd", feature = "postgres", feature = "zookeeper")),
-        expect(dead_code, reason = "no engine has sessions")
-    )]
+    #[cfg_attr(not(feature = "__sessions"), expect(dead_code, reason = "no engine has sessions"))]
     InSession {
         first_token: u64,
         block: u32,

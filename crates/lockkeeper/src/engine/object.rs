@@ -159,10 +159,7 @@ pub(crate) enum ServerQueue {
     /// keeper's session. The engine watches the store, and wakes that waiter when its turn comes.
     ///
     /// No spec has this value. The engine sets it in its [`Support`].
-    #[cfg_attr(
-        not(any(feature = "etcd", feature = "postgres", feature = "zookeeper")),
-        allow(dead_code, reason = "no engine has sessions")
-    )]
+    #[cfg_attr(not(feature = "__sessions"), allow(dead_code, reason = "no engine has sessions"))]
     Session,
 }
 

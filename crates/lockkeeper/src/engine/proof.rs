@@ -3,10 +3,7 @@
 //! On these stores a hold ends when its session expires, or when another client removes its entry. The engine learns of
 //! both, and shares what it knows with the hold (`service/hold.rs`) through a [`SessionProof`] and a [`RemovalNotice`].
 
-#![cfg_attr(
-    not(any(feature = "etcd", feature = "postgres", feature = "zookeeper")),
-    expect(dead_code, reason = "no engine has sessions")
-)]
+#![cfg_attr(not(feature = "__sessions"), expect(dead_code, reason = "no engine has sessions"))]
 
 use std::fmt;
 use std::sync::OnceLock;

@@ -15,7 +15,7 @@ use super::{Keeper, KeeperBuilder};
 use crate::backend::kubernetes::config::KubernetesConfig;
 use crate::base::clock::{Clock, SystemClock};
 use crate::base::process::ProcessId;
-use crate::connect::url::{invalid, missing_feature, store_of};
+use crate::connect::url::{StoreKind, invalid, store_of};
 use crate::engine::Engine;
 use crate::error::Error;
 use crate::service::Core;
@@ -26,19 +26,29 @@ impl KeeperBuilder {
     pub(super) fn build(self, url: &str) -> Result<Keeper, Error> {
         match store_of(url)? {
             #[cfg(feature = "redis")]
-            "redis" => self.build_on_redis(crate::backend::redis::Deployment::from_url(url)?),
+            StoreKind::Redis => self.build_on_redis(crate::backend::redis::Deployment::from_url(url)?),
             #[cfg(feature = "etcd")]
-            "etcd" => Ok(self.build_on_etcd(url)?.keeper),
+            StoreKind::Etcd => Ok(self.build_on_etcd(url)?.keeper),
             #[cfg(feature = "zookeeper")]
-            "zookeeper" => Ok(self.build_on_zookeeper(url)?.keeper),
+            StoreKind::ZooKeeper => Ok(self.build_on_zookeeper(url)?.keeper),
             #[cfg(feature = "postgres")]
-            "postgres" => Ok(self.build_on_postgres(url)?.keeper),
+            StoreKind::Postgres => Ok(self.build_on_postgres(url)?.keeper),
             #[cfg(feature = "kubernetes")]
-            "kubernetes" => {
+            StoreKind::Kubernetes => {
                 let (keeper, _engine) = self.build_on_kubernetes(KubernetesConfig::from_url(url)?)?;
                 Ok(keeper)
             }
-            store => Err(missing_feature(store)),
+
+            #[cfg(not(feature = "redis"))]
+            store @ StoreKind::Redis => Err(store.missing_feature()),
+            #[cfg(not(feature = "etcd"))]
+            store @ StoreKind::Etcd => Err(store.missing_feature()),
+            #[cfg(not(feature = "zookeeper"))]
+            store @ StoreKind::ZooKeeper => Err(store.missing_feature()),
+            #[cfg(not(feature = "postgres"))]
+            store @ StoreKind::Postgres => Err(store.missing_feature()),
+            #[cfg(not(feature = "kubernetes"))]
+            store @ StoreKind::Kubernetes => Err(store.missing_feature()),
         }
     }
 

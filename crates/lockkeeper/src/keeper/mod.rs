@@ -26,7 +26,7 @@ pub(crate) mod optimistic;
 #[cfg(feature = "redis")]
 mod redis;
 mod scan;
-#[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
+#[cfg(feature = "__sessions")]
 pub(crate) mod session;
 #[cfg(feature = "__simulation")]
 mod simulated;

@@ -7,7 +7,7 @@ use crate::backend::quorum::QuorumEngine;
 use crate::backend::redis::cluster::ClusterEngine;
 use crate::backend::redis::{Deployment, RedisEngine, ScriptLoad, load_scripts};
 use crate::base::per_server::PerServer;
-use crate::connect::url::{invalid, store_of};
+use crate::connect::url::{StoreKind, invalid, store_of};
 use crate::engine::Engine;
 use crate::error::Error;
 
@@ -52,7 +52,7 @@ impl KeeperBuilder {
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub async fn load_scripts(self, url: &str) -> Result<PerServer<ScriptLoad>, Error> {
-        if store_of(url)? != "redis" {
+        if store_of(url)? != StoreKind::Redis {
             return Err(invalid("only Redis and Valkey run scripts; the other stores need none"));
         }
         load_scripts(self.redis_deployment(Deployment::from_url(url)?)?)

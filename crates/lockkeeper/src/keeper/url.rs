@@ -15,7 +15,7 @@ use crate::backend::redis::Deployment;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 use crate::backend::session::{config::SessionConfig, url::UrlSyntax};
 use crate::connect::ConnectOptions;
-use crate::connect::url::{missing_feature, printable, store_of, without_passwords};
+use crate::connect::url::{StoreKind, printable, store_of, without_passwords};
 use crate::error::Error;
 
 /// A valid [URL](crate::guide::connecting) of a deployment. `Display` and `Debug` leave out its passwords.
@@ -44,25 +44,35 @@ impl StoreUrl {
     /// [`Error::Invalid`] if the URL is malformed, or its store needs a cargo feature that is not enabled. The error
     /// never contains a password.
     pub fn parse(url: &str) -> Result<Self, Error> {
-        let options: ConnectOptions = match store_of(url)? {
+        let options: Result<ConnectOptions, Error> = match store_of(url)? {
             // A cluster or a quorum has several nodes. The timeout below is that of the first.
             #[cfg(feature = "redis")]
-            "redis" => Ok(Deployment::from_url(url)?.nodes()[0].options.clone()),
+            StoreKind::Redis => Ok(Deployment::from_url(url)?.nodes()[0].options.clone()),
             #[cfg(feature = "etcd")]
-            "etcd" => Ok(SessionConfig::from_url(url, &UrlSyntax::ETCD)?.options),
+            StoreKind::Etcd => Ok(SessionConfig::from_url(url, &UrlSyntax::ETCD)?.options),
             #[cfg(feature = "zookeeper")]
-            "zookeeper" => Ok(SessionConfig::from_url(url, &UrlSyntax::ZOOKEEPER)?.options),
+            StoreKind::ZooKeeper => Ok(SessionConfig::from_url(url, &UrlSyntax::ZOOKEEPER)?.options),
             #[cfg(feature = "postgres")]
-            "postgres" => Ok(PostgresConfig::from_url(url)?.session.options),
+            StoreKind::Postgres => Ok(PostgresConfig::from_url(url)?.session.options),
             #[cfg(feature = "kubernetes")]
-            "kubernetes" => Ok(KubernetesConfig::from_url(url)?.options),
-            store => Err(missing_feature(store)),
-        }?;
+            StoreKind::Kubernetes => Ok(KubernetesConfig::from_url(url)?.options),
+
+            #[cfg(not(feature = "redis"))]
+            store @ StoreKind::Redis => Err(store.missing_feature()),
+            #[cfg(not(feature = "etcd"))]
+            store @ StoreKind::Etcd => Err(store.missing_feature()),
+            #[cfg(not(feature = "zookeeper"))]
+            store @ StoreKind::ZooKeeper => Err(store.missing_feature()),
+            #[cfg(not(feature = "postgres"))]
+            store @ StoreKind::Postgres => Err(store.missing_feature()),
+            #[cfg(not(feature = "kubernetes"))]
+            store @ StoreKind::Kubernetes => Err(store.missing_feature()),
+        };
 
         Ok(Self {
             // The parsers accept a `#` with nothing after it. Remove it, because `or_client_name` appends to this text.
             text: url.trim().trim_end_matches('#').to_owned(),
-            round_trip_timeout: options.round_trip_timeout(),
+            round_trip_timeout: options?.round_trip_timeout(),
         })
     }
 

@@ -24,7 +24,7 @@ use crate::backend::session::SessionEngine;
 use crate::backend::session::store::SessionFuture;
 use crate::base::lease::DEFAULT_LEASE;
 use crate::base::task::run_on;
-use crate::connect::url::{missing_feature, store_of};
+use crate::connect::url::{StoreKind, store_of};
 use crate::engine::{Engine, ProcessRequest, StepError};
 use crate::error::Error;
 use crate::keeper::KeeperBuilder;
@@ -40,7 +40,7 @@ struct SessionFacts {
 pub(super) async fn diagnose(builder: KeeperBuilder, url: &str) -> Result<SettingsReport, Error> {
     let (keeper, diagnosing): (_, SessionFuture<'static, _>) = match store_of(url)? {
         #[cfg(feature = "etcd")]
-        "etcd" => {
+        StoreKind::Etcd => {
             let SessionKeeper { keeper, engine, .. } = builder.build_on_etcd(url)?;
             let diagnosing = async move {
                 let survey = |member| etcd::survey(&engine.config, member).boxed();
@@ -49,7 +49,7 @@ pub(super) async fn diagnose(builder: KeeperBuilder, url: &str) -> Result<Settin
             (keeper, diagnosing.boxed())
         }
         #[cfg(feature = "zookeeper")]
-        "zookeeper" => {
+        StoreKind::ZooKeeper => {
             let SessionKeeper { keeper, engine, .. } = builder.build_on_zookeeper(url)?;
             let diagnosing = async move {
                 let survey = |member| zookeeper::survey(&engine.config, member).boxed();
@@ -58,7 +58,7 @@ pub(super) async fn diagnose(builder: KeeperBuilder, url: &str) -> Result<Settin
             (keeper, diagnosing.boxed())
         }
         #[cfg(feature = "postgres")]
-        "postgres" => {
+        StoreKind::Postgres => {
             let SessionKeeper {
                 keeper,
                 engine,
@@ -67,7 +67,14 @@ pub(super) async fn diagnose(builder: KeeperBuilder, url: &str) -> Result<Settin
             let diagnosing = async move { postgres::diagnose(&ensemble, check_session(&engine).boxed()).await };
             (keeper, diagnosing.boxed())
         }
-        store => return Err(missing_feature(store)),
+
+        #[cfg(not(feature = "etcd"))]
+        store @ StoreKind::Etcd => return Err(store.missing_feature()),
+        #[cfg(not(feature = "zookeeper"))]
+        store @ StoreKind::ZooKeeper => return Err(store.missing_feature()),
+        #[cfg(not(feature = "postgres"))]
+        store @ StoreKind::Postgres => return Err(store.missing_feature()),
+        StoreKind::Redis | StoreKind::Kubernetes => unreachable!("these stores have no sessions"),
     };
 
     // All requests of a session run on the keeper's thread.
