@@ -113,6 +113,11 @@ impl RedisServer {
             .unwrap_or_else(|error| panic!("asking {}: {error}", self.address()))
     }
 
+    /// Closes the connections of all clients, except those of subscribers and replicas.
+    pub async fn disconnect_clients(&self) {
+        let _: u64 = self.query(cmd("CLIENT").arg(&["KILL", "TYPE", "normal"])).await;
+    }
+
     /// All connected clients, including this query's connection.
     ///
     /// # Panics

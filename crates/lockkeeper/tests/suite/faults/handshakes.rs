@@ -112,9 +112,7 @@ async fn keeper_with_sessions(caching: &str) -> (Keeper, RedisServer, Certificat
 }
 
 async fn reconnect(keeper: &Keeper, server: &RedisServer) -> Result<(), Error> {
-    let _: u64 = server
-        .query(redis::cmd("CLIENT").arg(&["KILL", "TYPE", "normal"]))
-        .await;
+    server.disconnect_clients().await;
     wait_for_reply(keeper).await
 }
 

@@ -403,7 +403,7 @@ async fn a_kept_connection_that_was_cut_is_replaced() {
     redis.updates.update(&["a"], write).await.unwrap();
 
     // The server closes the connection that the pool has kept. The next update opens a new one.
-    redis.ask::<u64>(&["CLIENT", "KILL", "TYPE", "normal"]).await;
+    redis.server.disconnect_clients().await;
     redis.updates.update(&["a"], write).await.unwrap();
 
     // If no new one can be opened, the update fails before it writes anything.

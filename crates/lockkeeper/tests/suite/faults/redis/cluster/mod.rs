@@ -393,7 +393,7 @@ async fn a_closed_connection_to_a_shard_brings_the_renewal_forward() {
 
     let master = cluster.master(cluster.first_master_of(cluster.slot("a").await));
     master.query::<()>(&cmd("FLUSHALL")).await;
-    master.query::<()>(cmd("CLIENT").arg(&["KILL", "TYPE", "normal"])).await;
+    master.disconnect_clients().await;
 
     assert_eq!(
         soon("the loss", guard.lost()).await,

@@ -205,9 +205,7 @@ async fn sentinels_that_were_reset_cost_no_hold() {
         let () = sentinel.query(cmd("SENTINEL").arg(change).arg(MASTER_NAME)).await;
     }
     // A new connection needs a majority of the sentinels.
-    let () = group.nodes()[0]
-        .query(cmd("CLIENT").arg(&["KILL", "TYPE", "normal"]))
-        .await;
+    group.nodes()[0].disconnect_clients().await;
 
     guard.extend(HOUR * 2).await.unwrap();
     assert_eq!(guard.state(), HoldState::Held);
@@ -240,9 +238,7 @@ async fn a_retired_sentinels_address_is_followed_to_its_successor() {
 
     listed.set_upstream(group.sentinels()[1].address());
     let () = retired.query(cmd("SENTINEL").arg("REMOVE").arg(MASTER_NAME)).await;
-    let _: u64 = group.nodes()[0]
-        .query(cmd("CLIENT").arg(&["KILL", "TYPE", "normal"]))
-        .await;
+    group.nodes()[0].disconnect_clients().await;
 
     drop(keeper.mutex("a").lock().await.unwrap());
 }

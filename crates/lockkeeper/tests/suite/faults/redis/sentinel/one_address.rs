@@ -135,11 +135,6 @@ async fn wait_for_true_master(keeper: &Keeper) {
     .await;
 }
 
-/// Closes the connections of all keepers.
-async fn disconnect_clients(master: &RedisServer) {
-    let _: u64 = master.query(cmd("CLIENT").arg(&["KILL", "TYPE", "normal"])).await;
-}
-
 /// Closes the keeper's connection to its sentinel, and leads the next ones to `sentinel`.
 fn reroute(service: &Proxy, sentinel: SocketAddr) {
     service.set_upstream(sentinel);
@@ -167,12 +162,12 @@ async fn a_slow_and_stale_sentinel_does_not_lead_a_keeper_back() {
 
     let slow = service.on(Matcher::subscribers()).delay_requests(ms(900));
     service.set_upstream(partition.informed.address());
-    disconnect_clients(&partition.old).await;
+    partition.old.disconnect_clients().await;
     wait_for_true_master(&keeper).await;
 
     slow.remove();
     wait_for_questions(&service, 2).await;
-    disconnect_clients(&partition.master).await;
+    partition.master.disconnect_clients().await;
 
     let second = keeper.mutex("held").max_wait(ms(1_000)).lock().await;
     drop(second.expect_err("two holders"));
@@ -213,7 +208,7 @@ async fn a_keeper_that_has_lost_its_sentinel_does_not_return_to_the_old_master(s
     }
     reroute(&service, partition.stale.address());
     wait_until("two attempts", SOON, async || service.connections() >= before + 2).await;
-    disconnect_clients(&partition.master).await;
+    partition.master.disconnect_clients().await;
 
     let second = keeper.mutex("held").max_wait(ms(500)).lock().await;
     drop(second.expect_err("two holders"));
