@@ -20,6 +20,19 @@ macro_rules! hold_methods {
     (exclusive $guard:ident) => {
         impl $guard {
             /// The fencing token. Send it with every write to the protected resource.
+            ///
+            /// # Examples
+            /// ```
+            /// # #[tokio::main(flavor = "current_thread")]
+            /// # async fn main() -> Result<(), lockkeeper::Error> {
+            /// let mutex = lockkeeper::Keeper::embedded().mutex("lock:order:1");
+            /// let earlier = mutex.lock().await?.token();
+            /// let guard = mutex.lock().await?;
+            ///
+            /// // Tokens rise, but not by one. Let the resource reject any token below the highest that it has seen.
+            /// assert!(guard.token() > earlier);
+            /// # Ok(()) }
+            /// ```
             #[must_use]
             pub fn token(&self) -> $crate::Token {
                 self.0.token
@@ -76,6 +89,27 @@ macro_rules! hold_methods {
             /// Completes when the hold is lost, no later than the deadline.
             ///
             /// The future is cancel safe. It does not borrow the guard, so it can move to another task.
+            ///
+            /// # Examples
+            /// ```
+            /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+            /// # async fn main() -> Result<(), lockkeeper::Error> {
+            /// use lockkeeper::{Keeper, Lease};
+            /// use std::time::Duration;
+            ///
+            /// let mutex = Keeper::embedded().mutex("lock:report");
+            /// let guard = mutex.lease(Lease::fixed(Duration::from_secs(10))).lock().await?;
+            /// let work = tokio::time::sleep(Duration::from_secs(60));
+            ///
+            /// // A guard alone does not stop your work. Check for the loss first, so that no work follows it.
+            /// let is_done = tokio::select! {
+            ///     biased;
+            ///     _reason = guard.lost() => false,
+            ///     () = work => true,
+            /// };
+            /// assert!(!is_done);
+            /// # Ok(()) }
+            /// ```
             #[inline]
             pub fn lost(&self) -> impl Future<Output = $crate::LossReason> + Send + use<> {
                 self.view().lost()
@@ -108,6 +142,22 @@ macro_rules! hold_methods {
             ///
             /// # Cancel safety
             /// The lease may or may not have been extended on the server. The guard keeps its previous deadline.
+            ///
+            /// # Examples
+            /// ```
+            /// # #[tokio::main(flavor = "current_thread")]
+            /// # async fn main() -> Result<(), lockkeeper::Error> {
+            /// use lockkeeper::{Keeper, Lease};
+            /// use std::time::Duration;
+            ///
+            /// let mutex = Keeper::embedded().mutex("lock:report");
+            /// let guard = mutex.lease(Lease::fixed(Duration::from_secs(10))).lock().await?;
+            ///
+            /// // The time counts from now, and is not added to the lease. The deadline comes a little earlier.
+            /// guard.extend(Duration::from_secs(60)).await?;
+            /// assert!((50..60).contains(&guard.remaining().as_secs()));
+            /// # Ok(()) }
+            /// ```
             pub async fn extend(&self, duration: std::time::Duration) -> Result<(), Error> {
                 $crate::object::guard::extend_all($crate::object::guard::Holds::parts(&self.0), duration).await
             }
@@ -125,6 +175,22 @@ macro_rules! hold_methods {
             ///
             /// # Cancel safety
             /// The release continues in the background.
+            ///
+            /// # Examples
+            /// ```
+            /// # #[tokio::main(flavor = "current_thread")]
+            /// # async fn main() -> Result<(), lockkeeper::Error> {
+            /// let keeper = lockkeeper::Keeper::embedded();
+            /// let mutex = keeper.mutex("lock:order:1");
+            /// mutex.lock().await?.unlock().await?;
+            /// assert!(!mutex.is_locked().await?);
+            ///
+            /// // Unlike dropping the guard, `unlock` tells you if the lock was lost during your work.
+            /// let guard = mutex.lock().await?;
+            /// _ = keeper.force_unlock("lock:order:1").await?;
+            /// assert!(guard.unlock().await.unwrap_err().is_lost());
+            /// # Ok(()) }
+            /// ```
             pub async fn unlock(self) -> Result<Unlocked, Error> {
                 $crate::object::guard::Holds::release(self.0).await
             }

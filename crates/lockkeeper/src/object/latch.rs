@@ -131,6 +131,19 @@ impl CountDownLatch {
     ///
     /// # Cancel safety
     /// The latch may or may not have been counted down.
+    ///
+    /// # Examples
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), lockkeeper::Error> {
+    /// let latch = lockkeeper::Keeper::embedded().latch("lock:imports");
+    ///
+    /// // Set the count before the workers start. An earlier call is not remembered.
+    /// assert_eq!(latch.count_down().await?, 0);
+    /// latch.try_set_count(2).await?;
+    /// assert_eq!(latch.count_down().await?, 1);
+    /// # Ok(()) }
+    /// ```
     pub async fn count_down(&self) -> Result<u32, Error> {
         let left = self.queue.operate(Action::CountDown, "counting a latch down").await?;
         Ok(public_count(left.number()))
@@ -183,6 +196,20 @@ impl CountDownLatch {
     ///
     /// # Cancel safety
     /// Nothing is left behind.
+    ///
+    /// # Examples
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), lockkeeper::Error> {
+    /// let latch = lockkeeper::Keeper::embedded().latch("lock:imports");
+    /// latch.try_set_count(1).await?;
+    ///
+    /// let (end, _) = tokio::try_join!(latch.wait(), latch.count_down())?;
+    ///
+    /// // Check the value, because a latch that is removed or vanishes also ends the wait with `Ok`.
+    /// assert_eq!(end, lockkeeper::LatchEnd::Open);
+    /// # Ok(()) }
+    /// ```
     pub async fn wait(&self) -> Result<LatchEnd, Error> {
         self.wait_within(self.timeout).await
     }

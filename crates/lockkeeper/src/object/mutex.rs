@@ -184,6 +184,18 @@ impl Mutex {
     /// # Failover
     /// The call keeps waiting on the new master or leader. See [the type's promises](Self#what-it-promises) for the
     /// effect on a held lock.
+    ///
+    /// # Examples
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), lockkeeper::Error> {
+    /// let mutex = lockkeeper::Keeper::embedded().mutex("lock:order:1");
+    ///
+    /// // Give the guard a name. `let _ = ..` would release the lock at once.
+    /// let _guard = mutex.lock().await?;
+    /// assert!(mutex.is_locked().await?);
+    /// # Ok(()) }
+    /// ```
     pub async fn lock(&self) -> Result<MutexGuard, Error> {
         let request = self.options.waiting()?;
         Ok(MutexGuard(self.queue.get()?.acquire(&request).await?))
@@ -199,6 +211,22 @@ impl Mutex {
     ///
     /// # Cancel safety
     /// If the server grants the lock anyway, the keeper releases it in the background.
+    ///
+    /// # Examples
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), lockkeeper::Error> {
+    /// let mutex = lockkeeper::Keeper::embedded().mutex("lock:order:1");
+    /// let _holder = mutex.lock().await?;
+    ///
+    /// let outcome = match mutex.try_lock().await {
+    ///     Ok(_guard) => "shipped",
+    ///     Err(error) if error.is_busy() => "skipped",
+    ///     Err(error) => return Err(error), // an outage does not mean that another caller does the work
+    /// };
+    /// assert_eq!(outcome, "skipped");
+    /// # Ok(()) }
+    /// ```
     #[doc(alias("tryLock"))]
     pub async fn try_lock(&self) -> Result<MutexGuard, Error> {
         let request = self.options.trying()?;

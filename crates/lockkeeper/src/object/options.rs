@@ -98,6 +98,25 @@ macro_rules! lease_options {
         /// Sets the lease, overriding the [keeper's default](crate::KeeperBuilder::default_lease).
         ///
         /// If neither is set, the lease is 30 seconds, renewed every 10 seconds.
+        ///
+        /// # Examples
+        /// ```
+        /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+        /// # async fn main() -> Result<(), lockkeeper::Error> {
+        /// use lockkeeper::{Keeper, Lease};
+        /// use std::time::Duration;
+        ///
+        /// let keeper = Keeper::embedded();
+        /// let time = Duration::from_secs(5);
+        /// let renewed = keeper.mutex("lock:a").lease(Lease::renewed(time)).lock().await?;
+        /// let fixed = keeper.mutex("lock:b").lease(Lease::fixed(time)).lock().await?;
+        ///
+        /// // Only a fixed lease must be longer than the work.
+        /// tokio::time::sleep(2 * time).await;
+        /// assert!(renewed.unlock().await.is_ok());
+        /// assert!(fixed.unlock().await.unwrap_err().is_lost());
+        /// # Ok(()) }
+        /// ```
         pub const fn lease(mut self, lease: $crate::Lease) -> Self {
             self.options.lease = Some(lease);
             self
@@ -136,6 +155,21 @@ macro_rules! hold_options {
         ///
         /// The call returns on time even if the server is frozen or down. Its error distinguishes *busy* from
         /// *unreachable*.
+        ///
+        /// # Examples
+        /// ```
+        /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+        /// # async fn main() -> Result<(), lockkeeper::Error> {
+        /// use std::time::Duration;
+        ///
+        /// let mutex = lockkeeper::Keeper::embedded().mutex("lock:order:1");
+        /// let _holder = mutex.lock().await?;
+        ///
+        /// // Unlike `tokio::time::timeout`, this says why the time ran out.
+        /// let error = mutex.max_wait(Duration::from_secs(2)).lock().await.unwrap_err();
+        /// assert!(error.is_busy());
+        /// # Ok(()) }
+        /// ```
         #[doc(alias("waitTime"))]
         pub const fn max_wait(mut self, wait: std::time::Duration) -> Self {
             self.options.wait = Some(wait);

@@ -139,6 +139,21 @@ impl Semaphore {
     /// # Cancel safety
     /// The caller leaves the queue. If the server grants the request anyway, the keeper releases the grant in the
     /// background.
+    ///
+    /// # Examples
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), lockkeeper::Error> {
+    /// // Declare the total. A new semaphore has no permits, so the call would wait.
+    /// let exports = lockkeeper::Keeper::embedded().semaphore("lock:exports").permits(3);
+    ///
+    /// let permit = exports.acquire().await?;
+    /// assert_eq!(exports.available_permits().await?, 2);
+    ///
+    /// permit.unlock().await?;
+    /// assert_eq!(exports.available_permits().await?, 3);
+    /// # Ok(()) }
+    /// ```
     pub async fn acquire(&self) -> Result<SemaphorePermit, Error> {
         self.acquire_many(1).await
     }
@@ -151,6 +166,19 @@ impl Semaphore {
     ///
     /// # Cancel safety
     /// Same as [`acquire`](Self::acquire).
+    ///
+    /// # Examples
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), lockkeeper::Error> {
+    /// let exports = lockkeeper::Keeper::embedded().semaphore("lock:exports").permits(4);
+    ///
+    /// // Ask for all in one call. Two callers that take them one by one can deadlock with two each.
+    /// let permits = exports.acquire_many(3).await?;
+    /// assert_eq!(permits.num_permits(), 3);
+    /// assert_eq!(exports.available_permits().await?, 1);
+    /// # Ok(()) }
+    /// ```
     pub async fn acquire_many(&self, permits: u32) -> Result<SemaphorePermit, Error> {
         self.take(permits, self.options.waiting()?).await
     }
@@ -165,6 +193,22 @@ impl Semaphore {
     ///
     /// # Cancel safety
     /// If the server grants the request anyway, the keeper releases the grant in the background.
+    ///
+    /// # Examples
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), lockkeeper::Error> {
+    /// let exports = lockkeeper::Keeper::embedded().semaphore("lock:exports").permits(1);
+    /// let _running = exports.acquire().await?;
+    ///
+    /// let status = match exports.try_acquire().await {
+    ///     Ok(_permit) => 200, // the permit is held only within this arm
+    ///     Err(error) if error.is_busy() => 429,
+    ///     Err(_) => 503,
+    /// };
+    /// assert_eq!(status, 429);
+    /// # Ok(()) }
+    /// ```
     pub async fn try_acquire(&self) -> Result<SemaphorePermit, Error> {
         self.try_acquire_many(1).await
     }
