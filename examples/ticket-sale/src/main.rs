@@ -40,10 +40,13 @@ mod worker;
 use crate::arguments::{Arguments, HELP, Strategy};
 use crate::error::{USAGE_EXIT_CODE, print_error};
 use crate::message::WORKER_SUBCOMMAND;
-use crate::report::{colour_wanted, write_json, write_table};
+use crate::report::{SaleReport, colour_wanted, write_json, write_table};
 use crate::server::Server;
 use std::io::{self, Write};
 use std::process::ExitCode;
+
+const SIMULATION_NOTE: &str =
+    "Only the stock's queries have a simulated latency, which favours the mutex; use --redis for a fair comparison.";
 
 fn main() -> ExitCode {
     let runtime = match tokio::runtime::Runtime::new() {
@@ -113,8 +116,17 @@ async fn sell_all(arguments: &Arguments, server: Option<&Server>) -> ExitCode {
         }
     }
 
-    if !arguments.json && !reports.is_empty() && write_table(&mut io::stdout(), &reports, colour_wanted()).is_err() {
+    if !arguments.json && !reports.is_empty() && print_results(&reports, server).is_err() {
         return ExitCode::FAILURE;
     }
     code
+}
+
+fn print_results(reports: &[SaleReport], server: Option<&Server>) -> io::Result<()> {
+    let mut out = io::stdout();
+    write_table(&mut out, reports, colour_wanted())?;
+    if server.is_none() {
+        writeln!(out, "{SIMULATION_NOTE}")?;
+    }
+    Ok(())
 }

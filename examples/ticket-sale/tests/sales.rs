@@ -141,7 +141,11 @@ fn people_get_a_table_without_control_characters() {
     assert!(!table.contains("spin"), "{table}");
     assert!(!table.contains('\u{1b}'), "{table}");
 
-    let sentence = table.lines().last().expect("a last line");
+    let mut lines = table.lines().rev();
+    let note = lines.next().expect("a last line");
+    assert!(note.contains("simulated latency"), "{table}");
+
+    let sentence = lines.next().expect("a conclusion");
     assert!(
         sentence.contains("sales were of a ticket already sold; with Lockkeeper's mutex, no ticket"),
         "{table}"
