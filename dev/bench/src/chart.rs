@@ -1,7 +1,7 @@
 //! Shows the main workloads on each store: as a chart, and as a short table.
 
 use crate::arena::Round;
-use crate::contender::Contender;
+use crate::contender::Contender::{self, Lockkeeper, Redisson, Rslock, Rueidislock};
 use crate::figure::Figure::{self, LongestWait, Rate};
 use crate::server::Deployment;
 use crate::svg::{self, GREY, Panel, rule, text};
@@ -103,6 +103,24 @@ impl Chart {
                     cells.join(" | ")
                 );
             }
+        }
+        table
+    }
+
+    /// An excerpt of the summary for the main README: one contended and one uncontended workload on Redis.
+    pub(crate) fn comparison(&self) -> String {
+        let mut table = "| library | contended, locks/s | longest wait, ms | new names, locks/s |\n".to_owned();
+        table += "|---|--:|--:|--:|\n";
+
+        let columns = [
+            ("work-and-pause", Rate),
+            ("work-and-pause", LongestWait),
+            ("new-names", Rate),
+        ];
+        for contender in [Lockkeeper, Rslock, Redisson, Rueidislock] {
+            let values = columns.map(|(line, figure)| self.value(Deployment::Redis, line, contender, figure));
+            let cells = values.map(|value| value.map_or_else(String::new, rounded));
+            table += &format!("| {} | {} |\n", contender.title(), cells.join(" | "));
         }
         table
     }

@@ -19,6 +19,7 @@ mod object_chart;
 mod objects;
 mod opening;
 mod postgres;
+mod provenance;
 mod readme;
 mod rust_worker;
 mod server;
@@ -83,11 +84,11 @@ struct Arguments {
     #[arg(long, value_name = "DURATION", default_value = "35s", value_parser = humantime::parse_duration)]
     jvm_warm_up: Duration,
 
-    /// Also write the results into `dev/bench/RESULTS.md`. A full run also draws `chart.svg`.
+    /// Also write the results into `dev/bench/RESULTS.md`, with the date and commit. A full run also draws `chart.svg`.
     #[arg(long, conflicts_with_all = ["only", "contenders"])]
     write: bool,
 
-    /// Run only the workloads of `chart.svg`, and write it and the short table in `dev/bench/README.md`.
+    /// Run only the workloads of `chart.svg`, and write it and the short tables in both READMEs.
     #[arg(long, conflicts_with_all = ["stores", "only", "objects", "contenders", "write"])]
     chart: bool,
 
@@ -116,6 +117,7 @@ fn main() {
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("a runtime can be made");
+    let provenance = provenance::paragraph();
     let mut chart = Chart::default();
     let parts: &[Part] = if arguments.object_chart {
         &[Part::ObjectChart]
@@ -134,7 +136,7 @@ fn main() {
             let tables: String = tables.iter().map(|table| format!("{table}\n")).collect();
             print!("{tables}");
             if arguments.write && !tables.is_empty() {
-                readme::write_section(&part.section(deployment), &tables);
+                readme::write_section(&part.section(deployment), &(tables + &provenance));
             }
         }
     }
@@ -144,7 +146,8 @@ fn main() {
     }
     if arguments.chart || arguments.write && arguments.stores.is_empty() && parts.contains(&Part::Stores) {
         fs::write(CHART, chart.draw()).expect("the chart is writable");
-        readme::write_summary(&(chart.summary() + "\n"));
+        readme::write_summary(&(chart.summary() + "\n" + &provenance));
+        readme::write_comparison(&(chart.comparison() + "\n"));
     }
 }
 

@@ -1,4 +1,4 @@
-//! Reads and writes the tables in `RESULTS.md`, and the summary in `README.md`.
+//! Reads and writes the tables in `RESULTS.md`, the summary in `README.md`, and its excerpt in the main README.
 //!
 //! A section reaches from its marker to the next one.
 
@@ -10,10 +10,12 @@ use crate::object_chart;
 use crate::objects::OBJECT_LINES;
 use crate::server::Deployment;
 
+const MAIN_README: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../README.md");
 const README: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/README.md");
 const RESULTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/RESULTS.md");
 
 const SUMMARY: &str = "Summary";
+const COMPARISON: &str = "Comparison";
 
 /// A part of the benchmark, with a section for each of its deployments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +59,10 @@ pub(crate) fn write_summary(table: &str) {
     replace(README, SUMMARY, table);
 }
 
+pub(crate) fn write_comparison(table: &str) {
+    replace(MAIN_README, COMPARISON, table);
+}
+
 fn replace(path: &str, section: &str, tables: &str) {
     let mut page = fs::read_to_string(path).expect("the page is readable");
     page.replace_range(range(&page, section), tables);
@@ -80,6 +86,12 @@ mod tests {
     fn the_readme_has_the_summary() {
         let page = include_str!("../README.md");
         assert!(page[range(page, SUMMARY)].starts_with("| store |"));
+    }
+
+    #[test]
+    fn the_main_readme_has_the_comparison() {
+        let page = include_str!("../../../README.md");
+        assert!(page[range(page, COMPARISON)].starts_with("| library |"));
     }
 
     #[test]
