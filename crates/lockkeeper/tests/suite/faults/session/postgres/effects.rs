@@ -22,14 +22,16 @@ impl RelayedNamespace {
         .await;
     }
 
-    /// Makes the `nth` call of `snapshots` from now on raise `code`. The procedures call it after their commit.
-    async fn fail_snapshots(&self, nth: u32, code: &str) {
+    /// Makes `snapshots` raise `code` in its `nth` call that meets `condition`. It is called after the commit.
+    async fn fail_snapshots(&self, nth: u32, condition: &str, code: &str) {
         self.sql(&format!(
             "SELECT setval('lockkeeper.calls', 1, false);
             CREATE OR REPLACE FUNCTION lockkeeper.snapshots(reads jsonb, reader bigint) RETURNS json[]
             LANGUAGE plpgsql AS $$ BEGIN
-                IF nextval('lockkeeper.calls') = {nth} THEN
-                    RAISE 'planted' USING ERRCODE = '{code}';
+                IF {condition} THEN
+                    IF nextval('lockkeeper.calls') = {nth} THEN
+                        RAISE 'planted' USING ERRCODE = '{code}';
+                    END IF;
                 END IF;
                 RETURN lockkeeper.real_snapshots(reads, reader);
             END $$"
@@ -43,17 +45,22 @@ async fn a_waiter_that_fails_after_its_commit_leaves_no_entry() {
     let namespace = namespace().await;
     let holder = quiet(&namespace.url()).await;
     let waiter = quiet(&namespace.url()).await;
-    // The end of an idle session would remove the entry too.
-    let _other = lock(&waiter, "other").await;
     namespace.wrap_snapshots().await;
+
+    // This keeps the waiter's session open, whose end would remove the entry too. Both locks have the default lease,
+    // because a caller with a longer one waits in another session.
+    let _other = waiter.mutex("other").lock().await.unwrap();
 
     for code in CODES {
         note!("SQLSTATE {code}");
-        namespace.fail_snapshots(1, code).await;
         let guard = lock(&holder, code).await;
+        let is_second_in_queue = format!(
+            "reader = (SELECT session FROM lockkeeper.entry WHERE name = '{code}' ORDER BY position OFFSET 1 LIMIT 1)"
+        );
+        namespace.fail_snapshots(1, &is_second_in_queue, code).await;
 
         // The waiter gives up when it gets the error, or else once it has retried.
-        let wanted = mutex(&waiter, code);
+        let wanted = waiter.mutex(code);
         tokio::select! {
             result = wanted.lock() => assert!(result.unwrap_err().to_string().contains("planted")),
             () = namespace.wait_for_rows("SELECT last_value > 1 FROM lockkeeper.calls", &["t"]) => {}
@@ -72,7 +79,7 @@ async fn a_count_down_that_has_counted_does_not_deny_it() {
     namespace.wrap_snapshots().await;
 
     // The call first reads the count, and then writes it.
-    namespace.fail_snapshots(2, "42501").await;
+    namespace.fail_snapshots(2, "true", "42501").await;
     let result = latch.count_down().await;
 
     assert_eq!(latch.count().await.unwrap(), 4);

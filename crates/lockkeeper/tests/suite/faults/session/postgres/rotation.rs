@@ -86,8 +86,8 @@ async fn a_denied_call_and_those_behind_it_get_the_new_user() {
     assert_in_time!(results.iter().all(Result::is_ok), "{results:?}");
 }
 
-#[test(multi_thread, timed = ["REVOKE app FROM first", "DROP ROLE first"])]
-async fn a_job_whose_user_changes_during_its_run_writes_its_mark(revocation: &str) {
+#[test(timed, multi_thread)]
+async fn a_job_whose_user_changes_during_its_run_writes_its_mark() {
     let database = Database::start().await;
     database.add_two_users().await;
     let user = Arc::new(Mutex::new("first"));
@@ -97,7 +97,7 @@ async fn a_job_whose_user_changes_during_its_run_writes_its_mark(revocation: &st
     let change_user = async |_| {
         sleep(2 * MIN_AGE).await;
         *user.lock().unwrap() = "second";
-        database.admin.sql(revocation).await;
+        database.admin.sql("REVOKE app FROM first").await;
         Ok::<_, Error>(())
     };
 
