@@ -29,7 +29,7 @@ macro_rules! hold_methods {
             /// let earlier = mutex.lock().await?.token();
             /// let guard = mutex.lock().await?;
             ///
-            /// // Tokens rise, but not by one. Let the resource reject any token below the highest that it has seen.
+            /// // Tokens rise, often with gaps. Let the resource reject any below the highest that it has seen.
             /// assert!(guard.token() > earlier);
             /// # Ok(()) }
             /// ```

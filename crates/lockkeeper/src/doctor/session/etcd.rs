@@ -58,7 +58,7 @@ fn check_version(version: &str, out: &mut Findings) {
         let found = format!("etcd {version} has known faults in its leases");
         out.add(Warning, "known-faults", &found)
             .why("It can confirm the renewal of a lease that it has just revoked, which allows two holders.")
-            .remedy("Update to etcd 3.4.38, 3.5.23, 3.6.5 or a later release.");
+            .remedy("Update to etcd 3.7 or later, or at least to patch 3.4.38, 3.5.23 or 3.6.5 of your series.");
     }
 }
 
