@@ -9,14 +9,24 @@ use lockkeeper_testkit::RedisServer;
 
 use crate::contender::Contender;
 use crate::figure::{Figure, Figures};
-use crate::line::{JVM_WARM_UP, Line};
+use crate::line::Line;
 use crate::load::Names;
 use crate::server::{Deployment, Server};
 use crate::shared_core::SharedCore;
+use crate::table::rounded;
 use crate::worker::Worker;
 
-/// The length of a turn that is not measured.
-const WARM_UP_TURN: Duration = Duration::from_millis(250);
+/// The length of a contender's first turn on a line, which is not measured.
+const FIRST_TURN: Duration = Duration::from_millis(250);
+
+/// The length of each turn that warms a JVM up.
+const WARM_UP_TURN: Duration = Duration::from_secs(2);
+
+/// The longest warm-up of a JVM for one line.
+const MAX_WARM_UP: Duration = Duration::from_secs(180);
+
+/// The factor by which a rate must exceed all earlier ones to count as rising.
+const MIN_RISE: f64 = 1.02;
 
 /// The figures of each contender in one round.
 pub(crate) type Round = BTreeMap<Contender, Figures>;
@@ -27,7 +37,8 @@ pub(crate) struct Pace {
     pub(crate) rounds: u16,
     /// The time of each contender in each round.
     pub(crate) turn: Duration,
-    pub(crate) jvm_warm_up: Duration,
+    /// A JVM is warm once its rate has not risen for this long.
+    pub(crate) jvm_plateau: Duration,
 }
 
 /// A server and the contenders that use it.
@@ -53,28 +64,6 @@ impl<'a> Arena<'a> {
         }
     }
 
-    /// Lets the JVMs compile the code for these lines. ZooKeeper is one too, and sees other requests from each library.
-    pub(crate) async fn warm_up_jvms(&mut self, lines: &[&Line]) {
-        let mut turns = Vec::new();
-        let contenders: Vec<_> = self.workers.keys().copied().collect();
-        for contender in contenders {
-            if contender.needs_jvm() || self.deployment.is_zookeeper() {
-                self.connect(contender, &JVM_WARM_UP, &self.server.url(None)).await;
-                for line in lines {
-                    if line.admits(contender) && line.processes == 1 {
-                        turns.push((contender, line));
-                    }
-                }
-            }
-        }
-
-        let start = Instant::now();
-        let length = self.pace.jvm_warm_up;
-        for &(contender, line) in turns.iter().cycle().take_while(|_| start.elapsed() < length) {
-            self.turn(contender, line, WARM_UP_TURN).await;
-        }
-    }
-
     /// Runs all rounds of a line, each starting with a different contender.
     pub(crate) async fn measure(&mut self, line: &Line) -> Vec<Round> {
         eprintln!("{:?}: {}", self.deployment, line.title);
@@ -89,14 +78,13 @@ impl<'a> Arena<'a> {
         let url = self.server.url(line.delay);
         let length = self.pace.turn * line.turn_factor;
         for &contender in &contenders {
-            let starts_jvms = contender.needs_jvm() && self.workers[&contender].len() < line.processes;
             self.connect(contender, line, &url).await;
-            if starts_jvms {
-                self.turn(contender, &JVM_WARM_UP, self.pace.jvm_warm_up).await;
-                self.turn(contender, line, length).await;
+            // ZooKeeper is a JVM too, and sees other requests from each library.
+            if contender.needs_jvm() || self.deployment.is_zookeeper() {
+                self.warm_up(contender, line).await;
             }
             // The first pairs open connections and load scripts.
-            self.turn(contender, line, WARM_UP_TURN).await;
+            self.turn(contender, line, FIRST_TURN).await;
         }
 
         let mut rounds = Vec::new();
@@ -105,9 +93,36 @@ impl<'a> Arena<'a> {
             for &contender in contenders.iter().cycle().skip(first).take(contenders.len()) {
                 round.insert(contender, self.turn(contender, line, length).await);
             }
+            report_rates(&round);
             rounds.push(round);
         }
         rounds
+    }
+
+    /// Runs a line until its rate stops rising, so that a JVM has compiled the code for it.
+    ///
+    /// The holders do no work meanwhile. With work, the JVM would see too few pairs to compile anything soon.
+    async fn warm_up(&mut self, contender: Contender, line: &Line) {
+        let without_work = Line {
+            load: line.load.without_work(),
+            ..*line
+        };
+
+        let start = Instant::now();
+        let mut last_rise = start;
+        let mut best_rate = 0.0;
+        while last_rise.elapsed() < self.pace.jvm_plateau && start.elapsed() < MAX_WARM_UP {
+            let figures = self.turn(contender, &without_work, WARM_UP_TURN).await;
+            if let Some(&rate) = figures.get(&Figure::Rate)
+                && rate > best_rate * MIN_RISE
+            {
+                best_rate = rate;
+                last_rise = Instant::now();
+            }
+        }
+
+        self.turn(contender, line, WARM_UP_TURN).await;
+        eprintln!("  {} has warmed up for {:.0?}", contender.title(), start.elapsed());
     }
 
     /// Pins all workers and Redis masters to one core, until the result is dropped.
@@ -119,6 +134,7 @@ impl<'a> Arena<'a> {
 
     /// Gives the contender exactly the workers that the line needs, each with new clients.
     async fn connect(&mut self, contender: Contender, line: &Line, url: &str) {
+        let line = line.arranged_for(contender);
         let workers = self.workers.entry(contender).or_default();
         workers.resize_with(line.processes, || Worker::start(contender));
         for worker in workers {
@@ -128,6 +144,7 @@ impl<'a> Arena<'a> {
 
     /// Runs the load in all workers of a contender at once, on names that were not used before.
     async fn turn(&mut self, contender: Contender, line: &Line, length: Duration) -> Figures {
+        let line = line.arranged_for(contender);
         self.turns += 1;
         let name = format!("bench:{}", self.turns);
         let before = self.server.totals().await;
@@ -179,5 +196,17 @@ impl<'a> Arena<'a> {
             figures.insert(Figure::BytesLeft, (bytes / pairs).round());
         }
         figures
+    }
+}
+
+/// Prints the rates of one round. The tables have only the medians, which hide the noise.
+fn report_rates(round: &Round) {
+    let rates: Vec<_> = round
+        .iter()
+        .filter_map(|(contender, figures)| Some((contender.title(), *figures.get(&Figure::Rate)?)))
+        .map(|(library, rate)| format!("{library} {}", rounded(rate)))
+        .collect();
+    if !rates.is_empty() {
+        eprintln!("  pairs/s: {}", rates.join("; "));
     }
 }

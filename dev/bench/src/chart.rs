@@ -190,7 +190,7 @@ impl Chart {
 
 fn libraries(deployment: Deployment) -> impl Iterator<Item = Contender> {
     let contenders = Contender::on(deployment).iter().copied();
-    contenders.filter(|&contender| contender != Contender::Plain)
+    contenders.filter(|&contender| contender == Lockkeeper || !contender.is_ours())
 }
 
 #[cfg(test)]

@@ -12,6 +12,8 @@ pub(crate) enum Contender {
     Lockkeeper,
     /// Lockkeeper in the plain layout.
     Plain,
+    /// Lockkeeper with a hand-off budget of 50 ms.
+    LongBudget,
     /// The crate rslock.
     Rslock,
     /// The Java library Redisson.
@@ -46,7 +48,8 @@ impl Contender {
             Deployment::Replicated => &[Self::Lockkeeper],
             Deployment::Quorum => &[Self::Lockkeeper, Self::Rslock],
             Deployment::ChecksSlots => &[Self::Lockkeeper, Self::Plain, Self::Rslock],
-            Deployment::Postgres | Deployment::PostgresSlow => &[Self::Lockkeeper, Self::Advisory, Self::LeaseRow],
+            Deployment::Postgres => &[Self::Lockkeeper, Self::LongBudget, Self::Advisory, Self::LeaseRow],
+            Deployment::PostgresSlow => &[Self::Lockkeeper, Self::Advisory, Self::LeaseRow],
             // An advisory lock would stay with a connection that the pooler gives to others.
             Deployment::PgBouncer => &[Self::Lockkeeper, Self::LeaseRow],
             Deployment::Etcd | Deployment::EtcdThree => &[Self::Lockkeeper, Self::EtcdGo],
@@ -59,6 +62,7 @@ impl Contender {
         match self {
             Self::Lockkeeper => "Lockkeeper",
             Self::Plain => "plain layout",
+            Self::LongBudget => "budget of 50 ms",
             Self::Rslock => "rslock",
             Self::Redisson => "Redisson",
             Self::Redsync => "redsync",
@@ -77,7 +81,7 @@ impl Contender {
     }
 
     pub(crate) const fn is_ours(self) -> bool {
-        matches!(self, Self::Lockkeeper | Self::Plain)
+        matches!(self, Self::Lockkeeper | Self::Plain | Self::LongBudget)
     }
 
     pub(crate) const fn is_in_rust(self) -> bool {

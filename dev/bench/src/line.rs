@@ -23,7 +23,7 @@ pub(crate) struct Line {
     pub(crate) processes: usize,
     /// The most clients in each process. The tasks are spread evenly over them.
     pub(crate) max_clients: u32,
-    /// The only contenders beside Lockkeeper. `None` admits all that have the object.
+    /// The only contenders beside Lockkeeper. `None` admits all that have the object, except the long budget.
     pub(crate) peers: Option<&'static [Contender]>,
     /// If there are any, the line runs with each of these numbers of tasks, and shows Lockkeeper's growth.
     pub(crate) sizes: &'static [u32],
@@ -64,6 +64,14 @@ const ONE_NAME: Load = Load::new(32, Names::One, Section::Yield);
 const EIGHT_PROCESSES: Line = Line {
     deployments: &[Redis, Postgres, EtcdThree, ZooKeeperThree],
     processes: 8,
+    turn_factor: 2,
+    ..USUAL
+};
+
+/// The usual use of a lock on PostgreSQL. Holds of this length get no local hand-off with the default budget.
+const TRANSACTIONS: Line = Line {
+    deployments: &[Postgres],
+    peers: Some(&[Contender::LongBudget, Contender::Advisory, Contender::LeaseRow]),
     turn_factor: 2,
     ..USUAL
 };
@@ -179,6 +187,19 @@ pub(crate) const LINES: &[Line] = &[
         ..USUAL
     },
     Line {
+        name: "transactions",
+        title: "60 tasks on one name, a transaction of 3 to 7 ms inside",
+        load: Load::new(60, Names::One, Section::Transaction),
+        ..TRANSACTIONS
+    },
+    Line {
+        name: "spread-transactions",
+        title: "the same in 6 processes × 10 tasks",
+        load: Load::new(10, Names::One, Section::Transaction),
+        processes: 6,
+        ..TRANSACTIONS
+    },
+    Line {
         name: "four-processes",
         title: "4 processes × 8 tasks on one name",
         deployments: &[Redis, Etcd],
@@ -284,23 +305,55 @@ pub(crate) const LINES: &[Line] = &[
     },
 ];
 
-/// Brings several new JVMs up to speed at once. On a shared name, each would get too few pairs for that.
-pub(crate) const JVM_WARM_UP: Line = Line {
-    load: Load::new(2, Names::PerTask, Section::Empty),
-    ..USUAL
-};
-
 impl Line {
     /// The clients in each process.
     pub(crate) fn clients(&self) -> u32 {
         self.max_clients.min(self.load.tasks)
     }
 
-    /// Whether a contender takes part. Several JVMs would take minutes to warm up, which only work in the lock hides.
+    /// Whether a contender takes part.
     pub(crate) fn admits(&self, contender: Contender) -> bool {
-        let has_work = matches!(self.load.section, Section::Work | Section::WorkThenPause);
-        let is_invited =
-            contender == Contender::Lockkeeper || self.peers.is_none_or(|peers| peers.contains(&contender));
-        is_invited && contender.has(self.load.object) && (self.processes == 1 || has_work || !contender.needs_jvm())
+        let is_invited = match self.peers {
+            Some(peers) => contender == Contender::Lockkeeper || peers.contains(&contender),
+            None => contender != Contender::LongBudget,
+        };
+        is_invited && contender.has(self.load.object)
+    }
+
+    /// The line as this contender runs it. A Java library gets one JVM, with a client in place of each process.
+    ///
+    /// Several JVMs on two cores would stay below their full speed for many minutes.
+    pub(crate) fn arranged_for(&self, contender: Contender) -> Self {
+        if !contender.needs_jvm() {
+            return *self;
+        }
+
+        let processes = u32::try_from(self.processes).expect("a line has few processes");
+        Self {
+            processes: 1,
+            max_clients: self.clients() * processes,
+            load: Load {
+                tasks: self.load.tasks * processes,
+                ..self.load
+            },
+            ..*self
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Contender, LINES};
+
+    #[test]
+    fn one_jvm_has_as_many_clients_and_tasks_as_all_processes_of_another_library() {
+        let line = LINES.iter().find(|line| line.name == "four-processes").unwrap();
+        let shape_for = |contender| {
+            let line = line.arranged_for(contender);
+            (line.processes, line.clients(), line.load.tasks)
+        };
+
+        assert_eq!(shape_for(Contender::Rslock), (4, 1, 8));
+        assert_eq!(shape_for(Contender::Redisson), (1, 4, 32));
     }
 }

@@ -1,6 +1,7 @@
 //! Describes the load that one worker process generates: tasks that lock and unlock in a loop.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
@@ -22,6 +23,9 @@ pub(crate) const LONGEST_PAUSE: Duration = Duration::from_millis(80);
 
 /// The longest pause of [`Section::WorkThenShortPause`]. The Java worker has the same number.
 pub(crate) const LONGEST_SHORT_PAUSE: Duration = Duration::from_millis(20);
+
+/// How long a [`Section::Transaction`] sleeps on the server, in milliseconds.
+pub(crate) const TRANSACTION_MS: RangeInclusive<u32> = 3..=7;
 
 /// The parameters of a load. It displays as the words of a worker's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Args)]
@@ -89,6 +93,8 @@ pub(crate) enum Section {
     Yield,
     /// Reads and writes a counter on the Redis server.
     TwoRoundTrips,
+    /// Updates a row on the PostgreSQL server, in a transaction that sleeps for a random one of [`TRANSACTION_MS`].
+    Transaction,
     /// Sleeps for [`SLEEP`].
     Sleep,
     /// Blocks a thread for [`WORK`].
@@ -118,6 +124,15 @@ impl Load {
     /// The same load, with guards that are dropped.
     pub(crate) const fn dropping(self) -> Self {
         self.on(Object::DroppedMutex)
+    }
+
+    /// The same load, without any sleeps or pauses.
+    pub(crate) const fn without_work(self) -> Self {
+        let section = match self.section {
+            Section::Empty | Section::Yield | Section::TwoRoundTrips => self.section,
+            _ => Section::Empty,
+        };
+        Self { section, ..self }
     }
 }
 

@@ -80,9 +80,9 @@ struct Arguments {
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = humantime::parse_duration)]
     turn: Duration,
 
-    /// How long the JVMs of a store run before the first round.
-    #[arg(long, value_name = "DURATION", default_value = "35s", value_parser = humantime::parse_duration)]
-    jvm_warm_up: Duration,
+    /// A JVM warms up on each workload until its rate has not risen for this long.
+    #[arg(long, value_name = "DURATION", default_value = "12s", value_parser = humantime::parse_duration)]
+    jvm_plateau: Duration,
 
     /// Also write the results into `dev/bench/RESULTS.md`, with the date and commit. A full run also draws `chart.svg`.
     #[arg(long, conflicts_with_all = ["only", "contenders"])]
@@ -203,10 +203,9 @@ async fn compare(
     let pace = Pace {
         rounds: arguments.rounds,
         turn: arguments.turn,
-        jvm_warm_up: arguments.jvm_warm_up,
+        jvm_plateau: arguments.jvm_plateau,
     };
     let mut arena = Arena::new(deployment, server, &contenders, pace);
-    arena.warm_up_jvms(lines).await;
 
     let title = server.title().await;
     let (compared, growing): (Vec<&Line>, Vec<&Line>) = lines.iter().copied().partition(|line| line.sizes.is_empty());

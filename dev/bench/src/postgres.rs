@@ -1,4 +1,6 @@
 //! The two usual locks on PostgreSQL: advisory locks, and a row with a lease, as ShedLock keeps it.
+//!
+//! It also has the transaction that a holder of any lock may run.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -8,11 +10,14 @@ use tokio::net::TcpStream;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Config, NoTls, Statement};
 
+use crate::load::TRANSACTION_MS;
+
 /// Ends a URL that leads through a pooler, where statements cannot be prepared. Lockkeeper ignores it.
 pub(crate) const POOLED: &str = "?pgbouncer=true";
 
-pub(crate) const LEASE_TABLE: &str =
-    "CREATE TABLE lease (name text PRIMARY KEY, until timestamptz NOT NULL, holder integer NOT NULL)";
+pub(crate) const TABLES: &str = "
+    CREATE TABLE lease (name text PRIMARY KEY, until timestamptz NOT NULL, holder integer NOT NULL);
+    CREATE TABLE sales AS SELECT 0 AS sold";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -60,6 +65,24 @@ pub(crate) struct SqlLock {
     has_row: AtomicBool,
 }
 
+pub(crate) async fn connect(url: &str) -> Client {
+    let config: Config = url.trim_end_matches(POOLED).parse().expect("a URL");
+    let stream = TcpStream::connect(("127.0.0.1", config.get_ports()[0])).await;
+    let stream = stream.expect("the server listens");
+    stream.set_nodelay(true).expect("the socket is open");
+
+    let (client, driver) = config.connect_raw(stream, NoTls).await.expect("the server answers");
+    tokio::spawn(driver);
+    client
+}
+
+/// Updates a row, sleeps for a random one of [`TRANSACTION_MS`], and commits.
+pub(crate) async fn run_transaction(client: &Client) {
+    let sleep_ms = fastrand::u32(TRANSACTION_MS);
+    let transaction = format!("BEGIN; UPDATE sales SET sold = sold + 1; SELECT pg_sleep({sleep_ms} / 1000.0); COMMIT");
+    client.batch_execute(&transaction).await.expect("the server answers");
+}
+
 impl Pool {
     pub(crate) fn new(is_advisory: bool, url: &str) -> Arc<Self> {
         Arc::new(Self {
@@ -82,13 +105,7 @@ impl Pool {
             return connection;
         }
 
-        let config: Config = self.url.trim_end_matches(POOLED).parse().expect("a URL");
-        let stream = TcpStream::connect(("127.0.0.1", config.get_ports()[0])).await;
-        let stream = stream.expect("the server listens");
-        stream.set_nodelay(true).expect("the socket is open");
-        let (client, driver) = config.connect_raw(stream, NoTls).await.expect("the server answers");
-        tokio::spawn(driver);
-
+        let client = connect(&self.url).await;
         let mut prepared = Vec::new();
         if !self.url.ends_with(POOLED) {
             for statement in self.statements {

@@ -20,10 +20,13 @@ use crate::load::{
     FEW_PERMITS, LONGEST_PAUSE, LONGEST_SHORT_PAUSE, Load, Names, Object, PERMITS, SLEEP, Section, WORK,
 };
 use crate::opening;
-use crate::postgres::{Pool, SqlLock};
+use crate::postgres::{self, Pool, SqlLock};
 
 /// The lease of rslock's locks. Equals Lockkeeper's default.
 const LEASE: Duration = Duration::from_secs(30);
+
+/// The hand-off budget of [`Contender::LongBudget`].
+const LONG_BUDGET: Duration = Duration::from_millis(50);
 
 /// The shares of a lock, which its holders divide among them. The Java worker has the same number.
 const ALL_SHARES: u32 = 1 << 16;
@@ -153,6 +156,10 @@ impl Client {
         match contender {
             Contender::Lockkeeper => Self::Lockkeeper(keeper().await),
             Contender::Plain => Self::Plain(keeper().await),
+            Contender::LongBudget => {
+                let keeper = Keeper::builder().handoff_budget(LONG_BUDGET).connect(url).await;
+                Self::Lockkeeper(keeper.expect("the server answers"))
+            }
             Contender::Rslock => {
                 let (scheme, rest) = url.split_once("://").expect("a URL");
                 let hosts = rest.split_once('?').map_or(rest, |(hosts, _)| hosts);
@@ -265,12 +272,19 @@ impl Lock {
     }
 }
 
+/// The connection for the requests inside the lock.
+#[derive(Debug)]
+enum DataConnection {
+    Redis(MultiplexedConnection),
+    Postgres(tokio_postgres::Client),
+    Unused,
+}
+
 /// What the tasks of a load share.
 #[derive(Debug)]
 struct Shared {
     load: Load,
-    /// The connection for the round trips inside the lock.
-    data: Option<MultiplexedConnection>,
+    data: DataConnection,
     is_over: AtomicBool,
     /// The shares that are held, if all tasks use the same name.
     held_shares: AtomicU32,
@@ -279,8 +293,9 @@ struct Shared {
 /// Runs a load, and returns the numbers of the reply.
 async fn run(clients: &[Client], url: &str, name: &str, length: Duration, load: Load) -> String {
     let data = match load.section {
-        Section::TwoRoundTrips => Some(data_connection(url).await.expect("the server answers")),
-        _ => None,
+        Section::TwoRoundTrips => DataConnection::Redis(connect_to_redis(url).await.expect("the server answers")),
+        Section::Transaction => DataConnection::Postgres(postgres::connect(url).await),
+        _ => DataConnection::Unused,
     };
     let shared = Arc::new(Shared {
         load,
@@ -312,7 +327,6 @@ async fn run(clients: &[Client], url: &str, name: &str, length: Duration, load: 
 /// Returns the number of pairs that ended in time, which is all but the last, and the longest wait.
 async fn task(shared: Arc<Shared>, client: Client, number: u32, name: String) -> (u64, Duration) {
     let load = shared.load;
-    let mut data = shared.data.clone();
     let counter = format!("{name}:counter");
     let counts_holders = load.names == Names::One && load.object != Object::TwoOfTen;
     let counts_waits = load.object != Object::OneReader || number == 0;
@@ -345,7 +359,7 @@ async fn task(shared: Arc<Shared>, client: Client, number: u32, name: String) ->
                 let others = shared.held_shares.fetch_add(shares(object), Ordering::AcqRel);
                 assert!(others + shares(object) <= ALL_SHARES, "too many holders");
             }
-            run_section(load, data.as_mut(), &counter).await;
+            run_section(load, &shared.data, &counter).await;
             if counts_holders {
                 shared.held_shares.fetch_sub(shares(object), Ordering::AcqRel);
             }
@@ -386,14 +400,15 @@ const fn shares(object: Object) -> u32 {
     }
 }
 
-async fn run_section(load: Load, data: Option<&mut MultiplexedConnection>, counter: &str) {
+async fn run_section(load: Load, data: &DataConnection, counter: &str) {
     match load.section {
         Section::Empty => {}
         Section::Yield => yield_now().await,
-        Section::TwoRoundTrips => {
-            let data = data.expect("the load has a connection");
-            increment(data, counter).await.expect("the server answers");
-        }
+        Section::TwoRoundTrips | Section::Transaction => match data {
+            DataConnection::Redis(data) => increment(data.clone(), counter).await.expect("the server answers"),
+            DataConnection::Postgres(data) => postgres::run_transaction(data).await,
+            DataConnection::Unused => panic!("the load has no connection"),
+        },
         Section::Sleep => tokio::time::sleep(SLEEP).await,
         // tokio's timer would add a millisecond, which those of Go and Java do not.
         Section::Work | Section::WorkThenPause | Section::WorkThenShortPause => {
@@ -408,13 +423,13 @@ async fn run_section(load: Load, data: Option<&mut MultiplexedConnection>, count
     }
 }
 
-async fn data_connection(url: &str) -> redis::RedisResult<MultiplexedConnection> {
+async fn connect_to_redis(url: &str) -> redis::RedisResult<MultiplexedConnection> {
     let settings = TcpSettings::default().set_nodelay(true);
     let client = redis::Client::open(url.into_connection_info()?.set_tcp_settings(settings))?;
     client.get_multiplexed_async_connection().await
 }
 
-async fn increment(data: &mut MultiplexedConnection, counter: &str) -> redis::RedisResult<()> {
+async fn increment(mut data: MultiplexedConnection, counter: &str) -> redis::RedisResult<()> {
     let value: Option<u64> = data.get(counter).await?;
     data.set(counter, value.unwrap_or(0) + 1).await
 }

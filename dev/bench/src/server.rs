@@ -12,7 +12,7 @@ use lockkeeper_testkit::{
 };
 
 use crate::figure::{Figure, Figures};
-use crate::postgres::{LEASE_TABLE, POOLED};
+use crate::postgres::{POOLED, TABLES};
 use crate::usage::{processor_time, processor_time_with_children};
 
 const INSTALLER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../.ci/stores");
@@ -110,7 +110,7 @@ impl Server {
             .setting("commit_delay", delay_us)
             .setting("commit_siblings", 0);
         let server = server.start().await;
-        server.sql(LEASE_TABLE).await;
+        server.sql(TABLES).await;
 
         let pooler = match deployment {
             Deployment::PgBouncer => Some(PgBouncer::start(&server, 20).await),

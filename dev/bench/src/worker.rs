@@ -4,8 +4,8 @@
 //! request per line, and replies with a line that starts with `ok`. Any error ends the worker. So does a lock that has
 //! more holders than it allows.
 //!
-//! - `connect URL CLIENTS` closes the clients, and makes new ones. Leases and sessions last 30 s. The workers for Go
-//!   and Curator always make one.
+//! - `connect URL CLIENTS` closes the clients, and makes new ones. Leases and sessions last 30 s. The worker for Go
+//!   always makes one.
 //! - `load NAME MILLISECONDS OBJECT TASKS NAMES SECTION` runs a [`Load`] on `NAME`, or on names that start with it. The
 //!   reply has the three numbers of an [`Outcome`].
 //! - `gather NAME MEMBERS SIZE` starts a [`Crowd`](crate::crowd::Crowd), and `disperse` ends it. Only the worker for
