@@ -13,7 +13,6 @@ use crate::line::Line;
 use crate::load::Names;
 use crate::server::{Deployment, Server};
 use crate::shared_core::SharedCore;
-use crate::table::rounded;
 use crate::worker::Worker;
 
 /// The length of a contender's first turn on a line, which is not measured.
@@ -93,7 +92,6 @@ impl<'a> Arena<'a> {
             for &contender in contenders.iter().cycle().skip(first).take(contenders.len()) {
                 round.insert(contender, self.turn(contender, line, length).await);
             }
-            report_rates(&round);
             rounds.push(round);
         }
         rounds
@@ -196,17 +194,5 @@ impl<'a> Arena<'a> {
             figures.insert(Figure::BytesLeft, (bytes / pairs).round());
         }
         figures
-    }
-}
-
-/// Prints the rates of one round. The tables have only the medians, which hide the noise.
-fn report_rates(round: &Round) {
-    let rates: Vec<_> = round
-        .iter()
-        .filter_map(|(contender, figures)| Some((contender.title(), *figures.get(&Figure::Rate)?)))
-        .map(|(library, rate)| format!("{library} {}", rounded(rate)))
-        .collect();
-    if !rates.is_empty() {
-        eprintln!("  pairs/s: {}", rates.join("; "));
     }
 }

@@ -214,6 +214,7 @@ async fn compare(
         let mut table = Table::of_contenders(&title, &contenders);
         for line in compared {
             let rounds = arena.measure(line).await;
+            table::report_rates(&rounds);
             table.add_line(line, &contenders, &rounds);
             chart.add(deployment, line.name, rounds);
         }

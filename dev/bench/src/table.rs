@@ -108,6 +108,21 @@ pub(crate) fn printed_result(tables: &str, workload: &str, contender: Contender,
     None
 }
 
+/// Prints the rates of each round. The tables have only the medians, which hide the noise.
+pub(crate) fn report_rates(rounds: &[Round]) {
+    for round in rounds {
+        let rate_of = |&contender: &Contender| {
+            let rate = value(round, contender, Figure::Rate)?;
+            Some(format!("{} {}", contender.title(), rounded(rate)))
+        };
+
+        let rates: Vec<_> = round.keys().filter_map(rate_of).collect();
+        if !rates.is_empty() {
+            eprintln!("  pairs/s: {}", rates.join("; "));
+        }
+    }
+}
+
 /// The median of a contender's figure over the rounds.
 pub(crate) fn result(rounds: &[Round], contender: Contender, figure: Figure) -> Option<f64> {
     median(rounds.iter().filter_map(|round| value(round, contender, figure)))
