@@ -182,6 +182,29 @@ fn the_last_live_reader_removes_the_fields_of_dead_readers(side: Side) {
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn among_many_readers_the_release_of_a_dead_one_removes_only_its_field(side: Side) {
+    let engine = ClockedEngine::on(side);
+    let (read, _) = sides("a");
+    let live = engine.owner();
+    let dead: Vec<_> = (0..10).map(|_| engine.owner()).collect();
+    engine.ask(Acquire::new(&read, &live, 10_000));
+    for owner in &dead {
+        engine.ask(Acquire::new(&read, owner, 500));
+    }
+
+    // With that many other readers, the hash keeps the TTL of the released hold.
+    engine.release(&read, &live).unwrap();
+    engine.pass(1_000);
+
+    // Nine other fields are too many to search.
+    assert_eq!(engine.release(&read, &dead[0]), Ok(Released::NotThere));
+    assert_eq!(engine.inspect(&read).holders.len(), 9);
+
+    assert_eq!(engine.release(&read, &dead[1]), Ok(Released::NotThere));
+    assert!(engine.ttls().is_empty(), "eight are searched, and none is alive");
+}
+
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
 fn a_reader_whose_own_key_is_gone_is_gone(side: Side) {
     let engine = ClockedEngine::on(side);
     let (read, write) = sides("a");
