@@ -7,7 +7,7 @@ use lockkeeper_testkit::{PgBouncer, PostgresServer, Replication, free_address, w
 
 use super::{is_busy, namespace, quiet};
 
-async fn diagnose(url: &str, name: Option<&str>) -> Vec<Diagnosis> {
+pub(super) async fn diagnose(url: &str, name: Option<&str>) -> Vec<Diagnosis> {
     let url = with_parameters(url, "connect-timeout=20s");
     Keeper::builder().diagnose(&url, name).await.unwrap().into_vec()
 }

@@ -18,6 +18,7 @@ mod roles;
 mod rotation;
 mod schema;
 mod teams;
+mod temporary_users;
 mod tenants;
 mod watches;
 
