@@ -1,5 +1,9 @@
-# Each pod runs ./migrate before it starts ./serve, one pod at a time. This prevents overlap, but
-# not a second run, so ./migrate must skip the steps that are already done.
+# Each pod runs ./migrate before it starts ./serve, one pod at a time. So ./migrate must skip the
+# steps that are already done.
+#
+# Keep your migration tool's own lock. If a pod is stopped, the database still finishes its last
+# statement, and the next pod does not wait for that. See "Statements that outlive the lock" in the
+# guide's chapter on cancellation.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

@@ -18,6 +18,10 @@ const MIGRATIONS: [&str; 2] = [
 ];
 
 /// Applies the missing migrations. The database records the progress, so the next holder continues after a crash.
+///
+/// Each step is committed by a separate request. A database server finishes the statement of a crashed client, and the
+/// lock does not wait for that. So a step that committed by itself could be applied twice. With a migration tool, keep
+/// the tool's own lock. See "Statements that outlive the lock" in the guide's chapter on cancellation.
 async fn migrate(database: SqlitePool, host: &str) -> Result<(), Error> {
     let applied: i64 = sqlx::query_scalar("PRAGMA user_version").fetch_one(&database).await?;
     for (version, statement) in (1..).zip(MIGRATIONS) {
