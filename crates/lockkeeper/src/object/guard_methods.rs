@@ -155,6 +155,8 @@ macro_rules! hold_methods {
             ///
             /// // The time counts from now, and is not added to the lease. The deadline comes a little earlier.
             /// guard.extend(Duration::from_secs(60)).await?;
+            ///
+            /// // This holds on Redis. On a store with sessions, the session's timeout limits the remaining time.
             /// assert!((50..60).contains(&guard.remaining().as_secs()));
             /// # Ok(()) }
             /// ```
