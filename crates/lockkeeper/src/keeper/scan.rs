@@ -13,7 +13,7 @@ use crate::base::name::Name;
 use crate::base::pattern::Pattern;
 use crate::base::random::HashSet;
 use crate::base::task::join_all;
-use crate::engine::{Cursor, Inspection};
+use crate::engine::{Cursor, Inspection, Waiters};
 use crate::error::Error;
 
 /// The number of names that are inspected concurrently.
@@ -152,7 +152,7 @@ impl Scan {
         Box::pin(async move {
             let count = self.names.len().min(MAX_CONCURRENT_INSPECTIONS);
             let batch = self.names.iter().take(count);
-            let found = join_all(batch.map(|name| self.keeper.inspect_name(name.clone()))).await;
+            let found = join_all(batch.map(|name| self.keeper.inspect_name(name.clone(), Waiters::All))).await;
             let found = found.into_iter().collect::<Result<Vec<_>, _>>()?;
 
             // Remove the names only after all inspections have succeeded. After an error or a cancellation, the next

@@ -9,6 +9,7 @@ mod candidacies;
 mod draining;
 mod expiring;
 mod fixture;
+mod holder_lookups;
 mod jobs;
 mod kubernetes;
 mod leaders;

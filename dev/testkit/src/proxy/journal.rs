@@ -49,6 +49,7 @@ impl Request {
 pub(super) struct Journal {
     pub(super) connections: u64,
     pub(super) requests: u64,
+    pub(super) message_bytes: u64,
     pub(super) by_command: BTreeMap<String, u64>,
     pub(super) recent: VecDeque<Arc<Request>>,
 }

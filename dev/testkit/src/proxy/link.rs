@@ -263,7 +263,10 @@ impl Link {
                 let (request, duplicate) = match origin {
                     Origin::Reply(request) => (Some(request), false),
                     Origin::Copy => (None, true),
-                    Origin::Message => (None, false),
+                    Origin::Message => {
+                        self.shared.journal().message_bytes += bytes.len() as u64;
+                        (None, false)
+                    }
                 };
 
                 let due = if duplicate {

@@ -243,6 +243,12 @@ impl Proxy {
         self.shared.journal().requests
     }
 
+    /// Size of all that the server has sent so far without being asked, such as pub/sub messages, in bytes.
+    #[must_use]
+    pub fn message_bytes(&self) -> u64 {
+        self.shared.journal().message_bytes
+    }
+
     /// Number of requests for `command` received so far, ignoring case.
     #[must_use]
     pub fn requests_of(&self, command: &str) -> u64 {

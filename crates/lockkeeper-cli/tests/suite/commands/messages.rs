@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use lockkeeper_testkit::{RedisFeature, RedisServer};
+use lockkeeper::Keeper;
+use lockkeeper_testkit::{RedisFeature, RedisServer, wait_until};
 
 use super::fixture::{Background, code, run, show, stderr, stdout, wait_for};
 use crate::exit;
@@ -38,6 +39,31 @@ fn a_waiter_names_the_holder_and_verbose_reports_each_stage() {
         ["connecting", "waiting", "acquired", "the", "released"],
         "{printed}"
     );
+}
+
+#[test(timed, multi_thread)]
+async fn a_waiter_names_the_holder_without_listing_the_queue() {
+    const QUEUED: u64 = 200;
+    let server = RedisServer::start();
+    let keeper = Keeper::connect(&server.url()).await.unwrap();
+    let _guard = keeper.fair_mutex("job").lock().await.unwrap();
+    for _ in 0..QUEUED {
+        let mutex = keeper.fair_mutex("job");
+        tokio::spawn(async move { mutex.lock().await.map(drop) });
+    }
+    let is_queued = async || keeper.inspect("job").await.unwrap().waiting.len() as u64 == QUEUED;
+    wait_until("the queue", Duration::from_secs(20), is_queued).await;
+
+    // An inspection reads the timeout of each waiter that it lists. This wait is long enough for a report.
+    let before = server.calls("zscore").await;
+    let output = run(
+        &server,
+        &["run", "--as", "fair", "--wait", "1500ms", "job", "--", "true"],
+    );
+
+    assert_in_time!(stderr(&output).contains("held by"), "{output:?}");
+    let reads = server.calls("zscore").await - before;
+    assert!(reads < QUEUED, "{reads}");
 }
 
 #[test(timed)]
@@ -148,7 +174,7 @@ fn unlock_hides_the_password_of_a_url_that_is_given_as_the_name(option: &str) {
 ])]
 async fn unlock_frees_a_name_that_is_a_url((name, shown): (&str, &str)) {
     let server = RedisServer::start();
-    let keeper = lockkeeper::Keeper::connect(&server.url()).await.unwrap();
+    let keeper = Keeper::connect(&server.url()).await.unwrap();
     let _guard = keeper.mutex(name).lock().await.unwrap();
 
     let output = run(&server, &["unlock", "--force", "--", name]);

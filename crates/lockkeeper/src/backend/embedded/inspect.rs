@@ -6,11 +6,15 @@
 use crate::backend::recipes;
 use crate::backend::recipes::store::{Store, Value};
 use crate::backend::recipes::stored::{GrantRecord, KeyContent, StoredKeys, parse_mark, parse_token};
-use crate::base::name::Name;
-use crate::engine::{Holder, Inspection, MUTEX, Target};
+use crate::engine::{Holder, Inspect, Inspection, MUTEX, Target, Waiters};
 
-pub(super) fn inspect(store: &mut Store<'_>, name: &Name) -> Inspection {
-    let content = match store.get(name.stored()).map(|entry| &entry.value) {
+pub(super) fn inspect(store: &mut Store<'_>, step: &Inspect) -> Inspection {
+    let max_waiters = match step.waiters {
+        Waiters::All => usize::MAX,
+        Waiters::First => 1,
+    };
+
+    let content = match store.get(step.name.stored()).map(|entry| &entry.value) {
         None => KeyContent::Nothing,
         Some(Value::Text(text)) => KeyContent::Text(text.clone()),
         Some(Value::Hash(fields)) => KeyContent::Fields(fields.clone()),
@@ -19,7 +23,7 @@ pub(super) fn inspect(store: &mut Store<'_>, name: &Name) -> Inspection {
     };
 
     // The names of the helper keys depend only on the object's name, so any spec will do.
-    let target = Target::new(&MUTEX, name.clone());
+    let target = Target::new(&MUTEX, step.name.clone());
     let stored = StoredKeys {
         time_left: store.ttl(target.key()),
         grant: store.text(target.grant_key()).and_then(|text| GrantRecord::parse(text)),
@@ -28,30 +32,34 @@ pub(super) fn inspect(store: &mut Store<'_>, name: &Name) -> Inspection {
         number_kind: recipes::read_kind_record(store, &target),
         permits: recipes::leased_permits(store, &target),
         read_holds: recipes::read_hold_ttls(store, &target),
-        queue: recipes::queued(store, &target),
-        fair_queue: recipes::fair_queue(store, &target),
-        tickets: members(store, target.tickets_key()),
-        reader_tickets: members(store, &target.readers_key()),
-        parties: participants(store, &target),
+        queue: recipes::queued(store, &target, max_waiters),
+        fair_queue: recipes::fair_queue(store, &target, max_waiters),
+        tickets: members(store, target.tickets_key(), max_waiters),
+        reader_tickets: members(store, &target.readers_key(), max_waiters),
+        parties: participants(store, &target, max_waiters),
         mark: store.text(&target.mark_key()).and_then(|text| parse_mark(text)),
         content,
     };
     recipes::inspect(stored)
 }
 
-fn members(store: &mut Store<'_>, key: &str) -> Vec<String> {
+fn members(store: &mut Store<'_>, key: &str, limit: usize) -> Vec<String> {
     store
         .sorted(key)
         .into_iter()
+        .take(limit)
         .map(|(_, member)| member.clone())
         .collect()
 }
 
-/// The participants that wait at a barrier, each with the time left of its lease.
-fn participants(store: &mut Store<'_>, target: &Target) -> Vec<Holder> {
+/// The `limit` participants of a barrier whose leases end first, each with its time left. They are sorted by owner id.
+fn participants(store: &mut Store<'_>, target: &Target, limit: usize) -> Vec<Holder> {
     let now = store.now;
-    let expiries = store.scores(&target.barrier_parties_key()).into_iter().flatten();
-    expiries
-        .map(|(owner, expiry)| Holder::new(owner.clone(), Some(now.until(*expiry))))
-        .collect()
+    let by_expiry = store.sorted(&target.barrier_parties_key()).into_iter().take(limit);
+    let mut participants: Vec<_> = by_expiry
+        .map(|(expiry, owner)| Holder::new(owner.clone(), Some(now.until(expiry))))
+        .collect();
+
+    participants.sort_unstable_by(|one, next| one.owner.cmp(&next.owner));
+    participants
 }

@@ -33,7 +33,7 @@ use crate::base::pattern::Pattern;
 use crate::base::process::Process;
 use crate::base::{Locked, lock};
 use crate::engine::{
-    Answer, Cursor, Engine, ForceRelease, IDEMPOTENCY_TTL_MS, InFlightRequests, Inspect, Listing, Operation, Outcome,
+    Answer, Cursor, Engine, ForceRelease, IDEMPOTENCY_TTL_MS, InFlightRequests, Listing, Operation, Outcome,
     ProcessFuture, ProcessList, ProcessRequest, Reply, SignalChange, SignalTable, Step, StepError, StepFuture,
     StepOrigin, Subscription, Target, Topic, TypedStep,
 };
@@ -243,7 +243,7 @@ pub(crate) fn dispatch(step: Step, store: &mut Store<'_>) -> Result<Reply, StepE
             note_answered_request(&step.requests, store.now.at);
             Reply::Operated(operate(store, &step)?)
         }
-        Step::Inspect(Inspect { name, .. }) => Reply::Inspected(Box::new(inspect::inspect(store, &name))),
+        Step::Inspect(step) => Reply::Inspected(Box::new(inspect::inspect(store, &step))),
     })
 }
 

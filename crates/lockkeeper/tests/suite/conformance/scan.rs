@@ -1,4 +1,4 @@
-//! A scan finds each object exactly once, and no other keys.
+//! A scan finds each object exactly once, and no other keys. An inspection can leave out the queue.
 
 use std::collections::BTreeMap;
 
@@ -191,4 +191,24 @@ async fn all_of_many_names_are_found(store: StoreUnderTest) {
 
     // The second pattern matches the numbers 10 to 19.
     assert_eq!(scan_all(&keeper, "many:1?").await.len(), 10);
+}
+
+#[test(on = STORES.core())]
+async fn an_inspection_of_the_holders_lists_only_the_first_waiter(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
+    let guard = keeper.fair_mutex("crowded").lock().await.unwrap();
+    for _ in 0..3 {
+        let mutex = keeper.fair_mutex("crowded");
+        spawn(async move { mutex.lock().await.map(drop) });
+    }
+    let inspect = async || keeper.inspect("crowded").await.unwrap();
+    wait_for("the waiters", async || inspect().await.waiting.len() == 3).await;
+
+    let found = keeper.inspect_holders("crowded").await.unwrap();
+
+    let all = inspect().await;
+    assert_eq!((&found.name, found.kind), (&all.name, all.kind));
+    assert_eq!(found.holders[0].owner, guard.owner());
+    assert_eq!(found.waiting.len(), 1);
+    assert_eq!(found.waiting[0].owner, all.waiting[0].owner);
 }

@@ -44,9 +44,9 @@ pub(super) fn enqueue(store: &mut Store<'_>, target: &Target, entry: String) {
     }
 }
 
-/// The queued processes, head first. Disconnected ones are left out, although their entries may still exist.
-pub(crate) fn queued(store: &mut Store<'_>, target: &Target) -> Vec<Holder> {
-    let entries = store.sorted(target.queue_key()).into_iter();
+/// The processes of the first `limit` queue entries, head first. Disconnected ones are left out.
+pub(crate) fn queued(store: &mut Store<'_>, target: &Target, limit: usize) -> Vec<Holder> {
+    let entries = store.sorted(target.queue_key()).into_iter().take(limit);
     let mut entries: Vec<_> = entries.filter_map(|(_, entry)| QueueEntry::read(entry)).collect();
     entries.retain(|(owner, _)| is_reachable(store, target, owner));
     entries.iter().map(|(owner, _)| Holder::queued(owner)).collect()

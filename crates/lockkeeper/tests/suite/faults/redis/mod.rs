@@ -2,6 +2,7 @@
 
 pub(crate) mod cluster;
 mod connecting;
+mod crowds;
 mod doctor;
 mod handles;
 mod holds;

@@ -128,11 +128,13 @@ impl<'a, 'b> FairQueue<'a, 'b> {
     }
 }
 
-/// The waiters for an inspection, head first.
-pub(crate) fn fair_queue(store: &mut Store<'_>, target: &Target) -> Vec<Holder> {
+/// The first `limit` waiters, for an inspection.
+pub(crate) fn fair_queue(store: &mut Store<'_>, target: &Target, limit: usize) -> Vec<Holder> {
     let mut queue = FairQueue::new(store, target);
     let mut waiters = Vec::new();
-    while let Some(owner) = queue.at(waiters.len()) {
+    while waiters.len() < limit
+        && let Some(owner) = queue.at(waiters.len())
+    {
         let time_left = queue.timeout(&owner).map(|timeout| queue.store.now.until(timeout));
         waiters.push(Holder::new(owner, time_left));
     }

@@ -56,6 +56,6 @@ fn describe(step: &Step, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         Step::ForceRelease(ForceRelease(target)) => write!(f, "force {:?} {}", target.spec, target.name),
         Step::ReturnTicket(step) => write!(f, "return the ticket of {}", of(&step.target, &step.ticket.id)),
         Step::Operate(step) => write!(f, "{:?} of {}", step.action, of(&step.target, &step.idempotency_key)),
-        Step::Inspect(Inspect { name, .. }) => write!(f, "inspect {name}"),
+        Step::Inspect(Inspect { name, waiters, .. }) => write!(f, "inspect {name} {waiters:?}"),
     }
 }
