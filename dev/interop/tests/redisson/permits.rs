@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Error, Keeper, Lease, Semaphore};
+use lockkeeper::{Error, Keeper, Lease, ObjectKind, Semaphore};
 
 use super::redis_with_java::{LEFT_OF_LONG_MS, LONG, shared_redis, soon};
 
@@ -36,6 +36,31 @@ async fn java_uses_the_declared_number() {
         java.ask::<String>("permits tryAcquire declared 1 0 60000").await,
         "null"
     );
+}
+
+/// An idle semaphore that Java has created is a bare number, which could be the application's data.
+#[tokio::test]
+async fn a_number_that_java_has_set_is_adopted_but_not_replaced() {
+    let redis = shared_redis();
+    let java = redis.thread("adopted");
+    let keeper = redis.keeper().await;
+    let declare = async |total| keeper.semaphore("adopted").permits(total).try_acquire().await;
+    assert!(java.ask::<bool>("permits trySetPermits adopted 2").await);
+
+    let error = declare(3).await.unwrap_err();
+    let Error::WrongKind { found, .. } = error else {
+        panic!("{error:?}")
+    };
+    assert_eq!(found, ObjectKind::Number);
+    assert_eq!(java.ask::<i64>("permits getPermits adopted").await, 2);
+
+    let ours = declare(2).await.unwrap();
+    assert_eq!(java.ask::<i64>("permits availablePermits adopted").await, 1);
+    ours.unlock().await.unwrap();
+
+    // The number is now known to be a semaphore's.
+    let _ours = declare(3).await.unwrap();
+    assert_eq!(java.ask::<i64>("permits getPermits adopted").await, 3);
 }
 
 #[tokio::test]
@@ -206,7 +231,7 @@ async fn ids_and_leases_are_known_to_both() {
     // Our inspection lists Java's permit with its lease, and both of ours.
     let theirs: String = java.ask("permits acquire permits-4 1 20000").await;
     let found = keeper.inspect("permits-4").await.unwrap();
-    assert_eq!(found.kind, Some(lockkeeper::ObjectKind::Semaphore));
+    assert_eq!(found.kind, Some(ObjectKind::Semaphore));
     let holder = found.holders.iter().find(|holder| holder.owner == theirs);
     let left = holder.and_then(|holder| holder.time_left).expect("Java's permit");
     assert!(left <= Duration::from_secs(20), "{left:?}");

@@ -44,7 +44,7 @@ end
 -- Writes the kind record. It expires no later than the counter.
 local function record_kind(name)
   local left = call('PTTL', KEYS.counter)
-  local ttl = ${KIND_RECORD_TTL}
+  local ttl = name == 'semaphore' and ${SEMAPHORE_RECORD_TTL} or ${KIND_RECORD_TTL}
   call('SET', KEYS.kind_record, name, 'PX', left >= 0 and math.max(math.min(left, ttl), 1) or ttl)
 end
 

@@ -7,18 +7,26 @@
 //! - If there are leased permits, the counter belongs to a semaphore.
 //! - Otherwise the *kind record* decides. It is a key in which Lockkeeper writes the kind of the object.
 //!
-//! A counter that Redisson has created has no kind record, so all three objects accept it. `number.lua` applies the
-//! same rules on Redis.
+//! A counter that Redisson has created has no kind record, so all three objects accept it. But such a number may also
+//! be the application's data, so a semaphore's declared total never replaces it. `number.lua` applies the same rules on
+//! Redis.
 
 use crate::backend::recipes::library::{LuaLibrary, library};
 use crate::backend::recipes::store::{Store, wrong_kind};
 use crate::backend::recipes::stored::{MAX_KIND_LEN, is_name, parse_counter};
+use crate::base::kind::ObjectKind;
 use crate::engine::{OwnerIds, StepError, Target};
 
 /// TTL of the kind record in milliseconds, from the last time the counter was set, added to or counted down.
 const KIND_RECORD_TTL: u64 = 24 * 60 * 60 * 1000;
 
-pub(super) const NUMBER_LUA: LuaLibrary = library!("number.lua", KIND_RECORD_TTL, MAX_KIND_LEN);
+/// TTL of a semaphore's kind record in milliseconds.
+///
+/// The declared total of an idle semaphore can change only while the record exists, so it outlasts the pause of a
+/// monthly job. A permanent record would keep other objects from ever reusing the name.
+const SEMAPHORE_RECORD_TTL: u64 = 40 * 24 * 60 * 60 * 1000;
+
+pub(super) const NUMBER_LUA: LuaLibrary = library!("number.lua", KIND_RECORD_TTL, SEMAPHORE_RECORD_TTL, MAX_KIND_LEN);
 
 /// Returns the counter, or `None` if there is none. Fails if the keys hold another kind of object.
 pub(super) fn read_counter(store: &mut Store<'_>, target: &Target) -> Result<Option<i64>, StepError> {
@@ -50,7 +58,11 @@ pub(crate) fn read_kind_record(store: &mut Store<'_>, target: &Target) -> Option
 
 /// Writes the kind record. It expires no later than the counter. In Lua, this is `record_kind`.
 pub(super) fn write_kind_record(store: &mut Store<'_>, target: &Target) {
-    let ttl = store.ttl(target.key()).unwrap_or(u64::MAX).min(KIND_RECORD_TTL);
+    let longest = match target.spec.kind {
+        ObjectKind::Semaphore => SEMAPHORE_RECORD_TTL,
+        _ => KIND_RECORD_TTL,
+    };
+    let ttl = store.ttl(target.key()).unwrap_or(u64::MAX).min(longest);
     store.put_text(&target.kind_record_key(), target.spec.kind.name(), ttl);
 }
 

@@ -160,7 +160,8 @@ impl ObjectSpec {
 ///
 /// - a Redis type, followed by the `mode` field for a hash, such as `list` or `hash election`;
 /// - the content of a kind record, such as `latch`;
-/// - `permits`, for a counter that has leased permits.
+/// - `permits`, for a counter that has leased permits;
+/// - `number`, for a counter that has neither those nor a kind record.
 pub(crate) fn kind_of_found(found: &str) -> ObjectKind {
     let mode = found.strip_prefix("hash ");
     let spec = all_specs().find(|spec| {
@@ -172,6 +173,7 @@ pub(crate) fn kind_of_found(found: &str) -> ObjectKind {
     match (spec, types.into_iter().find(|known| *known == found)) {
         (Some(spec), _) => spec.kind,
         (None, Some(known)) => ObjectKind::Other(known),
+        (None, None) if found == ObjectKind::Number.name() => ObjectKind::Number,
         (None, None) if found.starts_with("hash") => ObjectKind::Other("hash"),
         (None, None) => ObjectKind::Other("value of a module"),
     }

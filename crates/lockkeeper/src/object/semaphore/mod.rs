@@ -104,7 +104,9 @@ impl Semaphore {
     /// the first acquire creates the semaphore, applies a changed number, or restores it after data loss. Lowering the
     /// total does not revoke held permits. Callers then wait until fewer than `total` are held.
     ///
-    /// This overwrites any number that is stored under the name, such as one of your application's counters.
+    /// On Redis, the total replaces a different number only if that is known to be a semaphore's: permits are held, or
+    /// Lockkeeper has set or declared the total within the last 40 days. Otherwise the number may be your application's
+    /// data, so the acquire fails with [`Error::WrongKind`] and writes nothing. An equal number is adopted.
     ///
     /// The declaration overrides [`set_permits`](Self::set_permits) and all other changes to the total. The
     /// [guide](crate::guide::semaphores#the-number-of-permits) covers clients that disagree, as in a rolling deploy.
@@ -131,7 +133,8 @@ impl Semaphore {
     ///   zero.
     /// - [`Error::Unreachable`] if the server does not reply within the wait timeout. Without a wait timeout, the call
     ///   gives up after [`unreachable_after`](crate::KeeperBuilder::unreachable_after) (10 seconds by default).
-    /// - [`Error::WrongKind`] if the key holds another kind of object.
+    /// - [`Error::WrongKind`] if the key holds another kind of object, or a number that the
+    ///   [declared total](Self::permits) may not replace.
     /// - [`Error::Refused`] if the server replies with an error.
     /// - [`Error::Invalid`] if the name or the lease is invalid, or if the [declared total](Self::permits) is out of
     ///   range or less than the call asks for. No request is sent.

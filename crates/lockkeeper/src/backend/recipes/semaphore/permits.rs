@@ -12,9 +12,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::backend::recipes::number::{read_counter, refresh_kind, write_kind_record};
-use crate::backend::recipes::store::{Now, Store, Value, signed};
+use crate::backend::recipes::number::{read_counter, read_kind_record, refresh_kind, write_kind_record};
+use crate::backend::recipes::store::{Now, Store, Value, signed, wrong_kind};
 use crate::backend::recipes::stored::{LeasedPermits, NEVER, NUMBER_LIMIT};
+use crate::base::kind::ObjectKind;
 use crate::engine::{Action, Holder, Operation, Outcome, StepError, Target};
 use crate::error::Refusal;
 
@@ -81,7 +82,15 @@ fn count_leased(store: &mut Store<'_>, target: &Target) -> i64 {
 /// first takes its own permits, and publishes what is left.
 pub(super) fn declare(store: &mut Store<'_>, target: &Target, total: u32) -> Result<bool, StepError> {
     let before = read_counter(store, target)?;
-    let available = i64::from(total) - count_leased(store, target);
+    let leased = count_leased(store, target);
+    let available = i64::from(total) - leased;
+
+    // Without leased permits or a kind record, the number may be the application's data.
+    let is_semaphore = leased > 0 || read_kind_record(store, target).as_deref() == Some(target.spec.kind.name());
+    if !is_semaphore && before.is_some_and(|before| before != available) {
+        return Err(wrong_kind(ObjectKind::Number.name()));
+    }
+
     store.update(target.key(), Value::Text(available.to_string()));
     write_kind_record(store, target);
     Ok(before.is_none_or(|before| available > before))
@@ -103,8 +112,8 @@ pub(super) fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome
             signed(permits)
         }
         Action::TrySetPermits { .. } => {
-            // The semaphore exists already, so its permits stay as they are. But its kind record expires after a day.
-            // Clients typically make this call when they start, so it is a good time to renew the kind record.
+            // The semaphore exists already, so its permits stay as they are. But its kind record expires. Clients
+            // typically make this call when they start, so it is a good time to renew the kind record.
             refresh_kind(store, target);
             return Ok(Outcome::Number(0));
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::moves::fair_waiters;
+use crate::base::kind::ObjectKind;
 use crate::engine::{
     Acquired, Cause, Notice, Outcome, ParticipantState, READER, Release, ReleaseReply, Released, Renewed, Reply, Step,
     StepError, WRITER,
@@ -85,6 +86,10 @@ impl Tally {
             Ok(Reply::Operated(_)) => count("operated"),
             Ok(Reply::Inspected(_)) => count("inspected"),
             Err(StepError {
+                cause: Cause::WrongKind(ObjectKind::Number),
+                ..
+            }) => count("kept an unknown number"),
+            Err(StepError {
                 cause: Cause::WrongKind(_),
                 ..
             }) => count("wrong kind"),
@@ -157,6 +162,7 @@ impl Tally {
             expect(message, 10_000);
         }
         expect("full", 20_000);
+        expect("kept an unknown number", 2_000);
 
         rare
     }

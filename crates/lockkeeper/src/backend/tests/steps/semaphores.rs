@@ -56,6 +56,19 @@ impl ClockedCounter {
         owner
     }
 
+    /// Declares the total in an acquire of one permit, and releases that permit again.
+    fn declare(&self, total: u32) -> Result<(), Cause> {
+        let owner = self.owners.next_permits(1);
+        let step = Acquire {
+            total_permits: Some(total),
+            ..Acquire::new(&self.target, &owner, 1000)
+        };
+
+        assert_eq!(self.reply(step).map_err(|error| error.cause)?, GRANTED);
+        assert_eq!(self.release(&owner), FREED);
+        Ok(())
+    }
+
     /// Asserts that `count` permits are not available, and returns the time until the next one expires.
     fn busy(&self, count: u32) -> Option<u64> {
         match self.acquire(&self.owners.next_permits(count), 1000, count) {
@@ -110,6 +123,8 @@ const GRANTED: Acquired = Acquired::Granted {
     block: 1,
 };
 const FREED: Released = Released::Freed { receivers: 0 };
+const UNKNOWN_NUMBER: Result<(), Cause> = Err(Cause::WrongKind(ObjectKind::Number));
+const DAY: u64 = 24 * 60 * 60 * 1000;
 
 fn set(permits: u64) -> Action {
     Action::TrySetPermits { permits, life_ms: None }
@@ -275,6 +290,86 @@ fn both_keys_of_a_semaphore_with_a_ttl_expire_together(side: Side) {
     assert_eq!(counter.counts(), (0, 0));
     assert_eq!(counter.release(&held), Released::NotThere);
     assert_eq!(counter.counts(), (0, 0), "nothing is made by giving back");
+}
+
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn a_declared_total_leaves_an_unknown_number_alone(side: Side) {
+    let counter = ClockedCounter::on(side, &SEMAPHORE);
+    for (number, life) in [("5000", None), ("2", Some(DAY)), ("0", None), ("-3", None)] {
+        counter.put_foreign("s", Foreign::Text(number.to_owned()), life);
+        let before = counter.dump();
+
+        assert_eq!(counter.declare(3), UNKNOWN_NUMBER, "{number}");
+        assert_eq!(counter.dump(), before);
+    }
+}
+
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn a_declared_total_adopts_an_equal_number_and_can_then_change_it(side: Side) {
+    let counter = ClockedCounter::on(side, &SEMAPHORE);
+    counter.put_foreign("s", Foreign::Text("3".to_owned()), None);
+
+    for total in [3, 5] {
+        assert_eq!(counter.declare(total), Ok(()));
+        assert_eq!(counter.counts(), (total.into(), 0));
+    }
+}
+
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn leased_permits_prove_a_semaphore_even_if_they_have_expired(side: Side) {
+    let counter = ClockedCounter::on(side, &SEMAPHORE);
+    counter.operate(set(2));
+    counter.take(1, 1000);
+
+    for (total, held) in [(4, 1), (6, 0)] {
+        counter.remove_key(&counter.target.kind_record_key());
+
+        assert_eq!(counter.declare(total), Ok(()));
+        assert_eq!(counter.counts(), (i64::from(total) - held, held));
+        counter.pass(1000);
+    }
+}
+
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn a_declared_total_can_change_for_forty_days_after_the_last_acquire(side: Side) {
+    let counter = ClockedCounter::on(side, &SEMAPHORE);
+    assert_eq!(counter.declare(3), Ok(()));
+
+    for total in [4, 5] {
+        counter.pass(39 * DAY);
+        assert_eq!(counter.declare(total), Ok(()));
+    }
+
+    counter.pass(41 * DAY);
+    assert_eq!(counter.declare(6), UNKNOWN_NUMBER);
+    assert_eq!(counter.declare(5), Ok(()));
+}
+
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn only_a_semaphores_kind_record_lasts_longer_than_a_day(side: Side) {
+    for (spec, action, days) in [
+        (&SEMAPHORE, set(3), 40),
+        (&COUNTING_SEMAPHORE, set(3), 1),
+        (&LATCH, Action::SetCount(3), 1),
+    ] {
+        let counter = ClockedCounter::on(side, spec);
+        counter.operate(action);
+
+        assert_eq!(counter.ttls()[&counter.target.kind_record_key()], Some(days * DAY));
+    }
+}
+
+#[test(model = [Side::Embedded], wire = [Side::Redis])]
+fn data_under_the_name_of_an_expired_semaphore_is_left_alone(side: Side) {
+    let counter = ClockedCounter::on(side, &SEMAPHORE);
+    let life_ms = Some(2 * DAY);
+    counter.operate(Action::TrySetPermits { permits: 2, life_ms });
+    assert_eq!(counter.declare(3), Ok(()));
+
+    counter.pass(2 * DAY);
+    counter.put_foreign("s", Foreign::Text("5000".to_owned()), None);
+
+    assert_eq!(counter.declare(3), UNKNOWN_NUMBER);
 }
 
 #[test(model = [Side::Embedded], wire = [Side::Redis])]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockkeeper::simulation::{CallKind, Fault, Matcher};
-use lockkeeper::{Error, HoldState, LatchEnd, Lease, LossReason, Semaphore, Unlocked};
+use lockkeeper::{Error, HoldState, LatchEnd, Lease, LossReason, ObjectKind, Semaphore, Unlocked};
 use tokio::time::{Instant, sleep};
 
 use super::{new_redis, operations};
@@ -286,4 +286,52 @@ async fn a_timeout_says_if_the_permits_were_never_set() {
     let _permit = semaphore.acquire().await.unwrap();
     let error = semaphore.acquire().await.unwrap_err();
     assert!(!error.to_string().contains("has no permits"), "{error}");
+}
+
+#[test(paused)]
+async fn a_declared_total_fails_at_once_on_the_applications_number() {
+    let redis = new_redis();
+    let client = redis.client();
+    redis.server().set_text("ticket", "5000", None);
+    let semaphore = client.semaphore("ticket").permits(3);
+
+    let (alone, took) = timed(semaphore.acquire()).await;
+    let in_a_set = client.multi_lock(["other"]).permit(semaphore).lock().await;
+
+    assert_eq!(took, ROUND_TRIP);
+    for error in [alone.unwrap_err(), in_a_set.unwrap_err()] {
+        let Error::WrongKind { found, .. } = error else {
+            panic!("{error:?}")
+        };
+        assert_eq!(found, ObjectKind::Number);
+    }
+    sleep(secs(1)).await;
+    assert_eq!(redis.server().text("ticket").as_deref(), Some("5000"));
+}
+
+/// The error advises these remedies for a number that is the semaphore's own.
+#[test(paused)]
+async fn an_unknown_total_can_be_kept_or_replaced() {
+    let redis = new_redis();
+    let client = redis.client();
+    for name in ["same", "none", "set_permits", "SET"] {
+        redis.server().set_text(name, "5", None);
+        let error = client.semaphore(name).permits(3).acquire().await.unwrap_err();
+        for advice in ["use another name", "declare the same one or none", "set_permits or SET"] {
+            assert!(error.to_string().contains(advice), "{error}");
+        }
+    }
+
+    client.semaphore("set_permits").set_permits(3).await.unwrap();
+    redis.server().set_text("SET", "3", None);
+
+    for (semaphore, total) in [
+        (client.semaphore("same").permits(5), 5),
+        (client.semaphore("none"), 5),
+        (client.semaphore("set_permits").permits(3), 3),
+        (client.semaphore("SET").permits(3), 3),
+    ] {
+        let _permit = semaphore.try_acquire().await.unwrap();
+        assert_eq!(counts(&semaphore).await, (total - 1, 1));
+    }
 }

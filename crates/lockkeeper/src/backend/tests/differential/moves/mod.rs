@@ -168,7 +168,7 @@ impl Moves {
         }
 
         // The width of each range is the weight of its move.
-        match self.random.u32(0..1120) {
+        match self.random.u32(0..1124) {
             0..240 => Move::Step(self.acquire()),
             240..316 => Move::Step(self.queue_step()),
             316..320 => self.write_yield(now),
@@ -208,6 +208,7 @@ impl Moves {
                 })
             }
             995..1000 => Move::CompareAll,
+            1000..1004 => self.write_number_before_a_total(),
             _ => Move::Step(self.fair_step()),
         }
     }

@@ -1,7 +1,11 @@
 //! Generates writes by other clients.
 
+use std::sync::Arc;
+
 use super::{Foreign, LARGEST_BLOCK, Move, Moves, NUMBER_NAMES, NUMBERS};
 use crate::backend::recipes::stored::{NEVER, grant_field};
+use crate::base::name::Name;
+use crate::engine::{Acquire, SEMAPHORE, Step, Target};
 
 impl Moves {
     /// Writes held, expired or unlimited permits, a value of a wrong type, or a counter.
@@ -36,6 +40,31 @@ impl Moves {
         Move::Write {
             key,
             value,
+            life: self.life(),
+        }
+    }
+
+    /// Writes a number under a semaphore's name, and plans an acquire that declares the same total or another.
+    ///
+    /// By chance alone, a semaphore would hardly ever lack both its leased permits and its kind record.
+    pub(super) fn write_number_before_a_total(&mut self) -> Move {
+        let name = NUMBER_NAMES[self.random.usize(..NUMBER_NAMES.len())];
+        let target = Arc::new(Target::new(&SEMAPHORE, Name::new(name).expect("a good name")));
+
+        let lease = self.lease();
+        self.planned.push(Move::Step(Step::Acquire(Acquire {
+            total_permits: Some(self.random.u32(1..4)),
+            ..Acquire::new(&target, &self.permits[0], lease)
+        })));
+        for key in [target.permits_key(), target.kind_record_key()] {
+            if self.random.u32(0..4) > 0 {
+                self.planned.push(Move::Remove(key));
+            }
+        }
+
+        Move::Write {
+            key: target.key().to_owned(),
+            value: Foreign::Text(self.random.u32(0..4).to_string()),
             life: self.life(),
         }
     }
