@@ -10,7 +10,8 @@ use std::time::Duration;
 /// Which messages are printed beside errors.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Verbosity {
-    /// Report each stage on standard error, and the holder every 30s while waiting
+    /// Report each stage on standard error, and the holder every 30s while waiting. On Redis, also say whether the
+    /// holder is connected; that needs CLIENT LIST, which is too expensive for a large fleet
     #[arg(long, short)]
     pub verbose: bool,
 

@@ -52,14 +52,11 @@ pub(super) async fn with_deadline<T>(deadline: Option<Instant>, work: impl Futur
     }
 }
 
-/// The error for a server that did not reply before the deadline.
-pub(super) fn no_reply(doing: &'static str, effect: Effect) -> Error {
-    Error::no_reply(doing, "timed out waiting for the reply".to_owned(), effect)
-}
-
-fn no_reply_to_connecting(server: &Server) -> Error {
+/// The error for a server that did not reply before the deadline. `names` are the locks concerned, if any.
+pub(super) fn no_reply(server: &Server, doing: &'static str, names: &[String], effect: Effect) -> Error {
+    let name = (!names.is_empty()).then(|| names.join("\", \""));
     let detail = format!("timed out waiting for a reply from {}", server.url);
-    Error::no_reply("connecting", detail, Effect::None)
+    Error::no_reply(doing, name, detail, effect)
 }
 
 /// Connects, with retries until the request's deadline. Subtracts the elapsed time from its `wait`.
@@ -74,7 +71,7 @@ pub(super) async fn connect_within(server: &Server, request: &mut LockRequest) -
     let started = Instant::now();
     let connected = with_retries(request, || connect_for(server, request.wait)).await;
     request.wait = request.wait.map(|wait| wait.saturating_sub(started.elapsed()));
-    connected.map_err(|error| error.unwrap_or_else(|| no_reply_to_connecting(server)))
+    connected.map_err(|error| error.unwrap_or_else(|| no_reply(server, "connecting", &[], Effect::None)))
 }
 
 /// Retries `connect` until the request's deadline. Fails with the last error, or with `None` if no attempt has ended.
@@ -151,7 +148,8 @@ mod tests {
             assert_eq!(started.elapsed(), attempts * SECOND, "one attempt each second");
             attempts += 1;
             let is_up = started.elapsed() >= outage;
-            ready(is_up.then_some(()).ok_or_else(|| no_reply("connecting", Effect::None)))
+            let unreachable = Error::no_reply("connecting", None, String::new(), Effect::None);
+            ready(is_up.then_some(()).ok_or(unreachable))
         });
 
         let connected = connected.await;

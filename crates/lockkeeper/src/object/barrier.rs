@@ -270,6 +270,7 @@ impl Barrier {
             Outcome::Barrier(found) => Ok(found),
             _ => Err(Error::no_reply(
                 READING,
+                None,
                 "unexpected type of reply".to_owned(),
                 Effect::None,
             )),

@@ -140,6 +140,10 @@ fn a_server_that_freezes_late_in_the_wait_is_not_busy() {
             status.code() == Some(exit::UNREACHABLE) || is_late,
             "{status:?}: {printed}"
         );
+
+        let error = printed.lines().find(|line| line.contains("could not be reached"));
+        let is_named = |error: &str| error.contains("\"job\"") && error.contains(&server.address().to_string());
+        assert!(error.is_none_or(is_named), "{printed}");
     }
 
     server.thaw();

@@ -9,6 +9,7 @@ mod messages;
 mod orphans;
 mod passwords;
 mod running;
+mod server_load;
 mod several;
 mod showing;
 mod stalls;
