@@ -14,6 +14,8 @@ use std::time::Duration;
 pub(crate) enum LockState {
     /// At least one holder.
     Held,
+    /// Held or free, depending on nodes of a quorum that have not replied.
+    Unknown,
     /// No holder.
     Free,
     /// The key exists, but its kind has no holders. A latch is an example.
@@ -91,6 +93,9 @@ pub(crate) struct LockReport {
     pub(crate) layout: Option<String>,
     /// The lock's state.
     pub(crate) state: LockState,
+    /// If the state is unknown, the addresses of the nodes that have not replied.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) silent_nodes: Vec<String>,
     /// The current holders.
     pub(crate) holders: Vec<HolderReport>,
     /// The waiters that are recorded on the server.
@@ -175,13 +180,8 @@ pub(crate) fn report(found: &Inspection) -> LockReport {
         name: found.name.clone(),
         kind: found.kind,
         layout: found.layout.map(|layout| layout_name(layout).to_owned()),
-        state: if !holders.is_empty() {
-            LockState::Held
-        } else if found.kind.is_none_or(ObjectKind::has_holders) {
-            LockState::Free
-        } else {
-            LockState::Set
-        },
+        state: state_of(found),
+        silent_nodes: silent_nodes_of(found),
         holders,
         waiters: waiters.collect(),
         waiters_unknown: may_have_unlisted_standbys(found),
@@ -191,6 +191,28 @@ pub(crate) fn report(found: &Inspection) -> LockReport {
             .map(|start| humantime::format_rfc3339_seconds(start).to_string()),
         token: found.token.map(lockkeeper::Token::get),
     }
+}
+
+fn state_of(found: &Inspection) -> LockState {
+    if found.is_held() {
+        LockState::Held
+    } else if found.is_undecided() {
+        LockState::Unknown
+    } else if found.kind.is_none_or(ObjectKind::has_holders) {
+        LockState::Free
+    } else {
+        LockState::Set
+    }
+}
+
+/// The nodes that leave the state unknown. Otherwise none, or `watch` would report every lock when a node fails.
+fn silent_nodes_of(found: &Inspection) -> Vec<String> {
+    if !found.is_undecided() {
+        return Vec::new();
+    }
+
+    let silent = found.nodes.iter().filter(|node| node.holders.is_none());
+    silent.map(|node| node.address.clone()).collect()
 }
 
 /// The numbers that the inspected kind of object has, under their names in the output.

@@ -22,6 +22,9 @@ Other strings are listed only with --foreign. A short string with an expiry may 
 cache entry. An integer without an expiry may be an idle semaphore or a latch, or just a counter. So choose a PATTERN \
 that excludes unrelated keys. The owner id of such a lock is never printed, only its hash.
 
+On a quorum, the state of a lock is unknown if it depends on nodes that have not replied. It may then be held, \
+although no holder is listed. show NAME prints those nodes.
+
 On PostgreSQL, the list contains the names in the URL's schema. The time left is that of the holder's session. The \
 view lockkeeper.holders also shows how long each caller has held or waited.
 

@@ -60,6 +60,8 @@ pub(super) struct TablePage {
 struct PatternTotals {
     kinds: BTreeMap<String, usize>,
     held: usize,
+    /// Locks whose state is unknown.
+    unknown: usize,
     waiters: usize,
     /// Locks with a holder that is not connected.
     disconnected: usize,
@@ -98,6 +100,7 @@ impl TablePage {
 
             *totals.kinds.entry(kind).or_default() += 1;
             totals.held += usize::from(lock.state == LockState::Held);
+            totals.unknown += usize::from(lock.state == LockState::Unknown);
             totals.waiters += lock.waiters.len();
             totals.disconnected += usize::from(lock.holders.iter().any(|one| one.connected == Some(false)));
         }

@@ -124,6 +124,7 @@ pub(crate) fn with_abbreviated_owners(mut lock: LockReport) -> LockReport {
 fn row(lock: &LockReport, is_narrow: bool) -> Vec<Cell> {
     let (state, colour) = match lock.state {
         LockState::Held => ("held", Color::Yellow),
+        LockState::Unknown => ("unknown", Color::Yellow),
         LockState::Free => ("free", Color::Green),
         LockState::Set => ("set", Color::Reset),
     };
@@ -315,6 +316,7 @@ mod tests {
             kind: Some(lockkeeper::ObjectKind::FairMutex),
             layout: Some("redisson".to_owned()),
             state: LockState::Held,
+            silent_nodes: Vec::new(),
             holders: vec![HolderReport {
                 owner: "8f0c5b1e-21a4-4be0-9cf1-0c8a5c2d7e11:42".to_owned(),
                 holds: 2,

@@ -7,7 +7,8 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, StreamExt};
 
-use super::{Busy, StepError};
+use super::{Busy, Inspection, StepError};
+use crate::base::lease::whole_milliseconds;
 use crate::base::name::Name;
 
 /// The most names that one request reads.
@@ -21,7 +22,7 @@ const PEEKS_IN_FLIGHT: usize = 500;
 /// Each item has the index of a name, and the state of that mutex. `Ok(None)` means that the mutex is free.
 pub(crate) type Peeks<'a> = BoxStream<'a, (usize, Result<Option<Occupied>, StepError>)>;
 
-/// A mutex that is not free.
+/// A mutex that is not known to be free.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Occupied {
     /// When the mutex may be free, in the form of a busy reply to an acquire.
@@ -36,13 +37,31 @@ pub(crate) struct Occupied {
     /// there does not imply a new holder. The other engines, such as Redis, leave it `None`. Their signals announce
     /// releases, so the caller counts those instead.
     pub(crate) turn: Option<u64>,
+    /// Whether the mutex may be free after all, depending on nodes of a quorum that have not replied.
+    pub(crate) is_undecided: bool,
 }
 
 impl Occupied {
     /// A mutex whose hold expires in `time_left_ms` milliseconds. Pass `None` if no expiry is known.
     pub(crate) fn until(time_left_ms: Option<u64>) -> Self {
-        let busy = Busy::until(time_left_ms);
-        Self { busy, turn: None }
+        Self {
+            busy: Busy::until(time_left_ms),
+            turn: None,
+            is_undecided: false,
+        }
+    }
+
+    /// The state of an inspected mutex. `None` if it is free.
+    pub(super) fn of(found: &Inspection) -> Option<Self> {
+        if found.is_undecided {
+            return Some(Self {
+                is_undecided: true,
+                ..Self::until(None)
+            });
+        }
+
+        let holder = found.holders.first()?;
+        Some(Self::until(holder.time_left.map(whole_milliseconds)))
     }
 }
 

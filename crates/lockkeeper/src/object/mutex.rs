@@ -238,6 +238,10 @@ impl Mutex {
     /// The result may be stale by the time it arrives, so use [`try_lock`](Self::try_lock) to decide who does the work.
     /// The kind of object is not checked, so other data under this name may count as a holder.
     ///
+    /// On a quorum, the result is also `true` if the nodes that do not reply
+    /// [could complete a majority](crate::Inspection::is_undecided). While nodes are down, the key of a waiter's
+    /// attempt can cause that too.
+    ///
     /// # Errors
     /// [`Error::Invalid`], [`Error::Unreachable`], [`Error::Refused`]. Like [`Keeper::inspect`], the call does not
     /// retry a failed request.

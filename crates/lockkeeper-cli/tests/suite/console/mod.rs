@@ -13,5 +13,6 @@ mod prefix;
 #[cfg(feature = "__browser-tests")]
 mod screenshots;
 mod takeover;
+mod undecided;
 pub(crate) mod unlock;
 pub(crate) mod watching;

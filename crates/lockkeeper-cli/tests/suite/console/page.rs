@@ -1,6 +1,7 @@
 //! Tests the console's web page in a headless browser.
 
 use super::fixture::{Console, JAVA, JAVA_SHOWN, MARKUP, TIMEOUT, execute, exists, holder, write_redisson_objects};
+use super::undecided::UndecidedLock;
 use crate::exit;
 use lockkeeper_testkit::browser::{Browser, Window};
 use lockkeeper_testkit::{Authority, RedisServer, wait_until};
@@ -103,6 +104,21 @@ async fn the_standbys_of_an_election_are_shown_as_unknown() {
     };
 
     wait_for_text(&browser, &row("janitor"), "standbys unknown").await;
+}
+
+#[test(long, multi_thread)]
+async fn the_holder_of_an_undecided_lock_is_shown_as_unknown() {
+    let lock = UndecidedLock::start(lockkeeper::Layout::Redisson).await;
+    let console = Console::at(&lock.url, &[], &[]).await;
+    let Some(browser) = open_browser(DESK, &console.url).await else {
+        return;
+    };
+
+    wait_for_text(&browser, &format!("{} .holder", row("job")), "unknown").await;
+    wait_for_text(&browser, "#count", "1 in total, 0 held, 1 unknown").await;
+
+    browser.click(&format!("{} .expand", row("job"))).await;
+    wait_for_text(&browser, &row("job"), &lock.nodes[0].address().to_string()).await;
 }
 
 async fn assert_redisson_objects_are_shown(browser: &Browser) {

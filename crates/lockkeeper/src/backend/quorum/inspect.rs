@@ -1,6 +1,7 @@
 //! Inspects a name on a quorum, and looks up the processes of its holders.
 //!
-//! The nodes' views of a lock can differ. An owner counts as the holder only if a majority has its key.
+//! The nodes' views of a lock can differ. An owner counts as the holder only if a majority has its key. If that depends
+//! on nodes that have not replied, the inspection is *undecided*.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +25,7 @@ pub(super) async fn inspect(call: &QuorumCall, step: Inspect) -> Result<Inspecti
             address: node.name.clone(),
             holders: view.as_ref().map(|view| view.holders.clone()),
         });
-        views.extend(view);
+        views.extend(view.map(|view| *view));
     }
 
     let kinds = || views.iter().map(|view| (view.kind, view.layout));
@@ -47,9 +48,33 @@ pub(super) async fn inspect(call: &QuorumCall, step: Inspect) -> Result<Inspecti
         merged.holders.extend(holder.cloned());
     }
 
+    // A possible holder is not listed. Its key may be a dead process's, which would invite an operator to force-unlock
+    // a lock that another process holds.
+    if !merged.is_held()
+        && let Some(view) = view_of_possible_holder(&call.quorum, &views)
+    {
+        merged.is_undecided = true;
+        merged.kind = view.kind;
+        merged.layout = view.layout;
+    }
+
     // While a lock changes hands, most nodes can have a key and yet no owner a majority. That is no sign of data.
     merged.may_be_data = may_be_data(&merged) && views.iter().any(|view| view.may_be_data);
     Ok(merged)
+}
+
+/// Returns a view with the key of an owner that has a majority if all silent nodes have its key too.
+fn view_of_possible_holder<'a>(quorum: &Quorum, views: &'a [Inspection]) -> Option<&'a Inspection> {
+    let silent = quorum.nodes.len() - views.len();
+    let may_hold = |candidate: &Holder| {
+        let holders = views.iter().flat_map(|view| &view.holders);
+        let keys = holders.filter(|holder| holder.owner == candidate.owner).count();
+        keys + silent >= quorum.majority
+    };
+
+    views
+        .iter()
+        .find(|view| !view.may_be_data && view.holders.iter().any(may_hold))
 }
 
 /// Writes or reads process records on all nodes, and merges the results.

@@ -102,7 +102,11 @@ pub(super) fn occupied(snapshot: &Snapshot) -> Option<Occupied> {
     // new holder will do, such as the position of the first entry.
     let turn = Some(entries.peek()?.position.cast_unsigned());
     let busy = Busy::until(entries.find_map(|entry| entry.time_left).map(whole_milliseconds));
-    Some(Occupied { busy, turn })
+    Some(Occupied {
+        busy,
+        turn,
+        is_undecided: false,
+    })
 }
 
 /// Builds an inspection from the name's entries and record. Fails if the record is malformed.

@@ -310,7 +310,7 @@ impl Offers {
             let mut pause = settings.recheck_unsubscribed;
             lock(&self.unread).remove(&index);
             match found {
-                Ok(Some(found)) => {
+                Ok(Some(found)) if !found.is_undecided => {
                     lock(&self.free).remove(&index);
                     let turn = found.turn.or(channel.map(|channel| channel.messages()));
                     if std::mem::replace(&mut name.turn, turn).is_some_and(|last| Some(last) != turn) {
@@ -320,7 +320,8 @@ impl Offers {
                     let is_live = channel.is_some_and(|channel| channel.is_live());
                     pause = recheck_after(settings, &self.queues[index].target, found.busy, is_live);
                 }
-                Ok(None) => {
+                // An undecided name is offered like a free one, because its last key may go without a signal.
+                Ok(_) => {
                     self.moved[index].set(now);
                     self.add(index);
                 }

@@ -10,6 +10,7 @@ mod minority;
 mod renewal;
 mod restarts;
 mod tokens;
+mod undecided;
 
 use std::ops::Range;
 use std::time::Duration;
