@@ -11,6 +11,7 @@ const EXAMPLES: &[(&str, &str)] = &[
      "run --once-per 1h --wait 30m lock:hourly -- ./job"),
     ("In CI: one deployment at a time, in arrival order", "run --as fair --wait 20m --verbose lock:deploy -- ./deploy"),
     ("At most three backups at once", "run --as permit --permits 3 lock:backups -- ./backup"),
+    ("With both locks, or not at all", "run --all lock:stock:eu lock:stock:us -- ./move"),
     ("On whichever GPU is free; its name is in LOCKKEEPER_NAME", "run --any lock:gpu:0 lock:gpu:1 -- ./train"),
     ("With a lock that survives the loss of a server", "run --url etcd://one,two,three lock:payout -- ./payout"),
     ("With a lock in the database that you already have",

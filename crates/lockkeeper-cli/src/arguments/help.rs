@@ -5,6 +5,7 @@
 
 use super::examples::matching;
 use clap::{Arg, ArgAction, Command};
+use std::ffi::OsString;
 
 /// How much the help shows.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -17,7 +18,7 @@ pub(super) enum HelpSize {
 
 /// The ids and texts of the arguments that both sizes show.
 const COMMON: [(&str, &str); 12] = [
-    ("names", "The lock's name; several are acquired together"),
+    ("names", "The lock's name; several follow --all or --any"),
     ("name", "The election's name"),
     ("candidate", "The name that observers see [default: HOST:PID]"),
     ("once", "Exit after the first term"),
@@ -32,13 +33,14 @@ const COMMON: [(&str, &str); 12] = [
 ];
 
 /// The ids and texts of the arguments that only `--help` shows.
-const OTHERS: [(&str, &str); 11] = [
+const OTHERS: [(&str, &str); 12] = [
     ("password_file", "The server's password (or LOCKKEEPER_PASSWORD)"),
     ("time_zone", "The cron time zone"),
     ("at_most_once", "With --once-per: never retry a failed run"),
     ("permits", "With --as permit: how many may run at once"),
     ("layout", "The format on Redis"),
-    ("any", "Acquire one free NAME instead of all"),
+    ("all", "Acquire all of several NAMEs, or none"),
+    ("any", "Acquire one of several NAMEs"),
     ("named", "A NAME that begins with a dash: --name=-x"),
     ("fixed", "Never renew the lease"),
     ("max_hold", "Stop renewing, and stop COMMAND, after this time"),
@@ -83,6 +85,20 @@ pub(super) fn shortened(command: Command, size: HelpSize) -> Command {
         .mut_args(|argument| with_short_text(argument, size))
         .disable_help_flag(true)
         .arg(help.help("Print help"))
+}
+
+pub(super) fn has_long_help_flag(words: &[OsString]) -> bool {
+    words.iter().any(|word| word == "--help")
+}
+
+/// Turns `help run` into `run --help`, and likewise for `elect`. Clap would print the manual's long texts instead.
+pub(super) fn with_help_as_flag(words: Vec<OsString>) -> Vec<OsString> {
+    match &words[..] {
+        [program, help, subcommand] if help == "help" && (subcommand == "run" || subcommand == "elect") => {
+            vec![program.clone(), subcommand.clone(), "--help".into()]
+        }
+        _ => words,
+    }
 }
 
 fn with_short_text(argument: Arg, size: HelpSize) -> Arg {

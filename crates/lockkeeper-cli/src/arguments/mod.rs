@@ -54,8 +54,7 @@ use clap_complete::Shell;
     version,
     about = "Run commands under a distributed lock on Redis, Valkey, PostgreSQL, etcd or ZooKeeper, and inspect locks",
     after_help = crate::exit::TABLE,
-    max_term_width = 100,
-    disable_help_subcommand = true
+    max_term_width = 100
 )]
 pub struct Arguments {
     /// The subcommand.

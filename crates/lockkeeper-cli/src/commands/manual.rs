@@ -39,7 +39,7 @@ fn write_page(page: &mut Vec<u8>) -> io::Result<()> {
     whole.render_synopsis_section(page)?;
     whole.render_options_section(page)?;
 
-    for subcommand in root.get_subcommands() {
+    for subcommand in root.get_subcommands().filter(|one| one.get_name() != "help") {
         let name = format!("lockkeeper {}", subcommand.get_name());
         writeln!(page, ".SH \"{}\"", name.to_uppercase())?;
         write_text(

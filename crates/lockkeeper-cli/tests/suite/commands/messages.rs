@@ -15,7 +15,7 @@ fn a_waiter_names_the_holder_and_verbose_reports_each_stage() {
     let pid = format!("(pid {})", show(&server, "job")["holders"][0]["process"]["pid"]);
 
     let quiet = Background::start(&server, &["--quiet"], "job");
-    let several = Background::start_as(&server, "run", &[], &["free", "job"]);
+    let several = Background::start_as(&server, "run", &["--all"], &["free", "job"]);
     let verbose = Background::start(&server, &["--verbose"], "job");
     for waiter in [&several, &verbose] {
         wait_for("the holder is named", || waiter.errors().contains(&pid));

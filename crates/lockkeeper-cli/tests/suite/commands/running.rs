@@ -149,7 +149,7 @@ fn a_force_unlock_is_reported_to_the_operator_and_to_the_holder() {
 #[test(timed = [&["job"][..], &["other", "job"]])]
 fn a_force_unlock_stops_the_holder(names: &[&str]) {
     let server = RedisServer::start();
-    let holder = Background::start_as(&server, "run", &["--lease", "3s"], names).wait_for_start();
+    let holder = Background::start_as(&server, "run", &["--lease", "3s", "--all"], names).wait_for_start();
 
     assert_ran(&run(&server, &["unlock", "--force", "job"]));
 

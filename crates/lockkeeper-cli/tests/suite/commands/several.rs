@@ -1,4 +1,4 @@
-//! `run` with several NAMEs: all of them are held, or none. With `--any`, one of them is.
+//! `run` with several NAMEs. With `--all`, all of them are held, or none. With `--any`, one of them is.
 
 use lockkeeper_testkit::RedisServer;
 
@@ -21,6 +21,11 @@ fn is_awaited(server: &RedisServer, name: &str) -> bool {
     channels.iter().any(|channel| channel.contains(&format!("{{{name}}}")))
 }
 
+/// The options that acquire all names as locks of this kind.
+fn all_as<'a>(kind: &[&'a str]) -> Vec<&'a str> {
+    [&["--all"], kind].concat()
+}
+
 /// The options of a lock that conflicts with `kind`.
 fn against<'a>(kind: &'a [&'a str]) -> &'a [&'a str] {
     if kind.contains(&"read") {
@@ -33,7 +38,7 @@ fn against<'a>(kind: &'a [&'a str]) -> &'a [&'a str] {
 #[test(wire)]
 fn several_names_are_taken_together() {
     let server = RedisServer::start();
-    let holder = Background::start_as(&server, "run", &[], &["b", "a"]).wait_for_start();
+    let holder = Background::start_as(&server, "run", &["--all"], &["b", "a"]).wait_for_start();
 
     // An owner id begins with the id of its process, followed by a colon. Both names have the same process.
     let processes = ["a", "b"].map(|name| {
@@ -46,10 +51,10 @@ fn several_names_are_taken_together() {
     assert_eq!(processes[0], processes[1]);
 
     assert_busy(&try_run(&server, &[], &["a"]));
-    assert_busy(&try_run(&server, &[], &["c", "b"]));
+    assert_busy(&try_run(&server, &["--all"], &["c", "b"]));
     assert_eq!(show(&server, "c")["state"], "free");
 
-    let next = Background::start_as(&server, "run", &[], &["a", "c"]);
+    let next = Background::start_as(&server, "run", &["--all"], &["a", "c"]);
     holder.assert_finishes();
     let next = next.wait_for_start();
     assert_eq!(show(&server, "b")["state"], "free");
@@ -69,7 +74,7 @@ fn of_every_kind_all_are_held_or_none(kind: &[&str]) {
     // If any one name is busy, the others are released before the CLI exits.
     for busy in all {
         let holder = Background::start(&server, against(kind), busy).wait_for_start();
-        assert_busy(&try_run(&server, kind, &all));
+        assert_busy(&try_run(&server, &all_as(kind), &all));
 
         for name in all {
             let is_held = show(&server, name)["state"] == "held";
@@ -79,12 +84,12 @@ fn of_every_kind_all_are_held_or_none(kind: &[&str]) {
     }
 
     // While all are held, each is busy. A name that the next caller does not want becomes free.
-    let holder = Background::start_as(&server, "run", kind, &all).wait_for_start();
+    let holder = Background::start_as(&server, "run", &all_as(kind), &all).wait_for_start();
     for name in all {
         assert_busy(&try_run(&server, against(kind), &[name]));
     }
 
-    let waiting = Background::start_as(&server, "run", against(kind), &["z", "x"]);
+    let waiting = Background::start_as(&server, "run", &all_as(against(kind)), &["z", "x"]);
     wait_for("the wait", || is_awaited(&server, "x") || is_awaited(&server, "z"));
     holder.assert_finishes();
 
@@ -103,7 +108,7 @@ fn a_wait_that_ends_holds_none() {
         let server = RedisServer::start();
         let holder = Background::start(&server, against(kind), "y").wait_for_start();
 
-        let words = [&["run", "--wait", "2s"], kind, &["x", "y", "--", "true"]].concat();
+        let words = [&["run", "--wait", "2s", "--all"], kind, &["x", "y", "--", "true"]].concat();
         assert_busy(&run(&server, &words));
         assert_ne!(show(&server, "x")["state"], "held", "{kind:?}");
 
@@ -116,7 +121,7 @@ fn a_wait_that_a_signal_ends_holds_none(kind: &[&str]) {
     let server = RedisServer::start();
     let holder = Background::start(&server, against(kind), "y").wait_for_start();
 
-    let waiting = Background::start_as(&server, "run", kind, &["x", "y"]);
+    let waiting = Background::start_as(&server, "run", &all_as(kind), &["x", "y"]);
     wait_for("the wait", || is_awaited(&server, "y"));
 
     waiting.signal(nix::sys::signal::Signal::SIGTERM);
@@ -134,7 +139,7 @@ fn callers_in_any_order_never_deadlock(kind: &[&str]) {
     // Three callers for each set. The sets form a cycle, and each command ends as soon as it has started.
     let mut callers = Vec::new();
     for names in sets.iter().cycle().take(9) {
-        let caller = Background::start_as(&server, "run", kind, names);
+        let caller = Background::start_as(&server, "run", &all_as(kind), names);
         caller.finish_command();
         callers.push(caller);
     }
@@ -160,7 +165,10 @@ fn each_name_has_its_own_variables() {
     let script = "echo $LOCKKEEPER_NAME_1,$LOCKKEEPER_NAME_2,${LOCKKEEPER_NAME-none} \
                   ${LOCKKEEPER_TOKEN_1-none} ${LOCKKEEPER_TOKEN_2-none}";
     for (kind, has_tokens) in [("mutex", true), ("fair", true), ("read", false)] {
-        let output = run(&server, &["run", "--as", kind, "two", "one", "--", "sh", "-c", script]);
+        let output = run(
+            &server,
+            &["run", "--all", "--as", kind, "two", "one", "--", "sh", "-c", script],
+        );
         assert_eq!(code(&output), 0, "{output:?}");
 
         let text = stdout(&output);

@@ -27,9 +27,9 @@ fn a_server_that_freezes_meanwhile_does_not_outlast_the_wait() {
         (&["--as", "fair"], &["fair"]),
         (&["--as", "write"], &["write"]),
         (&["--as", "permit", "--permits", "1"], &["permit"]),
-        (&[], &["a-free", "several"]),
-        (&["--layout", "plain"], &["a-free-plain", "several-plain"]),
-        (&["--as", "fair"], &["a-free-fair", "several-fair"]),
+        (&["--all"], &["a-free", "several"]),
+        (&["--all", "--layout", "plain"], &["a-free-plain", "several-plain"]),
+        (&["--all", "--as", "fair"], &["a-free-fair", "several-fair"]),
     ];
 
     let holders = cases.map(|(options, names)| Background::start(&server, options, names[names.len() - 1]));

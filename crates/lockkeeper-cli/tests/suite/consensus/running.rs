@@ -16,7 +16,7 @@ async fn every_kind_of_lock_excludes_names_its_holder_and_can_be_unlocked(store:
     for (name, holder_args, rival_args) in [
         ("a/b", "--as mutex", "--as fair"),
         // Each locks two names, and they have only "multi" in common.
-        ("multi", "other", "another"),
+        ("multi", "--all other", "--all another"),
         ("read", "--as read", "--as write"),
         ("write", "--as write", "--as read"),
         ("permit", "--as permit --permits 1", "--as permit"),
