@@ -41,9 +41,10 @@ pub(super) struct PostgresFacts {
     /// It is set only if that is a risk: every role can change the code, or this login has special rights such as
     /// `CREATEROLE`.
     pub(super) risk: Option<String>,
-    /// A role with an expiry date that owns the schema or a lock table, or would after this login's first lock. Its
-    /// name is quoted for SQL.
+    /// A role with an expiry date that owns the schema or a lock table. Its name is quoted for SQL.
     pub(super) temporary_owner: Option<String>,
+    /// This login's role, if it has an expiry date and its first lock would create the tables. It is quoted likewise.
+    pub(super) temporary_creator: Option<String>,
     /// The lock tables that have row security.
     pub(super) row_security: Vec<String>,
     /// Whether a subscriber of logical replication is disconnected.

@@ -183,6 +183,23 @@ async fn it_creates_nothing_and_reports_publications_and_other_schemas() {
 }
 
 #[test(stores, multi_thread)]
+async fn its_remedies_for_a_publication_name_the_urls_schema() {
+    let server = PostgresServer::start().await;
+    server.sql("CREATE PUBLICATION everything FOR ALL TABLES").await;
+    let url = server.url() + "?lockkeeper-schema=locks";
+    let install = format!("SET lockkeeper.subscribers_ready = on; {}", schema("locks").unwrap());
+
+    for severity in [Severity::Serious, Severity::Note] {
+        let findings = diagnose(&url, None).await.remove(0).findings;
+        let finding = findings.iter().find(|finding| finding.id == "publication").unwrap();
+
+        assert_eq!(finding.severity, severity);
+        assert!(finding.remedy.contains("`lockkeeper schema locks`"), "{finding:?}");
+        server.sql(&install).await;
+    }
+}
+
+#[test(stores, multi_thread)]
 async fn it_warns_of_a_published_schema_only_if_a_subscriber_is_away() {
     let server = PostgresServer::builder().setting("wal_level", "logical").start().await;
     server.sql(&schema("lockkeeper").unwrap()).await;

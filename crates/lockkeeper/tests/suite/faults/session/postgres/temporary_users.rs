@@ -86,6 +86,20 @@ async fn the_doctors_remedy_works_after_the_first_lock() {
     assert_hold_outlives_its_user(&server).await;
 }
 
+#[test(stores = [FIRST, "postgres"], multi_thread)]
+async fn the_doctors_remedy_works_for_an_empty_schema(asking_user: &str) {
+    let server = server_with_first_user().await;
+    server
+        .sql(&format!(r#"CREATE SCHEMA locks AUTHORIZATION "{FIRST}""#))
+        .await;
+
+    let note = note_for(&server, asking_user).await.expect("a note");
+    assert!(note.found.contains("owns"), "{note:?}");
+    follow(&server, &note).await;
+
+    assert_hold_outlives_its_user(&server).await;
+}
+
 #[test(stores, multi_thread)]
 async fn a_user_that_acts_as_the_permanent_role_may_create_the_schema() {
     let server = server_with_first_user().await;
