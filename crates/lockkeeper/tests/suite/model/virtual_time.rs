@@ -307,3 +307,20 @@ async fn a_waiter_for_permits_retries_no_sooner_than_it_must() {
     // subscribing, the release and the last attempt. The head of the ticket queue also asks once a second to keep it.
     assert!(requests <= 5 + 25, "{requests}");
 }
+
+/// The guide's advice for work at one date. Replicas that start after the date must not repeat it.
+#[test(paused)]
+async fn a_job_that_is_due_at_one_date_runs_once() {
+    const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+    let first = Keeper::embedded();
+    let date = std::time::SystemTime::now() + DAY;
+    let mut runs = Vec::new();
+
+    for pause in [DAY + SECOND, SECOND, 300 * DAY] {
+        tokio::time::sleep(pause).await;
+        let job = first.embedded_peer().unwrap().job("launch").once_per(365 * DAY);
+        runs.extend(job.due(date).run(async |_| Ok::<_, Error>(pause)).await.unwrap());
+    }
+
+    assert_eq!(runs, [DAY + SECOND]);
+}
