@@ -30,7 +30,7 @@ const MAX_LOOKUPS: usize = 10;
 const PAUSE_PER_ENTRY: Duration = Duration::from_millis(30);
 
 /// The shortest time between two lookups of a name. An older result could expire before the caller's wait times out.
-const MIN_PAUSE: Duration = Duration::from_millis(500);
+const MIN_PAUSE: Duration = RESULT_TTL.checked_div(2).unwrap();
 
 /// The longest time between two lookups of a name. It also follows a lookup that has failed or got no reply.
 const MAX_PAUSE: Duration = Duration::from_secs(10);
