@@ -23,7 +23,7 @@ pub(crate) struct Line {
     pub(crate) processes: usize,
     /// The most clients in each process. The tasks are spread evenly over them.
     pub(crate) max_clients: u32,
-    /// The only contenders beside Lockkeeper. `None` admits all that have the object, except the long budget.
+    /// The only contenders beside Lockkeeper. `None` admits all that have the object.
     pub(crate) peers: Option<&'static [Contender]>,
     /// If there are any, the line runs with each of these numbers of tasks, and shows Lockkeeper's growth.
     pub(crate) sizes: &'static [u32],
@@ -71,7 +71,6 @@ const EIGHT_PROCESSES: Line = Line {
 /// The usual use of a lock on PostgreSQL. Holds of this length get no local hand-off with the default budget.
 const TRANSACTIONS: Line = Line {
     deployments: &[Postgres],
-    peers: Some(&[Contender::LongBudget, Contender::Advisory, Contender::LeaseRow]),
     turn_factor: 2,
     ..USUAL
 };
@@ -313,10 +312,8 @@ impl Line {
 
     /// Whether a contender takes part.
     pub(crate) fn admits(&self, contender: Contender) -> bool {
-        let is_invited = match self.peers {
-            Some(peers) => contender == Contender::Lockkeeper || peers.contains(&contender),
-            None => contender != Contender::LongBudget,
-        };
+        let is_invited =
+            contender == Contender::Lockkeeper || self.peers.is_none_or(|peers| peers.contains(&contender));
         is_invited && contender.has(self.load.object)
     }
 
