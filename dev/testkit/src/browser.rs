@@ -224,15 +224,30 @@ impl Browser {
     ///
     /// If it cannot be written.
     pub async fn picture(&self, file: &Path) {
+        let whole_page = "return Math.max(document.documentElement.scrollHeight, window.innerHeight)";
+        self.picture_of_height(whole_page, file).await;
+    }
+
+    /// Saves a screenshot of the part of the page above an element as a PNG file.
+    ///
+    /// # Panics
+    ///
+    /// If there is no such element, or the file cannot be written.
+    pub async fn picture_above(&self, selector: &str, file: &Path) {
+        let element = format!("document.querySelector({})", json!(selector));
+        let its_top = format!("return Math.floor({element}.getBoundingClientRect().top + window.scrollY)");
+        self.picture_of_height(&its_top, file).await;
+    }
+
+    /// Saves a screenshot from the top of the page, whose height in pixels a script returns.
+    async fn picture_of_height(&self, height_script: &str, file: &Path) {
         // Show running animations and transitions in their final state.
         self.run(
             "for (const one of document.getAnimations()) if (one.effect.getComputedTiming().endTime !== Infinity) one.finish()",
         )
         .await;
 
-        let height = self
-            .run("return Math.max(document.documentElement.scrollHeight, window.innerHeight)")
-            .await;
+        let height = self.run(height_script).await;
         let width = self.run("return window.innerWidth").await;
         let options = json!({
             "format": "png", "captureBeyondViewport": true,

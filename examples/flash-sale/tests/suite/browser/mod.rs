@@ -126,6 +126,7 @@ async fn the_page_starts_a_run_and_matches_the_api() {
         }
     })
     .await;
+    browser.picture_above("#charts", &pictures.folder.join("top.png")).await;
     pictures.take(&browser, "running.png").await;
 
     wait_for_end_of_run(&browser).await;
