@@ -145,6 +145,11 @@ async fn it_reports_missing_rights() {
     let diagnoses = diagnose(&url, None).await;
     assert_eq!(found(&diagnoses, "missing-rights"), None);
     assert_found(&diagnoses, "no-fence", "fence");
+
+    let note = diagnoses[0].findings.iter().find(|finding| finding.id == "no-fence");
+    let remedy = note.unwrap().remedy.replace("the role.", role);
+    namespace.postgres().sql(&remedy).await;
+    assert_eq!(found(&diagnose(&url, None).await, "no-fence"), None);
 }
 
 #[test(stores, multi_thread)]
