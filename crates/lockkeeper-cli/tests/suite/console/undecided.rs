@@ -90,6 +90,10 @@ async fn a_forced_unlock_frees_it(layout: Layout) {
 
     assert!(output.status.success(), "{output:?}");
     assert!(!exists(&lock.nodes[1], "job").await);
+
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(report["state"], "free", "{report}");
+    assert_eq!(report.get("silent_nodes"), None, "{report}");
 }
 
 #[test(stores, multi_thread)]

@@ -18,6 +18,17 @@ async fn hold_behind_a_silent_node(redis: &SimulatedRedis, nodes: Nodes) -> Mute
     guard
 }
 
+/// Writes the key "a" of another client to one node. Unlike that of `occupy`, its owner id does not look like data.
+fn write_key(redis: &SimulatedRedis, node: usize) {
+    const OWNER: &str = "8f0c5b1e-21a4-4be0-9cf1-0c8a5c2d7e11:42";
+    let node = redis.node(node);
+    match redis.layout {
+        Layout::Plain => node.set_text("a", OWNER, None),
+        _ => node.set_field("a", OWNER, "1"),
+    }
+    node.expire("a", Some(secs(600)));
+}
+
 async fn scan_all(client: &Client) -> Vec<Inspection> {
     let mut scan = client.scan("*").unwrap();
     let mut all = Vec::new();
@@ -54,17 +65,26 @@ async fn a_scan_lists_an_undecided_lock(nodes: Nodes) {
     assert!(listed[0].is_undecided(), "{listed:?}");
 }
 
-/// The columns are the nodes with a key, the nodes that are down, and whether a holder is listed.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum State {
+    Free,
+    Undecided,
+    Held,
+}
+
+/// The numbers are how many of the five nodes have the key, and how many others are down.
 #[test(paused, model = [
-    (0, 2, false),
-    (1, 1, false),
-    (2, 0, false),
-    (3, 2, true),
+    (0, 2, State::Free),
+    (1, 1, State::Free),
+    (2, 0, State::Free),
+    (1, 2, State::Undecided),
+    (2, 1, State::Undecided),
+    (3, 2, State::Held),
 ])]
-async fn an_inspection_is_decided_if_the_missing_replies_cannot_matter((keys, down, is_held): (usize, usize, bool)) {
+async fn a_lock_is_undecided_only_if_the_missing_replies_matter((keys, down, state): (usize, usize, State)) {
     let redis = FIVE.redis();
     for node in FIVE.all().take(keys) {
-        redis.node(node).occupy("a", redis.layout, Some(secs(60)));
+        write_key(&redis, node);
     }
     for node in FIVE.all().rev().take(down) {
         redis.network.stop(node);
@@ -73,9 +93,9 @@ async fn an_inspection_is_decided_if_the_missing_replies_cannot_matter((keys, do
 
     let found = client.inspect("a").await.unwrap();
 
-    assert!(!found.is_undecided(), "{found:?}");
-    assert_eq!(found.is_held(), is_held);
-    assert_eq!(client.mutex("a").is_locked().await.unwrap(), is_held);
+    assert_eq!(found.is_undecided(), state == State::Undecided);
+    assert_eq!(found.is_held(), state == State::Held);
+    assert_eq!(client.mutex("a").is_locked().await.unwrap(), state != State::Free);
 }
 
 #[test(paused)]
@@ -141,7 +161,9 @@ async fn a_waiter_for_any_of_several_locks_tries_an_undecided_one() {
 
     // A caller waits in the queue of one name, and only reads the others. Several rounds cover both cases.
     for _ in 0..10 {
-        redis.node(1).occupy("a", redis.layout, Some(secs(600)));
+        write_key(&redis, 1);
+        assert!(holder.inspect("a").await.unwrap().is_undecided());
+
         let any = redis.client().any_mutex(["a", "b", "c", "d", "e", "f"]);
         let waiter = spawn(async move { any.lock().await.unwrap() });
         sleep(secs(1)).await;
