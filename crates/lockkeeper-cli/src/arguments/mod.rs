@@ -83,7 +83,8 @@ pub enum Command {
     /// On Redis, the holder notices only at its next renewal, and may keep working alongside the next holder until
     /// then.
     ///
-    /// This releases all holds that the command finds when it starts. Later holds are not affected.
+    /// This releases all holds that the command finds when it starts. Later holds are not affected, unless the
+    /// lock has a binary value, as rslock's has.
     Unlock(UnlockArguments),
     /// Test locking on this server, and report anything that weakens its guarantees
     Doctor(DoctorArguments),

@@ -2,7 +2,7 @@
 //!
 //! A request needs the force-unlock token, which the console prints at startup or takes from its environment. It also
 //! needs a reason. The lock must still have the holders that the operator saw on the page, because it may have passed
-//! to another holder since then.
+//! to another holder since then. The release checks their owner ids again, except for a binary value such as rslock's.
 
 use super::ConsoleState;
 use super::problem::Problem;

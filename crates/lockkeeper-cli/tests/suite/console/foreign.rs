@@ -1,9 +1,12 @@
 //! The CLI on a Redis that also holds the application's own data.
 
-use lockkeeper_testkit::RedisServer;
+use lockkeeper::Keeper;
+use lockkeeper_testkit::{RedisServer, independent_masters, wait_until};
+use redis::cmd;
 
-use super::fixture::{execute, exists, holder, run, text};
+use super::fixture::{Console, TIMEOUT, execute, exists, holder, run, text};
 use super::listing::listed;
+use super::unlock::{send_unlock, unlock_request};
 use crate::exit;
 
 const SECRET: &str = "4242424242";
@@ -17,6 +20,20 @@ const DATA: [&[&str]; 6] = [
     &["SET", "page", "<p>card 4242424242</p>"],
     &["HSET", "views", SECRET, "12"],
 ];
+
+/// Values of locks that are not UTF-8. The last is a string that Java has serialized, and the others are like rslock's.
+const BINARY_OWNERS: [&[u8]; 4] = [
+    b"\xffrrrr",
+    b"\x9c\x01 r\xe2\x28\xa1\x00rrrr\xf0\x9f\x92rrrr\x80",
+    b"\n\xfe\t\xfdrrrrrrrrrrrrrrr\r",
+    b"\xac\xed\x00\x05t\x00\x248f0c5b1e-21a4-4be0-9cf1-0c8a5c2d7e11",
+];
+
+async fn set_with_expiry(server: &RedisServer, name: &str, value: &[u8]) {
+    let () = server
+        .query(cmd("SET").arg(name).arg(value).arg("PX").arg(600_000))
+        .await;
+}
 
 async fn server_with_data() -> RedisServer {
     let server = RedisServer::start();
@@ -85,4 +102,92 @@ async fn a_hash_of_several_numbers_is_never_unlocked() {
     let output = run(&server.url(), &["unlock", "--force", "--foreign", "cart"]);
     assert!(!output.status.success(), "{output:?}");
     assert!(exists(&server, "cart").await, "{output:?}");
+}
+
+#[test(stores, multi_thread)]
+async fn unlock_keeps_data_that_one_node_of_a_quorum_has() {
+    let (nodes, url) = independent_masters(3);
+    execute(&nodes[0], &["HSET", "stock", "apples", "3"]).await;
+    execute(&nodes[0], &["HSET", "cart", "apples", "3", "pears", "1"]).await;
+    execute(&nodes[0], &["PEXPIRE", "cart", "600000"]).await;
+
+    for (options, name) in [(&[][..], "stock"), (&[], "cart"), (&["--foreign"], "cart")] {
+        let output = run(&url, &[&["unlock", "--force", name], options].concat());
+
+        assert_eq!(output.status.code(), Some(exit::FAILURE), "{output:?}");
+        assert!(exists(&nodes[0], name).await, "{output:?}");
+    }
+}
+
+/// Writes each binary lock to `servers`, and checks that `unlock` removes it, but only with `--foreign`.
+async fn assert_binary_locks_are_freed(url: &str, servers: &[RedisServer]) {
+    for owner in BINARY_OWNERS {
+        for server in servers {
+            set_with_expiry(server, "a", owner).await;
+        }
+
+        let rejected = run(url, &["unlock", "--force", "a"]);
+        assert_eq!(rejected.status.code(), Some(exit::FAILURE), "{rejected:?}");
+
+        let output = run(url, &["unlock", "--force", "--foreign", "--json", "a"]);
+        assert!(text(&output.stdout).contains(r#""freed":true"#), "{output:?}");
+        for server in servers {
+            // A quorum does not wait for its slowest node.
+            wait_until("it is freed everywhere", TIMEOUT, async || !exists(server, "a").await).await;
+        }
+    }
+}
+
+#[test(wire, multi_thread)]
+async fn unlock_frees_a_lock_with_a_binary_value() {
+    let server = RedisServer::start();
+    assert_binary_locks_are_freed(&server.url(), &[server]).await;
+}
+
+#[test(stores, multi_thread)]
+async fn unlock_frees_a_lock_with_a_binary_value_on_a_quorum() {
+    let (nodes, url) = independent_masters(3);
+    assert_binary_locks_are_freed(&url, &nodes).await;
+
+    // With a node down, a key on one of the others blocks the lock.
+    nodes[2].kill();
+    assert_binary_locks_are_freed(&url, &nodes[..1]).await;
+}
+
+#[test(wire, multi_thread)]
+async fn the_console_frees_a_lock_with_a_binary_value() {
+    let server = RedisServer::start();
+    set_with_expiry(&server, "a", BINARY_OWNERS[1]).await;
+    let console = Console::start(&server, &["--foreign"]).await;
+
+    let response = send_unlock(&console, &console.open(), &unlock_request(&console, "a").await);
+
+    assert_eq!(response.status, 200, "{response:?}");
+    assert!(!exists(&server, "a").await);
+}
+
+#[test(wire, multi_thread)]
+async fn unlock_keeps_binary_data() {
+    let server = RedisServer::start();
+    let () = server.query(cmd("SET").arg("lasting").arg(BINARY_OWNERS[0])).await;
+    set_with_expiry(&server, "picture", b"\x89PNG\r\n and the rest of a picture").await;
+
+    for name in ["lasting", "picture"] {
+        let output = run(&server.url(), &["unlock", "--force", "--foreign", name]);
+
+        assert_eq!(output.status.code(), Some(exit::FAILURE), "{output:?}");
+        assert!(text(&output.stderr).contains("is a string"), "{output:?}");
+        assert!(exists(&server, name).await, "{name}");
+    }
+}
+
+#[test(wire, multi_thread)]
+async fn a_binary_value_is_no_owner_id_for_the_library() {
+    let server = RedisServer::start();
+    set_with_expiry(&server, "a", BINARY_OWNERS[0]).await;
+    let keeper = Keeper::connect(&server.url()).await.unwrap();
+    let found = keeper.inspect("a").await.unwrap();
+
+    assert!(!keeper.force_unlock_holder("a", &found.holders[0].owner).await.unwrap());
+    assert!(keeper.force_unlock("a").await.unwrap());
 }

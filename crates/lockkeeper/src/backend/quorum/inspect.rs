@@ -1,7 +1,8 @@
 //! Inspects a name on a quorum, and looks up the processes of its holders.
 //!
 //! The nodes' views of a lock can differ. An owner counts as the holder only if a majority has its key. If that depends
-//! on nodes that have not replied, the inspection is *undecided*.
+//! on nodes that have not replied, the inspection is *undecided*. Data needs no majority, because an application stores
+//! it on one node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +25,7 @@ pub(super) async fn inspect(call: &QuorumCall, step: Inspect) -> Result<Inspecti
         merged.nodes.push(NodeInspection {
             address: node.name.clone(),
             holders: view.as_ref().map(|view| view.holders.clone()),
+            other_kind: view.as_ref().and_then(|view| view.other_kind()),
         });
         views.extend(view.map(|view| *view));
     }
@@ -48,18 +50,25 @@ pub(super) async fn inspect(call: &QuorumCall, step: Inspect) -> Result<Inspecti
         merged.holders.extend(holder.cloned());
     }
 
+    // A held lock stays a lock beside another node's data, so that it is listed, and can be released by its owner id.
+    if merged.is_held() {
+        merged.may_be_data = may_be_data(&merged);
+        return Ok(merged);
+    }
+
     // A possible holder is not listed. Its key may be a dead process's, which would invite an operator to force-unlock
     // a lock that another process holds.
-    if !merged.is_held()
-        && let Some(view) = view_of_possible_holder(&call.quorum, &views)
-    {
-        merged.is_undecided = true;
+    let possible_hold = view_of_possible_holder(&call.quorum, &views);
+    merged.is_undecided = possible_hold.is_some();
+
+    let data = views.iter().find(|view| view.may_be_data);
+    merged.may_be_data = data.is_some();
+
+    // The layout chooses the step of a forced release, which must free the lock rather than delete the data.
+    if let Some(view) = possible_hold.or(data) {
         merged.kind = view.kind;
         merged.layout = view.layout;
     }
-
-    // While a lock changes hands, most nodes can have a key and yet no owner a majority. That is no sign of data.
-    merged.may_be_data = may_be_data(&merged) && views.iter().any(|view| view.may_be_data);
     Ok(merged)
 }
 

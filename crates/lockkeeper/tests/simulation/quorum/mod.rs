@@ -4,6 +4,7 @@ mod absent;
 mod closing;
 mod contention;
 mod each_request;
+mod forced;
 mod leftovers;
 mod majority;
 mod minority;

@@ -1,0 +1,275 @@
+//! Forced unlocks of a name under which a node stores the application's data.
+//!
+//! One server is the reference: a quorum must keep all data that a single server keeps.
+
+use std::time::Duration;
+
+use lockkeeper::simulation::{CallKind, Matcher, ModelServer};
+use lockkeeper::{Error, Keeper, Layout, Lease, ObjectKind};
+use tokio::time::sleep;
+
+use self::Node::{Data, DownWithData, DownWithLock, Empty, Frozen, FrozenWithData, Lock};
+use super::{Nodes, THREE, TWO_ROUNDS, forget};
+use crate::fixture::{SimulatedRedis, secs};
+
+/// Outlasts each case.
+const TTL: Duration = Duration::from_secs(600);
+
+const LAYOUTS: [Layout; 2] = [Layout::Redisson, Layout::Plain];
+
+#[derive(Clone, Copy, Debug)]
+enum Value {
+    Text(&'static str),
+    Hash(&'static [(&'static str, &'static str)]),
+}
+
+/// The replacement character stands for bytes that are not UTF-8, which an inspection reads in that way.
+const VALUES: [Value; 8] = [
+    Value::Text("5000"),
+    Value::Text("b5d1c9c04c0f11ef"),
+    Value::Text("two words"),
+    Value::Text("\u{fffd}rrrr"),
+    Value::Text("\u{fffd}PNG and the rest of a picture"),
+    Value::Hash(&[("apples", "3")]),
+    Value::Hash(&[("apples", "3"), ("pears", "1")]),
+    Value::Hash(&[("name", "ann")]),
+];
+
+/// What the application stores under the name "a".
+#[derive(Clone, Copy, Debug)]
+struct Entry {
+    value: Value,
+    ttl: Option<Duration>,
+}
+
+impl Entry {
+    /// Each value, with and without an expiry.
+    fn all() -> impl Iterator<Item = Self> {
+        let variants = |value| [None, Some(TTL)].map(|ttl| Self { value, ttl });
+        VALUES.into_iter().flat_map(variants)
+    }
+
+    fn write_to(self, server: &ModelServer) {
+        match self.value {
+            Value::Text(text) => server.set_text("a", text, None),
+            Value::Hash(fields) => {
+                for (field, value) in fields {
+                    server.set_field("a", field, value);
+                }
+            }
+        }
+        server.expire("a", self.ttl);
+    }
+
+    fn is_intact_on(self, server: &ModelServer) -> bool {
+        match self.value {
+            Value::Text(text) => server.text("a").as_deref() == Some(text),
+            Value::Hash(fields) => server.fields("a").len() == fields.len(),
+        }
+    }
+
+    fn on_one_server(self) -> SimulatedRedis {
+        let redis = SimulatedRedis::new(Layout::Redisson);
+        self.write_to(redis.server());
+        redis
+    }
+
+    async fn on_a_quorum(self, placement: Placement, layout: Layout) -> SimulatedRedis {
+        let redis = Nodes(placement.len(), layout).redis();
+        let mutex = redis.client().mutex("a").lease(Lease::fixed(TTL));
+        mutex.lock().await.unwrap().leave_to_expire().unwrap();
+        sleep(TWO_ROUNDS).await;
+
+        for (index, node) in placement.iter().enumerate() {
+            if !matches!(node, Lock | DownWithLock) {
+                forget(&redis, index, "a");
+            }
+            if node.has_data() {
+                self.write_to(redis.node(index));
+            }
+            match node {
+                Frozen | FrozenWithData => redis.network.freeze(index),
+                DownWithLock | DownWithData => redis.network.stop(index),
+                Empty | Data | Lock => {}
+            }
+        }
+        redis
+    }
+}
+
+/// The state of one node.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Node {
+    Empty,
+    Data,
+    /// It has the key of a Lockkeeper mutex.
+    Lock,
+    Frozen,
+    FrozenWithData,
+    DownWithLock,
+    DownWithData,
+}
+
+impl Node {
+    fn has_data(self) -> bool {
+        matches!(self, Data | FrozenWithData | DownWithData)
+    }
+}
+
+type Placement = &'static [Node];
+
+/// A frozen node's data beside a lock is missing, because `force_unlock` does not promise to keep it.
+const PLACEMENTS: [Placement; 13] = [
+    &[Data, Empty, Empty],
+    &[Empty, Empty, Data],
+    &[Data, Data, Empty],
+    &[Data, Data, Empty, Empty, Empty],
+    &[Data, Lock, Lock],
+    &[Data, Lock, Empty],
+    &[Lock, Data, Empty],
+    &[Data, Empty, Frozen],
+    &[Data, Empty, DownWithLock],
+    &[Data, Lock, DownWithLock],
+    &[FrozenWithData, Empty, Empty],
+    &[DownWithData, Empty, Empty],
+    &[DownWithData, Lock, Lock],
+];
+
+#[derive(Clone, Copy, Debug)]
+enum ForcedCall {
+    ForceUnlock,
+    /// `force_unlock_holder`, with each owner id that any server has.
+    ForceUnlockHolder,
+    /// What `lockkeeper unlock --force` asks of the library.
+    Cli,
+    /// The same with `--foreign`.
+    CliWithForeign,
+}
+
+const FORCED_CALLS: [ForcedCall; 4] = [
+    ForcedCall::ForceUnlock,
+    ForcedCall::ForceUnlockHolder,
+    ForcedCall::Cli,
+    ForcedCall::CliWithForeign,
+];
+
+impl ForcedCall {
+    /// Makes the call, whatever its result, and then lets the silent nodes run the requests that they have received.
+    async fn make(self, redis: &SimulatedRedis) {
+        let operator = redis.client();
+        match self {
+            Self::ForceUnlock => drop(operator.force_unlock("a").await),
+            Self::ForceUnlockHolder => {
+                for owner in redis.model.servers().iter().filter_map(|server| server.holder("a")) {
+                    drop(operator.force_unlock_holder("a", &owner).await);
+                }
+            }
+            Self::Cli if operator.inspect("a").await.unwrap().is_foreign() => {}
+            Self::Cli | Self::CliWithForeign => unlock_inspected(&operator).await,
+        }
+
+        redis.network.heal_all();
+        sleep(secs(1)).await;
+    }
+}
+
+async fn unlock_inspected(operator: &Keeper) {
+    let found = operator.inspect("a").await.unwrap();
+    if found.kind.is_none_or(ObjectKind::has_holders) {
+        drop(operator.force_unlock_inspected(&found).await);
+    }
+}
+
+#[test(paused, model = PLACEMENTS)]
+async fn a_quorum_keeps_the_data_that_one_server_keeps(placement: Placement) {
+    let mut losses = Vec::new();
+
+    for entry in Entry::all() {
+        for call in FORCED_CALLS {
+            let reference = entry.on_one_server();
+            call.make(&reference).await;
+            if !entry.is_intact_on(reference.server()) {
+                continue;
+            }
+
+            for layout in LAYOUTS {
+                let redis = entry.on_a_quorum(placement, layout).await;
+                call.make(&redis).await;
+
+                let mut nodes = placement.iter().zip(redis.model.servers());
+                if nodes.any(|(node, server)| node.has_data() && !entry.is_intact_on(server)) {
+                    losses.push(format!("{call:?} in {layout:?}: {entry:?}"));
+                }
+            }
+        }
+    }
+
+    assert!(losses.is_empty(), "{losses:#?}");
+}
+
+#[test(paused, model = PLACEMENTS.into_iter().filter(|placement| placement.contains(&Data)))]
+async fn force_unlock_rejects_on_any_node_what_it_rejects_on_one_server(placement: Placement) {
+    let mut rejected = 0;
+
+    for entry in Entry::all() {
+        let Err(expected) = entry.on_one_server().client().force_unlock("a").await else {
+            continue;
+        };
+        assert!(matches!(expected, Error::WrongKind { .. }), "{expected:?}");
+        rejected += 1;
+
+        for layout in LAYOUTS {
+            let redis = entry.on_a_quorum(placement, layout).await;
+            let result = redis.client().force_unlock("a").await;
+
+            let error = result.expect_err(&format!("{layout:?}: {entry:?}"));
+            assert_eq!(error.to_string(), expected.to_string(), "{layout:?}: {entry:?}");
+        }
+    }
+
+    // The other three are short strings with an expiry, which count as plain locks.
+    assert_eq!(rejected, Entry::all().count() - 3);
+}
+
+#[test(paused, model = [[Data, Lock, Lock].as_slice(), &[FrozenWithData, Lock, Lock]])]
+async fn a_held_lock_beside_data_is_released_by_its_owner_id(placement: Placement) {
+    for entry in Entry::all() {
+        for layout in LAYOUTS {
+            for call in [ForcedCall::ForceUnlockHolder, ForcedCall::Cli] {
+                let redis = entry.on_a_quorum(placement, layout).await;
+
+                call.make(&redis).await;
+
+                assert!(entry.is_intact_on(redis.node(0)), "{call:?} in {layout:?}: {entry:?}");
+                assert_eq!(redis.nodes_with("a"), 1, "{call:?} in {layout:?}: {entry:?}");
+            }
+        }
+    }
+}
+
+/// The release must be that of the lock's layout, and not that of the data's type.
+#[test(paused, model = [
+    (Layout::Plain, Value::Hash(&[("apples", "3")])),
+    (Layout::Redisson, Value::Text("two words")),
+])]
+async fn an_undecided_lock_beside_data_of_another_type_can_be_freed((layout, value): (Layout, Value)) {
+    let entry = Entry { value, ttl: None };
+    let redis = entry
+        .on_a_quorum(&[Data, Lock, Lock, Empty, DownWithLock], layout)
+        .await;
+
+    ForcedCall::CliWithForeign.make(&redis).await;
+
+    assert!(!redis.node(1).exists("a"));
+    assert!(!redis.node(2).exists("a"));
+    assert!(entry.is_intact_on(redis.node(0)));
+}
+
+#[test(paused)]
+async fn force_unlock_sends_no_release_for_a_name_without_keys() {
+    let redis = THREE.redis();
+
+    assert!(!redis.client().force_unlock("a").await.unwrap());
+
+    assert_eq!(redis.network.count(&Matcher::kind(CallKind::ForceRelease)), 0);
+}
