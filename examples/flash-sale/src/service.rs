@@ -272,7 +272,7 @@ pub async fn run(arguments: ServeArguments) -> ExitCode {
     println!("  metrics  http://{}/metrics", service.metrics_address());
     println!("  API      http://{}/openapi.json", service.address());
     if runs {
-        println!("Open the first address and start a run; Ctrl-C stops the service.");
+        println!("Open the first address and start a sale; Ctrl-C stops the service.");
     }
 
     first_signal.await;

@@ -111,6 +111,7 @@ fn force_unlock_releases_permits_and_rejects_objects_without_holders() {
         assert_eq!(code(&output), exit::FAILURE, "{output:?}");
         let text = stderr(&output);
         assert!(text.contains(method), "{text}");
+        assert!(text.contains("the library's method"), "{text}");
         assert_eq!(show(&server, name), before);
     }
 }
