@@ -64,8 +64,10 @@ pub(super) async fn inspect(call: &QuorumCall, step: Inspect) -> Result<Inspecti
     let data = views.iter().find(|view| view.may_be_data);
     merged.may_be_data = data.is_some();
 
-    // The layout chooses the step of a forced release, which must free the lock rather than delete the data.
-    if let Some(view) = possible_hold.or(data) {
+    // The layout chooses the step of a forced release. That must remove a lock's key, and not the data beside it.
+    let lock = views.iter().find(|view| view.is_held() && !view.may_be_data);
+    let data_or_lock_beside_it = data.map(|data| lock.unwrap_or(data));
+    if let Some(view) = possible_hold.or(data_or_lock_beside_it) {
         merged.kind = view.kind;
         merged.layout = view.layout;
     }

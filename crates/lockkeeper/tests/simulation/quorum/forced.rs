@@ -68,6 +68,11 @@ impl Entry {
         }
     }
 
+    async fn is_data_that_looks_like_a_lock(self) -> bool {
+        let reference = self.on_one_server();
+        reference.server().holder("a").is_some() && reference.client().force_unlock("a").await.is_err()
+    }
+
     fn on_one_server(self) -> SimulatedRedis {
         let redis = SimulatedRedis::new(Layout::Redisson);
         self.write_to(redis.server());
@@ -247,22 +252,33 @@ async fn a_held_lock_beside_data_is_released_by_its_owner_id(placement: Placemen
     }
 }
 
-/// The release must be that of the lock's layout, and not that of the data's type.
+/// The keys are those of a failed attempt, or of an undecided lock.
 #[test(paused, model = [
-    (Layout::Plain, Value::Hash(&[("apples", "3")])),
-    (Layout::Redisson, Value::Text("two words")),
+    [Data, Lock, Empty].as_slice(),
+    &[Lock, Empty, Data],
+    &[Data, Lock, Lock, Empty, Empty],
+    &[Data, Lock, Lock, Empty, DownWithLock],
 ])]
-async fn an_undecided_lock_beside_data_of_another_type_can_be_freed((layout, value): (Layout, Value)) {
-    let entry = Entry { value, ttl: None };
-    let redis = entry
-        .on_a_quorum(&[Data, Lock, Lock, Empty, DownWithLock], layout)
-        .await;
+async fn the_cli_removes_the_keys_of_a_lock_and_not_the_data_beside_them(placement: Placement) {
+    for entry in Entry::all() {
+        if !entry.is_data_that_looks_like_a_lock().await {
+            continue;
+        }
 
-    ForcedCall::CliWithForeign.make(&redis).await;
+        for layout in LAYOUTS {
+            let redis = entry.on_a_quorum(placement, layout).await;
 
-    assert!(!redis.node(1).exists("a"));
-    assert!(!redis.node(2).exists("a"));
-    assert!(entry.is_intact_on(redis.node(0)));
+            ForcedCall::CliWithForeign.make(&redis).await;
+
+            for (node, server) in placement.iter().zip(redis.model.servers()) {
+                match node {
+                    Data => assert!(entry.is_intact_on(server), "{layout:?}: {entry:?}"),
+                    Lock => assert!(!server.exists("a"), "{layout:?}: {entry:?}"),
+                    _ => {}
+                }
+            }
+        }
+    }
 }
 
 #[test(paused)]
