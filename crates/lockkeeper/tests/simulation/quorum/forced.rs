@@ -10,12 +10,10 @@ use tokio::time::sleep;
 
 use self::Node::{Data, DownWithData, DownWithLock, Empty, Frozen, FrozenWithData, Lock};
 use super::{Nodes, THREE, TWO_ROUNDS, forget};
-use crate::fixture::{SimulatedRedis, secs};
+use crate::fixture::{LAYOUTS, SimulatedRedis, secs};
 
 /// Outlasts each case.
 const TTL: Duration = Duration::from_secs(600);
-
-const LAYOUTS: [Layout; 2] = [Layout::Redisson, Layout::Plain];
 
 #[derive(Clone, Copy, Debug)]
 enum Value {
