@@ -1,10 +1,10 @@
 //! The CLI on a Redis that also holds the application's own data.
 
 use lockkeeper::Keeper;
-use lockkeeper_testkit::{RedisServer, independent_masters, wait_until};
+use lockkeeper_testkit::{RedisServer, independent_masters};
 use redis::cmd;
 
-use super::fixture::{Console, TIMEOUT, execute, exists, holder, run, text};
+use super::fixture::{Console, execute, exists, holder, run, text};
 use super::listing::listed;
 use super::unlock::{send_unlock, unlock_request};
 use crate::exit;
@@ -110,6 +110,8 @@ async fn unlock_keeps_data_that_one_node_of_a_quorum_has() {
     execute(&nodes[0], &["HSET", "stock", "apples", "3"]).await;
     execute(&nodes[0], &["HSET", "cart", "apples", "3", "pears", "1"]).await;
     execute(&nodes[0], &["PEXPIRE", "cart", "600000"]).await;
+    // A quorum does not wait for its slowest node, but now it needs the one with the data.
+    nodes[2].kill();
 
     for (options, name) in [(&[][..], "stock"), (&[], "cart"), (&["--foreign"], "cart")] {
         let output = run(&url, &[&["unlock", "--force", name], options].concat());
@@ -132,8 +134,7 @@ async fn assert_binary_locks_are_freed(url: &str, servers: &[RedisServer]) {
         let output = run(url, &["unlock", "--force", "--foreign", "--json", "a"]);
         assert!(text(&output.stdout).contains(r#""freed":true"#), "{output:?}");
         for server in servers {
-            // A quorum does not wait for its slowest node.
-            wait_until("it is freed everywhere", TIMEOUT, async || !exists(server, "a").await).await;
+            assert!(!exists(server, "a").await, "{output:?}");
         }
     }
 }
@@ -147,10 +148,12 @@ async fn unlock_frees_a_lock_with_a_binary_value() {
 #[test(stores, multi_thread)]
 async fn unlock_frees_a_lock_with_a_binary_value_on_a_quorum() {
     let (nodes, url) = independent_masters(3);
-    assert_binary_locks_are_freed(&url, &nodes).await;
-
-    // With a node down, a key on one of the others blocks the lock.
+    // The CLI may exit before the slowest of three nodes has run the release, but it must wait for both of two.
     nodes[2].kill();
+
+    assert_binary_locks_are_freed(&url, &nodes[..2]).await;
+
+    // A key on only one of them has no majority, but blocks the lock.
     assert_binary_locks_are_freed(&url, &nodes[..1]).await;
 }
 
