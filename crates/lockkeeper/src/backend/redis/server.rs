@@ -35,6 +35,8 @@ pub(super) struct Server {
     /// The server may have restarted without its data. So the keeper then renews its holds at once, to learn early of a
     /// lost lock. The masters of a cluster share this one `Notify`.
     pub(super) disconnections: Arc<Notify>,
+    /// How many such connections have broken, on this server alone.
+    broken_connections: AtomicU64,
     /// The cluster to which this server must belong.
     pub(super) cluster: Option<Arc<KnownNodes>>,
     pub(super) replica_warning: Once,
@@ -59,6 +61,7 @@ impl Server {
             connect_time: ReplyPace::new(),
             has_failed_to_connect: AtomicBool::new(false),
             disconnections: Arc::default(),
+            broken_connections: AtomicU64::new(0),
             cluster: None,
             replica_warning: Once::new(),
             sentinels,
@@ -94,6 +97,16 @@ impl Server {
 
     pub(super) fn now(&self) -> Moment {
         Moment::of(&*self.clock)
+    }
+
+    /// Notes that a connection for steps has broken.
+    pub(super) fn note_broken_connection(&self) {
+        self.broken_connections.fetch_add(1, Ordering::Relaxed);
+        self.disconnections.notify_one();
+    }
+
+    pub(super) fn broken_connections(&self) -> u64 {
+        self.broken_connections.load(Ordering::Relaxed)
     }
 
     /// Notes a demotion, which closes the connections that were opened before it.

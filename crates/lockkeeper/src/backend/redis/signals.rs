@@ -114,6 +114,7 @@ impl Subscriber {
         let pushes = Arc::new(PushState::default());
         let handler = Arc::clone(&pushes);
         let on_push = Box::new(move |push| handler.handle(&push, &table));
+        let broken_before = self.server.broken_connections();
         let opened = Connection::open_with_pushes(&self.server, &self.pace, on_push).await;
 
         // A replica relays most messages, but the master does not see its subscribers. The master would take this
@@ -127,7 +128,7 @@ impl Subscriber {
         };
 
         tokio::select! {
-            _ = self.serve(&connection, &pushes) => {}
+            _ = self.serve(&connection, &pushes, broken_before) => {}
             () = pushes.broken.notified() => {}
             () = connection.endpoint.retired.wait() => {}
         }
@@ -157,8 +158,8 @@ impl Subscriber {
     }
 
     /// Keeps the subscriptions of one connection up to date. It returns only when the connection must be replaced, or
-    /// when the table is dropped.
-    async fn serve(&mut self, connection: &Connection, pushes: &PushState) -> Option<Infallible> {
+    /// when the table is dropped. `broken_before` is the server's count of broken connections when this one was opened.
+    async fn serve(&mut self, connection: &Connection, pushes: &PushState, broken_before: u64) -> Option<Infallible> {
         let mut next_heartbeat = Instant::now() + PING_INTERVAL;
         self.subscribed.clear();
         self.refused.clear();
@@ -178,8 +179,9 @@ impl Subscriber {
                 change = self.changes.recv() => self.apply(change?),
                 () = sleep_until(next_heartbeat), if !self.wanted.is_empty() => {
                     next_heartbeat = Instant::now() + PING_INTERVAL;
-                    // Another connection may have found that the server was demoted.
-                    if connection.is_closed() {
+                    // Another connection may have found that the server was demoted. It may also have been closed for
+                    // that reason, by `CLIENT KILL TYPE normal`, which spares subscribers.
+                    if connection.is_closed() || self.server.broken_connections() > broken_before {
                         return None;
                     }
                     if !pushes.had_traffic.swap(false, Ordering::AcqRel) {

@@ -2,6 +2,7 @@
 //!
 //! The *signal connection* carries a keeper's subscriptions. Its *heartbeat* sends a `PING` if it has been silent.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -150,6 +151,61 @@ async fn a_reset_signal_connection_is_replaced() {
     assert_eq!(redis.proxy().reset(&Matcher::subscribers()), 1);
     listening.wait_for_replacement(&redis).await;
     listening.assert_recovers(&redis, "reset").await;
+}
+
+/// How many connections have subscribed.
+fn signal_connections(redis: &ProxiedRedis) -> usize {
+    let log = redis.proxy().log();
+    let subscribes = log.iter().filter(|request| request.command == "SUBSCRIBE");
+    subscribes
+        .map(|request| request.connection)
+        .collect::<BTreeSet<_>>()
+        .len()
+}
+
+async fn wait_for_two_heartbeats(redis: &ProxiedRedis) {
+    let pings = redis
+        .proxy()
+        .on(Matcher::subscribers().when(|request| request.command == "PING"));
+    pings.delay_requests(Duration::ZERO).fired_times(2, SOON).await;
+}
+
+/// The operator may have disconnected a demoted master's clients, and forgotten its subscribers.
+#[test(timed, multi_thread)]
+async fn a_broken_connection_for_steps_replaces_the_signal_connection_once() {
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let listening = Listening::on(&redis, "broken").await;
+
+    redis.proxy().reset(&Matcher::not_subscribers());
+
+    listening.wait_for_replacement(&redis).await;
+    wait_for_two_heartbeats(&redis).await;
+    assert_eq!(signal_connections(&redis), 2);
+    listening.assert_recovers(&redis, "broken").await;
+}
+
+/// A silent server must get less work, not more.
+#[test(timed, multi_thread)]
+async fn a_silent_connection_for_steps_leaves_the_signal_connection_alone() {
+    let redis = ProxiedRedis::new(Layout::Redisson);
+    let listening = Listening::on(&redis, "silent").await;
+
+    let hole = redis
+        .proxy()
+        .on(Matcher::scripts().containing("other"))
+        .times(1)
+        .black_hole();
+    let mutex = redis.mutex(&listening.waiter, "other");
+    soon("a new connection", mutex.lock())
+        .await
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
+    hole.fired().await;
+
+    wait_for_two_heartbeats(&redis).await;
+    assert_eq!(signal_connections(&redis), 1);
 }
 
 /// Subscriptions that are cut all the time cost speed at most.
