@@ -31,6 +31,8 @@ struct Trigger {
 
 #[derive(Clone, Debug, Default)]
 struct Controls {
+    /// Where new connections lead instead of the first server.
+    upstream: Option<SocketAddr>,
     hold_requests: bool,
     hold_replies: bool,
     trigger: Option<Trigger>,
@@ -89,6 +91,11 @@ impl Relay {
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Sends new connections to another server; open ones stay where they are.
+    pub fn set_upstream(&self, server: SocketAddr) {
+        self.change(|controls| controls.upstream = Some(server));
     }
 
     /// Holds back what clients send, on new connections too.
@@ -260,7 +267,7 @@ async fn serve(mut client: TcpStream, server: SocketAddr, state: Arc<State>) -> 
     if !first.connection_delay.is_zero() {
         tokio::time::sleep(first.connection_delay).await;
     }
-    let mut server = connect(server).await?;
+    let mut server = connect(first.upstream.unwrap_or(server)).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
 

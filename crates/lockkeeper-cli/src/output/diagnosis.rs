@@ -7,7 +7,8 @@ use std::io::{self, Write};
 
 const ACL_INTRODUCTION: &str = "\
 To confine a user to this prefix, run the following on each server, with your own USER and PASSWORD.
-It allows every object. An operator also needs +scan +client|list, which reveal all keys and clients.";
+Save it with CONFIG REWRITE, or with ACL SAVE if you have an ACL file. It allows every object.
+An operator also needs +scan +client|list, which reveal all keys and clients.";
 
 /// The deployment's row in the guide's table of guarantees.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

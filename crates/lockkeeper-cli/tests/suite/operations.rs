@@ -38,7 +38,7 @@ fn doctor_reports_guarantee_findings_and_exit_code() {
         printed.contains("warning: nothing is written to disk [no-persistence]"),
         "{printed}"
     );
-    assert!(printed.contains("Set appendonly yes."), "{printed}");
+    assert!(printed.contains("Keep every write on disk."), "{printed}");
     assert!(printed.contains("  works       mutex  "), "{printed}");
 
     // A server that may evict locks breaks them.

@@ -48,7 +48,8 @@ impl KeeperBuilder {
     /// The server may log that attempt.
     ///
     /// On PostgreSQL this never installs or migrates the schema. If a keeper would first have to do so, or if this role
-    /// cannot lock, there are no trials, and the `trials-skipped` finding explains why.
+    /// cannot lock, there are no trials, and the `trials-skipped` finding explains why. Nor does it write anything to a
+    /// [logical subscriber](crate::guide::maintenance#logical-replication) whose subscription is enabled.
     ///
     /// On Kubernetes the trials use `name` itself, and change nothing. They check the permissions for that election.
     ///

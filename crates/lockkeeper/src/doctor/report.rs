@@ -201,6 +201,27 @@ impl FindingDraft<'_> {
     }
 }
 
+/// The remedy that takes several steps, which only the guide has. `goal` says what they reach.
+pub(crate) fn follow(procedure: &str, goal: &str) -> String {
+    format!("{goal} Follow \"{procedure}\" in the guide's Maintenance chapter.")
+}
+
+/// Reports that the tokens from `source`, a key or a table, are ahead of the server's clock.
+#[cfg(any(feature = "redis", feature = "postgres"))]
+pub(crate) fn report_tokens_ahead(source: &str, lead: std::time::Duration, out: &mut Findings) {
+    let seconds = lead.as_secs();
+    let found = format!("the fencing tokens from {source} are {seconds} s ahead of the server's clock");
+    out.add(Severity::Warning, "tokens-ahead", &found)
+        .why(
+            "A clock was ahead during a grant. Until it has caught up, a failover or a loss of data can repeat or \
+             lower tokens, so that a fence accepts two holders.",
+        )
+        .remedy(
+            "Put off failovers and restarts for that long, and delete nothing. If you cannot wait, see \"Tokens ahead \
+             of the clock\" in the guide's Fencing chapter.",
+        );
+}
+
 /// A number with its noun: "1 replica", "2 replicas".
 pub(crate) fn counted(number: u64, noun: &str) -> String {
     let plural = if number == 1 { "" } else { "s" };

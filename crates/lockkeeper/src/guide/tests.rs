@@ -205,6 +205,28 @@ fn links_between_chapters_work_on_a_code_host_and_in_rustdoc() {
     assert_eq!(expected, overrides.trim().lines().map(str::to_owned).collect());
 }
 
+#[test]
+fn the_doctor_names_only_procedures_that_exist() {
+    let mut files = Vec::new();
+    sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/doctor"), &mut files);
+
+    let mut titles = BTreeSet::new();
+    for file in files {
+        let text = fs::read_to_string(file).expect("a source");
+        let calls = text.split("follow(").skip(1);
+        let literals = calls.filter_map(|call| call.trim_start().strip_prefix('"')?.split('"').next());
+        titles.extend(literals.map(str::to_owned));
+    }
+
+    assert!(titles.len() >= 10, "the remedies were not read: {titles:?}");
+    for title in titles {
+        assert!(
+            include_str!("maintenance.md").contains(&format!("\n# {title}\n")),
+            "{title}"
+        );
+    }
+}
+
 /// The README leads newcomers to these chapters, as Markdown files.
 #[test]
 fn the_first_chapters_have_no_links_that_only_rustdoc_renders() {

@@ -100,7 +100,7 @@ impl EnsembleBuilder {
     }
 
     /// The address at which the other members reach a member's listener.
-    fn advertised(&self, listener: SocketAddr) -> SocketAddr {
+    pub(super) fn advertised(&self, listener: SocketAddr) -> SocketAddr {
         if self.has_relays() { relayed(listener) } else { listener }
     }
 

@@ -295,6 +295,26 @@ impl Ensemble {
         self.ready().await;
     }
 
+    /// Adds a member with new ports to a running etcd cluster, and returns its index once it serves.
+    ///
+    /// # Panics
+    ///
+    /// If the cluster refuses the member.
+    pub async fn add_etcd_member(&mut self) -> usize {
+        let index = self.members.len();
+        let member = Member::new(self.builder.has_relays());
+        let peer_urls = format!("--peer-urls=http://{}", self.builder.advertised(member.peer));
+        let mut adding = self.etcdctl();
+        adding.args(["member", "add", &format!("member{index}"), &peer_urls]);
+        let output = adding.output().expect("etcdctl runs");
+        assert!(output.status.success(), "{output:?}");
+
+        self.members.push(member);
+        self.builder = self.builder.clone().option("initial-cluster-state", "existing");
+        self.restart(index).await;
+        index
+    }
+
     /// Copies the data of a running member, as a snapshot of its disk would.
     pub fn back_up(&self, index: usize) {
         self.freeze(index);

@@ -5,14 +5,17 @@
 
 use super::facts::ServerFacts;
 use super::tokens::TokensAhead;
-use crate::doctor::report::Findings;
 use crate::doctor::report::Severity::Warning;
+use crate::doctor::report::{Findings, report_tokens_ahead};
 
 /// The tolerated difference between the server's clock and the local one.
 const MAX_OFFSET: u64 = 1_000_000;
 /// The tolerated difference between master and replica. A promoted replica whose clock is ahead expires locks early by
 /// that much. So the difference must stay below the margin, which by default is at most a second.
 const MAX_REPLICA_OFFSET: u64 = 500_000;
+
+const SYNCHRONIZE: &str = "Synchronize the clocks of all machines gradually. If a server's clock must step forward, \
+    stop all holders first.";
 
 /// Compares the server's clock with this machine's, and with those of its replicas.
 pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
@@ -24,9 +27,7 @@ pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
         } else {
             "A wrong clock may be stepped later, or differ from a replica's. Either can end leases early."
         };
-        out.add(Warning, "clock-offset", &found)
-            .why(why)
-            .remedy("Synchronize the clocks of all machines.");
+        out.add(Warning, "clock-offset", &found).why(why).remedy(SYNCHRONIZE);
     }
 
     for replica in &facts.replicas {
@@ -38,7 +39,7 @@ pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
             let found = format!("the clock of replica {replica} is {offset} its master's");
             out.add(Warning, "replica-clock", &found)
                 .why("If this replica is promoted, leases expire too early or too late, and tokens may not increase.")
-                .remedy("Synchronize the clocks of all machines.");
+                .remedy(SYNCHRONIZE);
         }
     }
 }
@@ -46,19 +47,7 @@ pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
 /// Warns if the fencing tokens are ahead of the server's clock. `tokens.rs` says how that happens.
 pub(super) fn check_tokens(facts: &ServerFacts, out: &mut Findings) {
     if let Some(TokensAhead { key, lead }) = &facts.tokens_ahead {
-        let found = format!(
-            "the fencing tokens from {key} are {} s ahead of the server's clock",
-            lead.as_secs()
-        );
-        out.add(Warning, "tokens-ahead", &found)
-            .why(
-                "A clock was ahead during a grant. Tokens still rise, but only while this key survives restarts and \
-                 flushes.",
-            )
-            .remedy(
-                "Keep the key until the clock has caught up. If you remove it, tokens fall back to the clock, and \
-                 fences reject new holders but accept old ones. So first stop all holders, and reset your fences.",
-            );
+        report_tokens_ahead(key, *lead, out);
     }
 }
 

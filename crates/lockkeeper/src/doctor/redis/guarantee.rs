@@ -70,7 +70,8 @@ const REPLICAS: Guarantee = Guarantee {
 const GUARDED_REPLICAS: Guarantee = Guarantee {
     id: "P4",
     deployment: "a master that refuses writes without its replicas",
-    promise: "as on one server while there is no failover; an old master stops granting soon after losing its replicas",
+    promise: "as on one server while there is no failover; an old master stops granting soon after losing all \
+        its replicas, unless it is paused",
     breaks: "a failover to a replica that missed a grant",
 };
 
@@ -94,16 +95,16 @@ const QUORUM_OF_THREE: Guarantee = Guarantee {
     id: "P7",
     deployment: "three independent masters, of which two decide",
     promise: "a lock is exclusive until the guard's deadline, even with one node down or slow",
-    breaks: "a node that loses its data within a lease and still counts, or whose clock jumps; tokens can fall if a \
-        node loses its data while the clocks differ",
+    breaks: "a node that loses its data within a lease and still counts, or whose clock jumps; or clients that list \
+        different nodes",
 };
 
 const QUORUM_OF_FIVE: Guarantee = Guarantee {
     id: "P8",
     deployment: "five or more independent masters, of which a majority decides",
     promise: "a lock is exclusive until the guard's deadline, even with a minority down or slow",
-    breaks: "data loss or clock jumps within a lease, on enough nodes that the holder loses its majority; tokens can \
-        fall if a node loses its data while the clocks differ",
+    breaks: "data loss or clock jumps within a lease, on enough nodes that the holder loses its majority; or \
+        clients that list different nodes",
 };
 
 const CLUSTER: Guarantee = Guarantee {

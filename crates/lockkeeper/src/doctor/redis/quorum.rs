@@ -5,11 +5,11 @@
 //! write to disk, and needs no quarantine.
 
 use super::facts::ServerFacts;
-use super::server::{SYNC_EVERY_WRITE, TAKES_EFFECT_LATE};
+use super::server::{SAVE_USERS, turn_on_append_only_file};
 use super::{Diagnosed, Diagnosis, diagnose_masters, guarantee};
 use crate::backend::redis::RedisConfig;
 use crate::doctor::report::Severity::{Serious, Warning};
-use crate::doctor::report::{Findings, counted};
+use crate::doctor::report::{Findings, counted, follow};
 
 /// Returns the diagnosis of the whole quorum, followed by those of its nodes.
 pub(super) async fn diagnose(nodes: &[RedisConfig]) -> Diagnosed {
@@ -30,7 +30,10 @@ fn of_whole(count: usize, servers: &str, reached: &[ServerFacts]) -> Diagnosis {
 fn report_unreachable(error: &str, out: &mut Findings) {
     out.add(Warning, "node-unreachable", error)
         .why("The other nodes must form a majority without this one.")
-        .remedy("Start the node if it is down. If it runs, check the cause above: a restart suspends its votes.");
+        .remedy(follow(
+            "Changing the nodes of a quorum",
+            "If the node runs, check the cause above. It is not always safe to start or replace one that is down.",
+        ));
 }
 
 /// Checks that enough nodes count for a majority, and that no server is listed twice.
@@ -53,7 +56,10 @@ fn check_quorum(nodes: usize, majority: usize, reached: &[ServerFacts]) -> Findi
     if (1..run_ids.len()).any(|index| run_ids[..index].contains(&run_ids[index])) {
         out.add(Serious, "same-server", "two of the nodes are the same server")
             .why("That server would count twice, and could form a majority alone.")
-            .remedy("Use independent servers, on separate machines. Stop all holders before you change the nodes.");
+            .remedy(follow(
+                "Changing the nodes of a quorum",
+                "Use independent servers, on separate machines.",
+            ));
     }
     out
 }
@@ -77,12 +83,16 @@ pub(super) fn check_node(facts: &ServerFacts, out: &mut Findings) {
             let found = "the node is declared durable, but does not sync every write to disk";
             out.add(Serious, "not-durable", found)
                 .why("After a crash the node counts at once although it may have lost locks, which allows two holders.")
-                .remedy(format!("{SYNC_EVERY_WRITE} {TAKES_EFFECT_LATE} Or remove durable."));
+                .remedy(turn_on_append_only_file(
+                    "Remove durable from the URL, or sync every write.",
+                ));
         }
     } else if facts.is_info_hidden() {
         out.add(Serious, "uptime-hidden", "restarts cannot be detected without INFO")
             .why("The node never counts towards a majority.")
-            .remedy("Grant +info to this user, or set durable=true if the node syncs every write.");
+            .remedy(format!(
+                "Set durable=true if the node syncs every write, or grant +info to this user. {SAVE_USERS}"
+            ));
     } else if let Some(uptime) = facts.uptime_secs().filter(|uptime| *uptime < quarantine_secs) {
         let found = format!("the node started {uptime} s ago, and counts only after {quarantine_secs} s");
         out.add(Warning, "does-not-count", &found)
@@ -94,6 +104,9 @@ pub(super) fn check_node(facts: &ServerFacts, out: &mut Findings) {
         let found = format!("the node has {}", counted(facts.known_replicas(), "replica"));
         out.add(Warning, "member-with-replicas", &found)
             .why("A promoted replica may lack recent locks, but counts towards a majority anyway.")
-            .remedy("Remove the replicas, or wait for one lease before you promote one.");
+            .remedy(follow(
+                "Changing the nodes of a quorum",
+                "Remove the replicas, or treat their promotion as another server at the node's address.",
+            ));
     }
 }

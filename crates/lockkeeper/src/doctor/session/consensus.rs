@@ -14,7 +14,7 @@ use super::SessionFacts;
 use crate::backend::session::config::SessionConfig;
 use crate::backend::session::store::SessionFuture;
 use crate::doctor::report::Severity::{Note, Serious, Warning};
-use crate::doctor::report::{Diagnosis, Findings, Guarantee, SettingsReport, counted};
+use crate::doctor::report::{Diagnosis, Findings, Guarantee, SettingsReport, counted, follow};
 use crate::engine::{Cause, StepError};
 
 /// What a member reports about itself and its ensemble. A fact is `None` if the member has not revealed it.
@@ -98,12 +98,12 @@ struct MemberCounts {
 
 /// Returns the diagnosis of the whole deployment, followed by one for each member in the URL.
 ///
-/// `survey` queries one member, given its index in the URL. `try_as_stranger` tries one without credentials, and
-/// returns the remedy if it is open. They all run concurrently with `session`.
+/// `survey` queries one member, given its index in the URL. `admits_strangers` tries one without credentials.
+/// They all run concurrently with `session`.
 pub(super) async fn diagnose<'a>(
     config: &SessionConfig,
     survey: impl Fn(usize) -> SessionFuture<'a, MemberFacts>,
-    try_as_stranger: impl Fn(usize) -> BoxFuture<'a, Option<&'static str>>,
+    admits_strangers: impl Fn(usize) -> BoxFuture<'a, bool>,
     session: SessionFuture<'a, SessionFacts>,
 ) -> Result<SettingsReport, StepError> {
     let limit = config.options.round_trip_timeout();
@@ -112,7 +112,7 @@ pub(super) async fn diagnose<'a>(
     for (index, address) in config.addresses().into_iter().enumerate() {
         surveys.push(SurveyedMember::ask(address, survey(index), limit));
         if !config.is_local() {
-            strangers.push(timeout(limit, try_as_stranger(index)));
+            strangers.push(timeout(limit, admits_strangers(index)));
         }
     }
     let (members, strangers, session) = join3(join_all(surveys), join_all(strangers), session).await;
@@ -123,8 +123,8 @@ pub(super) async fn diagnose<'a>(
     };
 
     let mut diagnoses = vec![diagnose_ensemble(config, &members, session)];
-    let remedy_for_strangers = strangers.into_iter().find_map(|tried| tried.ok()?);
-    diagnoses[0].add(check_security(config, remedy_for_strangers));
+    let is_open = strangers.contains(&Ok(true));
+    diagnoses[0].add(check_security(config, is_open));
     diagnoses.extend(members.into_iter().map(diagnose_member));
     Ok(SettingsReport {
         diagnoses,
@@ -200,7 +200,10 @@ fn check_size(counts: MemberCounts, out: &mut Findings) {
     if voters < 3 {
         out.add(Warning, "too-few-members", &size)
             .why("It survives no failure: while one member is down, no lock can be acquired or renewed.")
-            .remedy("Run three or five members, on separate machines.");
+            .remedy(follow(
+                "Replacing sentinels or members",
+                "Run three or five members, on separate machines.",
+            ));
     } else if voters <= majority + failed {
         let found = format!("{size}, with {failed} unavailable");
         out.add(Warning, "no-member-to-spare", &found)
@@ -236,17 +239,19 @@ fn check_one_ensemble(serving: &[&MemberFacts], out: &mut Findings) {
     }
 }
 
-/// `remedy_for_strangers` is set if a member has served a client without credentials.
-fn check_security(config: &SessionConfig, remedy_for_strangers: Option<&str>) -> Findings {
+fn check_security(config: &SessionConfig, is_open_to_strangers: bool) -> Findings {
     let mut out = Findings::default();
-    if let Some(remedy) = remedy_for_strangers {
+    if is_open_to_strangers {
         out.add(
             Warning,
             "no-password",
             "the locks are open to clients without a password",
         )
         .why("Any client that reaches the servers can acquire and release the same locks.")
-        .remedy(remedy);
+        .remedy(follow(
+            "Closing other stores to strangers",
+            "The servers should demand a password.",
+        ));
     }
 
     if !config.is_local() && config.options.tls.is_none() {

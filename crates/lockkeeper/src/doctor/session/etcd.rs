@@ -33,10 +33,7 @@ pub(super) async fn survey(config: &SessionConfig, index: usize) -> Result<Membe
             for alarm in status.errors.iter().filter(|error| error.contains("alarm:")) {
                 out.add(Serious, "alarm", &format!("an alarm is active ({})", alarm.trim()))
                     .why("etcd refuses new keys and leases, so no lock can be acquired.")
-                    .remedy(
-                        "For NOSPACE, run etcdctl compaction and defrag. For CORRUPT, replace that member. Then \
-                             run etcdctl alarm disarm.",
-                    );
+                    .remedy("Free the space or replace the corrupt member, and disarm the alarm, as etcd's manual describes.");
             }
         }
         Err(error) if error.is_unanswered() => return Err(error),
@@ -47,14 +44,6 @@ pub(super) async fn survey(config: &SessionConfig, index: usize) -> Result<Membe
             .remedy("Repeat the diagnosis as a user with the role root."),
     }
     Ok(facts)
-}
-
-/// Tries the member at this index in the URL without credentials. Returns the remedy if that succeeds.
-pub(super) async fn try_as_stranger(config: &SessionConfig, index: usize) -> Option<&'static str> {
-    member::admits_strangers(config, index).await.then_some(
-        "First give every client of this etcd a user with a role (etcdctl user add). Then run etcdctl auth enable, \
-         which needs a user root, and add require-auth=true to the URL.",
-    )
 }
 
 /// Warns of the versions that can confirm the renewal of a lease which they have just revoked.

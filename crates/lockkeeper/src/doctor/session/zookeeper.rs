@@ -51,19 +51,17 @@ pub(super) async fn survey(config: &SessionConfig, member: usize) -> Result<Memb
     Ok(facts)
 }
 
-/// Reads the ACL of the URL's path without credentials. Returns the remedy if it lets a stranger change locks.
-pub(super) async fn try_as_stranger(config: &SessionConfig, member: usize) -> Option<&'static str> {
+/// Reads the ACL of the URL's path without credentials. Returns whether it lets a stranger change locks.
+pub(super) async fn admits_strangers(config: &SessionConfig, member: usize) -> bool {
     let mut stranger = only_member(config, member);
     stranger.options = config.options.anonymous();
-    let stranger = ZooKeeperEnsemble::new(&stranger, Arc::new(SystemClock)).ok()?;
+    let Ok(stranger) = ZooKeeperEnsemble::new(&stranger, Arc::new(SystemClock)) else {
+        return false;
+    };
 
     // A keeper creates a missing path for its own user, or for everybody if it has none.
     let has_user = config.options.login.user.is_some() || config.options.credentials.is_some();
-    stranger.is_root_open().await.unwrap_or(!has_user).then_some(
-        "First give every client the same user and password, and add require-auth=true to the URL. Then run addauth \
-         digest USER:PASSWORD and setAcl -R PATH auth::cdrwa in zkCli, with a path that only the locks use. Restart \
-         the keepers, which give new nodes the ACL that they have read at their start.",
-    )
+    stranger.is_root_open().await.unwrap_or(!has_user)
 }
 
 fn only_member(config: &SessionConfig, member: usize) -> SessionConfig {

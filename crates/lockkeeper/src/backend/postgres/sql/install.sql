@@ -43,8 +43,7 @@ IF installed < {version} THEN
     IF publication IS NOT NULL AND current_setting('lockkeeper.subscribers_ready', true) IS DISTINCT FROM 'on' THEN
         RAISE USING ERRCODE = 'LK004', MESSAGE = format(
             'the publication %I would send the new tables of the schema {name} to subscribers that lack them, which stops '
-            'their replication; run the SQL of `lockkeeper schema {name}` on each subscriber, and then here after '
-            'SET lockkeeper.subscribers_ready = on', publication);
+            'their replication; follow "Logical replication" in the Maintenance chapter of the guide', publication);
     END IF;
 
     -- IF NOT EXISTS would need the right to create a schema even if it exists.

@@ -7,7 +7,12 @@ use lockkeeper_testkit::replicated::MASTER_NAME;
 use lockkeeper_testkit::{Matcher, Proxy, Relay, ReplicatedGroup, wait_until};
 use tokio::time::sleep;
 
+use self::warnings::Warnings;
 use super::*;
+
+#[allow(dead_code, reason = "the simulation's tests use the rest")]
+#[path = "../../../../tests/simulation/fixture/warnings.rs"]
+mod warnings;
 
 const SOON: Duration = Duration::from_secs(30);
 
@@ -83,6 +88,30 @@ async fn a_task_that_outlives_the_keeper_stops_waiting() {
 
     let error = result.map(drop).unwrap_err();
     assert!(format!("{error:?}").contains("3 have not replied"), "{error:?}");
+}
+
+/// Such a keeper works until the next failover, so nothing else would tell the operator.
+#[test(paused)]
+async fn each_minute_long_loss_of_the_majority_is_logged_once() {
+    let warnings = Warnings::collect();
+    let sentinels = sentinels_at("127.0.0.1:1", "");
+    let minute = Duration::from_secs(60);
+    let second = Duration::from_secs(1);
+
+    let scene = async {
+        for outages in 1..=2 {
+            sentinels.cast(0, vote_for(1));
+            sleep(minute - second).await;
+            assert_eq!(warnings.count("no majority"), outages - 1);
+
+            sleep(2 * second).await;
+            assert_eq!(warnings.count("no majority"), outages);
+
+            sleep(3 * minute).await;
+            assert_eq!(warnings.count("no majority"), outages);
+        }
+    };
+    sentinels.watch_during(scene).await;
 }
 
 #[test]

@@ -4,6 +4,8 @@
 //! are the tables in Lockkeeper's schema that store sessions, entries, counters, and the state of semaphores, latches
 //! and barriers.
 
+use std::time::Duration;
+
 use serde::Deserialize;
 
 use crate::backend::postgres::PostgresServers;
@@ -58,6 +60,8 @@ pub(super) struct PostgresFacts {
     pub(super) has_absent_subscriber: bool,
     /// The publications that include a lock table, or would once it exists.
     pub(super) publications: Vec<String>,
+    /// An enabled subscription that writes to a lock table.
+    pub(super) subscription: Option<String>,
     /// The privileges that this role needs for locking, but lacks.
     pub(super) missing_rights: Vec<String>,
     /// Whether this role may call the function `fence`, which checks a fencing token inside a transaction. `None` if
@@ -94,4 +98,15 @@ pub(super) struct InstalledVersions {
 /// Reads the facts of one host, which may be a standby.
 pub(super) async fn survey(servers: &PostgresServers, host: &(String, u16)) -> Result<PostgresFacts, StepError> {
     serde_json::from_str(&servers.query(host, include_str!("facts.sql")).await?).map_err(malformed_reply)
+}
+
+/// How far the fencing tokens are ahead of the server's clock, if that is more than a busy lock explains.
+///
+/// This reads one of the schema's tables. So call it only if this role may lock, and therefore trusts the schema.
+pub(super) async fn token_lead(servers: &PostgresServers, host: &(String, u16), schema: &str) -> Option<Duration> {
+    let seconds = "max(last) / 1000000.0 - extract(epoch FROM clock_timestamp())";
+    let query = format!(r#"SELECT to_json(floor({seconds}))::text FROM "{schema}".counter"#);
+
+    let seconds = servers.query(host, &query).await.ok()?.parse().ok()?;
+    (seconds > 0).then(|| Duration::from_secs(seconds))
 }

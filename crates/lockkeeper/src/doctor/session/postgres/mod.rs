@@ -1,10 +1,10 @@
 //! The doctor for PostgreSQL, which finds out what a failover does to locks, and what slows or blocks a keeper.
 //!
-//! [`facts`] queries each host in the URL, and reads only the system catalog. This file checks the replication and TLS.
+//! [`facts`] queries each host in the URL. This file checks the replication and TLS.
 //! `schema.rs` checks Lockkeeper's schema, and `server.rs` the server's settings.
 //!
 //! The doctor must not create or migrate the schema, which opening a session would do. Its trials need a session too.
-//! So it opens a session and allows the trials only if the schema is already usable.
+//! So it opens a session and allows the trials only if the schema is already usable, and is not a logical subscriber's.
 
 mod facts;
 mod schema;
@@ -15,13 +15,13 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use tokio_postgres::config::SslMode;
 
-use self::facts::{InstalledVersions, PostgresFacts, survey};
+use self::facts::{InstalledVersions, PostgresFacts, survey, token_lead};
 use super::{SessionFacts, SettingsReport};
 use crate::backend::postgres::{PostgresConfig, PostgresServers};
 use crate::backend::session::store::SessionFuture;
 use crate::base::clock::SystemClock;
 use crate::doctor::report::Severity::{Note, Serious, Warning};
-use crate::doctor::report::{Diagnosis, Findings, Guarantee, counted};
+use crate::doctor::report::{Diagnosis, Findings, Guarantee, counted, follow, report_tokens_ahead};
 use crate::engine::StepError;
 
 const ONE_SERVER: Guarantee = Guarantee {
@@ -44,10 +44,6 @@ const CONFIRMED_BY_OTHERS: Guarantee = Guarantee {
     ..ASYNCHRONOUS
 };
 
-/// How to make commits wait for the standbys. Commits do not wait before the checkpointer has read the setting.
-const NAME_STANDBYS: &str = "List only standbys in synchronous_standby_names, each by its application_name. The \
-    setting takes effect after a reload and a CHECKPOINT.";
-
 const SYNCHRONOUS: Guarantee = Guarantee {
     id: "P13",
     deployment: "PostgreSQL with a synchronous standby",
@@ -66,13 +62,28 @@ pub(super) async fn diagnose(
     let config = servers.config();
     let surveys = join_all(config.session.members.iter().map(|host| survey(servers, host))).await;
     let mut hosts: Vec<_> = config.session.addresses().into_iter().zip(surveys).collect();
+    let mut out = Findings::default();
+
+    // A session may open on any host that accepts writes, so one subscriber in the URL rules it out.
+    let mut has_subscriber = false;
+    for (server, facts) in &hosts {
+        if let Ok(PostgresFacts {
+            subscription: Some(subscription),
+            ..
+        }) = facts
+        {
+            schema::report_subscriber(server, subscription, &mut out);
+            has_subscriber = true;
+        }
+    }
+
     let is_primary = |(_, facts): &(_, Result<PostgresFacts, _>)| facts.as_ref().is_ok_and(|facts| !facts.is_standby);
     let primaries = hosts.iter().filter(|host| is_primary(host)).count();
 
     // The checks below are about the first primary. If no host is one, they use the first host.
-    let (server, facts) = hosts.remove(hosts.iter().position(is_primary).unwrap_or(0));
+    let primary = hosts.iter().position(is_primary).unwrap_or(0);
+    let (server, facts) = hosts.remove(primary);
     let facts = facts?;
-    let mut out = Findings::default();
     let mut version = format!("PostgreSQL {}, primary", facts.version);
     if let Some(InstalledVersions { current, oldest_client }) = facts.installed {
         version += &format!(", schema version {current} (oldest client: {oldest_client})");
@@ -80,16 +91,20 @@ pub(super) async fn diagnose(
 
     // An obstacle is an error that prevents a session, such as a missing privilege or a schema that is not installed.
     let obstacle = servers.obstacle().await;
-    let allows_trials = obstacle.is_none();
+    let allows_trials = obstacle.is_none() && !has_subscriber;
     match obstacle {
         // No primary was found, so there is nothing to diagnose.
         Some(error) if facts.is_standby => return Err(error),
         Some(error) => schema::report_skipped_trials(&facts, error, &mut out),
+        None if has_subscriber => {}
         // If the session cannot be opened, the other findings or the trials will say why.
         None => {
             if let Ok(session) = session.await {
                 version += &format!(", session timeout {:?}", session.granted_timeout);
                 out = session.findings;
+            }
+            if let Some(lead) = token_lead(servers, &config.session.members[primary], &facts.schema).await {
+                report_tokens_ahead(&format!("{}.counter", facts.schema), lead, &mut out);
             }
         }
     }
@@ -98,6 +113,7 @@ pub(super) async fn diagnose(
     // standby. The `+ 1` is the host that was removed from `hosts` above.
     let standbys = facts.standbys.max(hosts.len() + 1 - primaries.max(1));
     let guarantee = check_failover(&facts, standbys, primaries, &mut out);
+    let guarantee = (!has_subscriber).then_some(guarantee);
     schema::check(config, &facts, &mut out);
     server::check(&facts, &mut out);
     check_security(config, &mut out).await;
@@ -109,7 +125,7 @@ pub(super) async fn diagnose(
         Ok(facts) => {
             let role = if facts.is_standby { "standby" } else { "primary" };
             let version = format!("PostgreSQL {}, {role}", facts.version);
-            Diagnosis::new(server, version, Some(guarantee), Findings::default())
+            Diagnosis::new(server, version, guarantee, Findings::default())
         }
         Err(error) => Diagnosis::failed(
             server,
@@ -117,7 +133,7 @@ pub(super) async fn diagnose(
             report_unavailable,
         ),
     });
-    let whole = Diagnosis::new(server, version, Some(guarantee), out);
+    let whole = Diagnosis::new(server, version, guarantee, out);
     Ok(SettingsReport {
         diagnoses: [whole].into_iter().chain(others).collect(),
         allows_trials,
@@ -138,9 +154,10 @@ fn check_failover(facts: &PostgresFacts, standbys: usize, primaries: usize, out:
         (false, _) => {
             out.add(Warning, "asynchronous-standby", &format!("{found}, and waits for none"))
                 .why("A failover can lose a lock, which is then granted twice.")
-                .remedy(format!(
-                    "{NAME_STANDBYS} Or call lockkeeper.fence in the transactions under a lock. Either way, keep an \
-                     old primary down until it is a standby."
+                .remedy(follow(
+                    "Requiring a standby",
+                    "Keep an old primary down until it is a standby. Also call lockkeeper.fence in the transactions \
+                     under a lock, or let commits wait for a standby.",
                 ));
             return ASYNCHRONOUS;
         }
@@ -173,7 +190,7 @@ fn check_failover(facts: &PostgresFacts, standbys: usize, primaries: usize, out:
     let found = format!("these receivers can confirm commits, but are no standbys: {receivers}");
     out.add(Warning, "confirmed-by-non-standby", &found)
         .why("A lock can be granted although no standby has it, and a failover then gives two holders.")
-        .remedy(NAME_STANDBYS);
+        .remedy(follow("Requiring a standby", "Let only standbys confirm commits."));
     CONFIRMED_BY_OTHERS
 }
 
@@ -189,10 +206,10 @@ async fn check_security(config: &PostgresConfig, out: &mut Findings) {
             "the server accepts this role without a password",
         )
         .why("Any client that reaches the server can acquire and release every lock.")
-        .remedy(
-            "First give each role a password (ALTER ROLE), and its clients too. Then replace trust with \
-                 scram-sha-256 in pg_hba.conf, reload it, and add require-auth=true to the URL.",
-        );
+        .remedy(follow(
+            "Closing other stores to strangers",
+            "The server should demand a password.",
+        ));
     }
 
     let is_safe = config.driver.get_ssl_mode() == SslMode::Require && config.checks_certificate();

@@ -27,7 +27,7 @@ pub(super) fn check(facts: &PostgresFacts, out: &mut Findings) {
     if !facts.syncs {
         out.add(Serious, "no-fsync", "fsync is off")
             .why("A power cut can lose a lock, which is then granted twice.")
-            .remedy("Set fsync = on.");
+            .remedy("Set fsync = on. Earlier writes are safe only once you have run sync on the server's machine.");
     }
 
     if !facts.vacuums {

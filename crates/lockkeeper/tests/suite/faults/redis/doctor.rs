@@ -267,7 +267,7 @@ async fn advance_high_water_mark(server: &RedisServer, key: &str) {
         .await;
 }
 
-/// Whether each diagnosis reports a high-water mark that is a day ahead, and says what removing it does.
+/// Whether each diagnosis reports a high-water mark that is a day ahead, and names its risks.
 async fn reports_tokens_ahead(url: &str) -> Vec<bool> {
     let reports = Keeper::builder()
         .diagnose(&with_parameters(url, LONG_CONNECT), None)
@@ -283,7 +283,7 @@ fn has_tokens_ahead_finding(report: &Diagnosis) -> bool {
 
     // The lead shrinks from 86,430 s while the test runs, so only its first two digits are compared.
     let states_the_lead = finding.found.contains(" 86");
-    states_the_lead && finding.remedy.contains("tokens fall")
+    states_the_lead && finding.why.contains("failover")
 }
 
 #[test(wire)]

@@ -7,6 +7,7 @@ mod doctor;
 mod handles;
 mod holds;
 mod listing;
+mod maintenance;
 mod managed;
 mod objects;
 mod optimistic;

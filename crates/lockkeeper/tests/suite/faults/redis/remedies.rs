@@ -1,6 +1,6 @@
 //! Follows the doctor's remedies for Redis to the letter. Each must end its finding, and leave locks working.
 //!
-//! The remedies for restarts that lose locks are in `server/restarts.rs`.
+//! The remedies for restarts that lose locks are in `server/restarts.rs`, and those of several steps in `maintenance/`.
 
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use lockkeeper_testkit::{
 use redis::cmd;
 
 use super::doctor::LONG_CONNECT;
+use crate::fixture::maintenance::Procedure;
 use crate::fixture::remedies::{
     assert_cured, assert_locks, assert_no_warning, diagnose, expect_remedy, finding, remote,
 };
@@ -33,14 +34,23 @@ pub(super) async fn run(url: &str, commands: &[&str]) {
 async fn configure(nodes: &[&RedisServer], settings: &[&str]) {
     for node in nodes {
         for setting in settings {
-            run(&node.url(), &[&format!("CONFIG SET {setting}"), "CONFIG REWRITE"]).await;
+            run(&node.url(), &[&format!("CONFIG SET {setting}")]).await;
         }
         wait_until("the rewrite", SOON, async || {
             let info: String = node.query(cmd("INFO").arg("persistence")).await;
             info.contains("aof_rewrite_in_progress:0") && info.contains("aof_rewrite_scheduled:0")
         })
         .await;
+        run(&node.url(), &["CONFIG REWRITE"]).await;
     }
+}
+
+/// Follows a remedy that asks for an append-only file.
+async fn cure_by_syncing(url: &str, id: &str, nodes: &[&RedisServer]) {
+    let mut procedure = Procedure::advised("Turning on the append-only file", url, id).await;
+    let settings = ["appendonly yes", "appendfsync always", "no-appendfsync-on-rewrite no"];
+    configure(nodes, &settings.map(|setting| procedure.then(setting))).await;
+    assert_cured(url, id).await;
 }
 
 /// Follows a remedy that names these settings.
@@ -57,8 +67,6 @@ async fn assert_held_after_a_restart(server: &RedisServer, url: &str, name: &str
     assert!(keeper.inspect(name).await.unwrap().is_held());
 }
 
-const SYNC_EVERY_WRITE: [&str; 3] = ["appendonly yes", "appendfsync always", "no-appendfsync-on-rewrite no"];
-
 #[test(stores, multi_thread)]
 async fn on_one_server() {
     let server = RedisServer::builder().append_only().start();
@@ -66,10 +74,12 @@ async fn on_one_server() {
     let keeper = Keeper::connect(&url).await.unwrap();
     let _held = keeper.mutex("held").lease(Lease::fixed(HOUR)).lock().await.unwrap();
 
+    configure(&[&server], &["appendonly no"]).await;
+    cure_by_syncing(&url, "no-persistence", &[&server]).await;
+
     // The settings that cause a finding, its id, and the settings in its remedy.
     for (cause, id, remedy) in [
-        (&["appendonly no"][..], "no-persistence", "appendonly yes"),
-        (&["appendfsync no"], "rarely-synced", "appendfsync everysec"),
+        (&["appendfsync no"][..], "rarely-synced", "appendfsync everysec"),
         (&[], "synced-each-second", "appendfsync always"),
         (
             &["no-appendfsync-on-rewrite yes"],
@@ -92,37 +102,12 @@ async fn on_one_server() {
     }
 
     configure(&[&server], &["maxmemory 1"]).await;
-    expect_remedy(&url, "memory", &["Raise maxmemory"]).await;
+    expect_remedy(&url, "memory", &["raise maxmemory"]).await;
     configure(&[&server], &["maxmemory 1gb"]).await;
     assert_cured(&url, "memory").await;
 
     assert_held_after_a_restart(&server, &url, "held").await;
     assert_no_warning(&url).await;
-}
-
-#[test(stores, multi_thread)]
-async fn for_an_open_server() {
-    let server = RedisServer::builder().append_only().start();
-    let stranger = Keeper::connect(&server.url()).await.unwrap();
-    run(&server.url(), &["ACL SETUSER app on >hunter2 ~* +@all"]).await;
-    let admin = format!("redis://app:hunter2@{}", server.address());
-    let url = remote(&admin) + "?require-auth=true";
-    let keeper = Keeper::connect(&url).await.unwrap();
-    let _held = keeper.mutex("held").lease(Lease::fixed(HOUR)).lock().await.unwrap();
-
-    // The URL has a password, but `default` is still open.
-    let remedy = [
-        "ACL SETUSER default off ~* +@all",
-        "CLIENT KILL USER default",
-        "CONFIG REWRITE",
-    ];
-    expect_remedy(&url, "no-password", &remedy).await;
-    run(&admin, &remedy).await;
-
-    assert_cured(&url, "no-password").await;
-    assert!(stranger.force_unlock("held").await.is_err());
-    assert_held_after_a_restart(&server, &url, "held").await;
-    assert_eq!(finding(&url, "no-password").await, None);
 }
 
 #[test(stores, multi_thread)]
@@ -158,6 +143,20 @@ async fn an_open_replica_is_reported_beside_its_closed_master() {
     let found = finding(&url, "no-password").await.unwrap().found;
 
     assert!(found.ends_with(&format!(": {}", replica.address())), "{found}");
+}
+
+#[test(stores, multi_thread)]
+async fn a_replica_that_cannot_be_checked_is_named() {
+    let group = ReplicatedGroup::builder().replicas(1).sentinels(0).start().await;
+    let [master, replica] = group.nodes() else {
+        panic!("one replica")
+    };
+    assert_eq!(finding(&master.url(), "replica-unchecked").await, None);
+
+    run(&replica.url(), &["CONFIG SET requirepass hunter2"]).await;
+
+    let found = finding(&master.url(), "replica-unchecked").await.unwrap().found;
+    assert!(found.contains(&replica.address().to_string()), "{found}");
 }
 
 #[test(stores = ["yes", "optional"], multi_thread)]
@@ -208,9 +207,7 @@ async fn for_a_restricted_user() {
     run(&server.url(), &["ACL SETUSER app +info"]).await;
     assert_cured(&url, "state-hidden").await;
 
-    expect_remedy(&url, "no-append-only-file", &["appendonly yes"]).await;
-    configure(&[&server], &["appendonly yes"]).await;
-    assert_cured(&url, "no-append-only-file").await;
+    cure_by_syncing(&url, "no-append-only-file", &[&server]).await;
 
     expect_remedy(&url, "settings-hidden", &["+config|get"]).await;
     run(&server.url(), &["ACL SETUSER app +config|get"]).await;
@@ -257,7 +254,7 @@ async fn behind_sentinels() {
 
     expect_remedy(&url, "unconfirmed-replicas", &["replicas=2"]).await;
     expect_remedy(&confirmed_by(1), "not-all-confirm", &["replicas=2"]).await;
-    cure_by_settings(&confirmed_by(2), "unsynced-nodes", &nodes, &SYNC_EVERY_WRITE).await;
+    cure_by_syncing(&confirmed_by(2), "unsynced-nodes", &nodes).await;
     assert_no_warning(&confirmed_by(2)).await;
 
     configure(&nodes[1..], &["replica-priority 0"]).await;
@@ -278,8 +275,7 @@ async fn for_replicas_that_the_sentinels_remember() {
 
     // A replica that is gone still counts for the guarantee, but no remedy lets grants wait for it.
     group.nodes()[2].kill();
-    let conditions = ["SENTINEL RESET", "master is up", "one sentinel at a time, 30 s apart"];
-    let absent = expect_remedy(&url, "absent-replicas", &conditions).await;
+    let absent = expect_remedy(&url, "absent-replicas", &["Replacing sentinels or members"]).await;
     assert!(absent.found.contains("1 of the 2 replicas"), "{absent:?}");
     assert_eq!(diagnose(&confirmed).await[0].guarantee.unwrap().id, "P3");
     for (url, id) in [(&url, "unconfirmed-replicas"), (&confirmed, "not-all-confirm")] {
@@ -320,16 +316,11 @@ async fn on_a_cluster() {
     .await;
 
     cure_by_settings(&url, "all-or-none", &nodes, &["cluster-require-full-coverage no"]).await;
-    cure_by_settings(&url, "unsynced-nodes", &nodes, &SYNC_EVERY_WRITE).await;
+    cure_by_syncing(&url, "unsynced-nodes", &nodes).await;
     assert_no_warning(&url).await;
 
     // These remedies apply to all shards, and would stop one that has lost its replica.
-    expect_remedy(
-        &cluster.url(),
-        "unconfirmed-replicas",
-        &["every master the same number"],
-    )
-    .await;
+    expect_remedy(&cluster.url(), "unconfirmed-replicas", &["Requiring replicas"]).await;
     if RedisFeature::MinReplicasInScripts.exists() {
         expect_remedy(&cluster.url(), "old-master-goes-on", &["Once every master has"]).await;
     }
@@ -368,6 +359,6 @@ async fn on_a_quorum() {
     let (servers, url) = independent_masters(3);
     let nodes: Vec<_> = servers.iter().collect();
 
-    cure_by_settings(&url, "not-durable", &nodes, &SYNC_EVERY_WRITE).await;
+    cure_by_syncing(&url, "not-durable", &nodes).await;
     assert_no_warning(&url).await;
 }

@@ -7,6 +7,7 @@ use redis::cmd;
 
 use crate::faults::redis::remedies::run;
 use crate::fixture::SOON;
+use crate::fixture::maintenance::Procedure;
 use crate::fixture::remedies::diagnose;
 
 fn finding<'a>(diagnosis: &'a Diagnosis, id: &str) -> Option<&'a Finding> {
@@ -58,9 +59,12 @@ async fn a_default_user_without_rights_loses_locks_until_it_gets_them() {
     assert_eq!(found.severity, Severity::Serious);
     assert_eq!(report.guarantee.unwrap().id, "P1");
 
-    let remedy = ["ACL SETUSER default off ~* +@all", "CONFIG REWRITE"];
-    assert!(remedy.iter().all(|command| found.remedy.contains(command)), "{found:?}");
-    run(&url, &remedy).await;
+    let mut procedure = Procedure::advised("Closing Redis to strangers", &url, found.id).await;
+    run(
+        &url,
+        &[procedure.then("ACL SETUSER default ~* +@all"), "CONFIG REWRITE"],
+    )
+    .await;
 
     assert!(survives_a_restart(&server, &url, "after").await);
     let report = diagnose(&url).await.remove(0);

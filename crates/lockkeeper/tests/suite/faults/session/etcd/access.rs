@@ -7,7 +7,8 @@ use lockkeeper::{Credentials, Effect, Refusal};
 use lockkeeper_testkit::{Authority, Identity, RedisServer, free_address};
 
 use super::*;
-use crate::fixture::remedies::{assert_cured, expect_remedy, remote};
+use crate::fixture::maintenance::Procedure;
+use crate::fixture::remedies::{assert_cured, remote};
 
 /// A server whose user `shop` may use only these prefixes.
 pub(super) async fn with_user(prefixes: &[&str]) -> Ensemble {
@@ -297,8 +298,8 @@ async fn the_doctor_reports_an_open_server_until_authentication_is_on() {
     let [keeper] = keepers(&url).await;
     let guard = keeper.mutex("held").lock().await.unwrap();
 
-    expect_remedy(&url, "no-password", &["etcdctl auth enable"]).await;
-    etcdctl(&server, "auth enable");
+    let mut procedure = Procedure::advised("Closing other stores to strangers", &url, "no-password").await;
+    etcdctl(&server, procedure.then("auth enable"));
 
     assert_cured(&url, "no-password").await;
     guard.unlock().await.unwrap();

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::*;
 use crate::faults::session::enqueue_for;
 use crate::fixture::LONG_TIMEOUT;
+use crate::fixture::maintenance::{Contest, Procedure};
 
 #[test(timed)]
 async fn a_short_session_moves_past_silent_and_dead_members() {
@@ -222,4 +223,40 @@ async fn the_grpc_proxy_is_refused_and_skipped() {
     let [keeper] = keepers(&url(&[proxy, server.address(0)])).await;
     let guard = keeper.mutex("a").lock().await.unwrap();
     guard.unlock().await.unwrap();
+}
+
+/// The relay stands for a host name that follows its member.
+#[test(long, multi_thread)]
+async fn the_only_member_can_be_replaced_as_the_guide_says() {
+    let mut cluster = Ensemble::start(Store::Etcd, 1).await;
+    let name = cluster.relay(0);
+    let contest = Contest::start(&(cluster.url_of(&[name.address()]) + "/locks")).await;
+    etcdctl(&cluster, "put orders 7");
+    let members = etcdctl(&cluster, "member list");
+    let old_id = members.split(',').next().unwrap();
+
+    let mut procedure = Procedure::named("Replacing sentinels or members");
+    procedure.then("Add the new server");
+    let new = cluster.add_etcd_member().await;
+
+    procedure.then("Point the old server's host name at the new one");
+    name.set_upstream(cluster.address(new));
+
+    // etcd refuses until the members have been connected for five seconds.
+    procedure.then("Remove an old member");
+    let removed = async || {
+        cluster
+            .etcdctl()
+            .args(["member", "remove", old_id])
+            .output()
+            .unwrap()
+            .status
+            .success()
+    };
+    wait_until("the removal", LONG_TIMEOUT, removed).await;
+    cluster.kill(0);
+
+    cluster.restart(new).await;
+    contest.assert_served_in_turn().await;
+    assert_eq!(etcdctl(&cluster, "get orders --print-value-only").trim(), "7");
 }

@@ -3,9 +3,10 @@
 use lockkeeper::Keeper;
 use lockkeeper::doctor::{Diagnosis, Severity, Verdict};
 use lockkeeper::postgres::schema;
-use lockkeeper_testkit::{PgBouncer, PostgresServer, Replication, free_address, with_parameters};
+use lockkeeper_testkit::{Need, PgBouncer, PostgresServer, Replication, free_address, needs, with_parameters};
 
 use super::{is_busy, lock, namespace, quiet};
+use crate::fixture::maintenance::Procedure;
 use crate::fixture::remedies::{assert_cured, assert_no_warning, expect_remedy, finding, remote};
 
 pub(super) async fn diagnose(url: &str, name: Option<&str>) -> Vec<Diagnosis> {
@@ -287,18 +288,11 @@ async fn its_remedies_lead_from_a_new_database_to_no_warning() {
     }
 
     let _standby = server.start_standby(Replication::Asynchronous).await;
-    expect_remedy(
-        &url,
-        "asynchronous-standby",
-        &["synchronous_standby_names", "CHECKPOINT"],
-    )
-    .await;
-    let name = server
-        .sql("SELECT application_name FROM pg_stat_replication")
-        .await
-        .remove(0);
-    server.set("synchronous_standby_names", &name).await;
-    server.sql("CHECKPOINT").await;
+    let mut procedure = Procedure::advised("Requiring a standby", &url, "asynchronous-standby").await;
+    let names = format!("SELECT application_name FROM {}", procedure.then("pg_stat_replication"));
+    let name = server.sql(&names).await.remove(0);
+    server.set(procedure.then("synchronous_standby_names"), &name).await;
+    server.sql(procedure.then("CHECKPOINT")).await;
     assert_cured(&url, "asynchronous-standby").await;
 
     assert_no_warning(&url).await;
@@ -350,20 +344,33 @@ async fn it_creates_nothing_and_reports_publications_and_other_schemas() {
 }
 
 #[test(stores, multi_thread)]
-async fn its_remedies_for_a_publication_name_the_urls_schema() {
+async fn a_publication_is_serious_only_until_the_schema_is_installed() {
     let server = PostgresServer::start().await;
     server.sql("CREATE PUBLICATION everything FOR ALL TABLES").await;
     let url = server.url() + "?lockkeeper-schema=locks";
     let install = format!("SET lockkeeper.subscribers_ready = on; {}", schema("locks").unwrap());
 
     for severity in [Severity::Serious, Severity::Note] {
-        let findings = diagnose(&url, None).await.remove(0).findings;
-        let finding = findings.iter().find(|finding| finding.id == "publication").unwrap();
+        let finding = expect_remedy(&url, "publication", &["Logical replication", "schema locks"]).await;
 
         assert_eq!(finding.severity, severity);
-        assert!(finding.remedy.contains("`lockkeeper schema locks`"), "{finding:?}");
         server.sql(&install).await;
     }
+}
+
+/// A standby that lacks the last grants would count the same tokens again.
+#[test(stores, multi_thread)]
+async fn it_reports_tokens_that_are_ahead_of_the_clock() {
+    needs!(Need::CCompiler);
+    let server = PostgresServer::builder().own_clock().start().await;
+    server.set_clock(3_600_000);
+    quiet(&server.url()).await.close().await;
+    assert_eq!(finding(&server.url(), "tokens-ahead").await, None);
+
+    server.set_clock(0);
+
+    let found = finding(&server.url(), "tokens-ahead").await.unwrap();
+    assert!(found.why.contains("failover"), "{found:?}");
 }
 
 #[test(stores, multi_thread)]

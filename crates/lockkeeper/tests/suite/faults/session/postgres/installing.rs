@@ -2,7 +2,6 @@
 
 use lockkeeper::Refusal;
 use lockkeeper::postgres::{DEFAULT_SCHEMA, schema};
-use lockkeeper_testkit::PostgresServer;
 
 use super::roles::{Database, FREE, OWNER, SUPERUSER, look_at};
 use super::{assert_refused, is_busy, lock};
@@ -25,21 +24,11 @@ async fn the_owner_can_lock_and_fence_after_an_administrator_has_installed() {
     assert!(keeper.latch("l").try_set_count(1).await.unwrap());
 }
 
-/// A subscriber stops for good at the first change of a table that it lacks.
+/// A subscriber stops for good at the first change of a table that it lacks. `logical_replication.rs` has the remedy.
 #[test(stores, multi_thread)]
-async fn a_publisher_gets_the_schema_only_after_its_subscriber() {
-    let database = Database::on(PostgresServer::builder().setting("wal_level", "logical")).await;
-    let subscriber = PostgresServer::builder().setting("wal_retrieve_retry_interval", "100ms");
-    let subscriber = subscriber.start().await;
-    let publisher = &database.admin;
-
-    publisher
-        .sql("CREATE TABLE orders (id integer); CREATE PUBLICATION warehouse FOR ALL TABLES")
-        .await;
-    subscriber.sql("CREATE TABLE orders (id integer)").await;
-    let source = database.url(SUPERUSER);
-    let subscribe = format!("CREATE SUBSCRIPTION copy CONNECTION '{source}' PUBLICATION warehouse");
-    subscriber.sql(&subscribe).await;
+async fn a_publisher_of_all_tables_does_not_get_the_schema_unasked() {
+    let database = Database::start().await;
+    database.admin.sql("CREATE PUBLICATION warehouse FOR ALL TABLES").await;
 
     // While the publication would include the new tables, neither a keeper nor the script installs them.
     let install = schema(DEFAULT_SCHEMA).unwrap();
@@ -50,20 +39,8 @@ async fn a_publisher_gets_the_schema_only_after_its_subscriber() {
 
     let refusal = database.server.client().await.try_sql(&install).await.unwrap_err();
     assert!(refusal.message.contains("warehouse"), "{refusal:?}");
+    assert!(refusal.message.contains("Logical replication"), "{refusal:?}");
     assert!(!database.has_schema().await);
-
-    // The subscriber gets the schema first, and a setting tells the publisher so.
-    subscriber.sql(&install).await;
-    publisher.sql("SET lockkeeper.subscribers_ready = on").await;
-    publisher.sql(&install).await;
-    database.lock_as(OWNER, "a").await.unwrap().unlock().await.unwrap();
-
-    // Once the subscription is in sync, replication still works.
-    subscriber
-        .wait_for_rows("SELECT srsubstate IN ('s', 'r') FROM pg_subscription_rel", &["t"])
-        .await;
-    publisher.sql("INSERT INTO orders VALUES (1)").await;
-    subscriber.wait_for_rows("TABLE orders", &["1"]).await;
 }
 
 #[test(stores, multi_thread)]

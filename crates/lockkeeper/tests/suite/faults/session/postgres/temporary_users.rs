@@ -1,11 +1,11 @@
 //! Tests the advice for users that are created and dropped again, as by Vault. Such a user must not own the schema.
 
 use lockkeeper::doctor::{Finding, Severity};
-use lockkeeper::postgres::schema;
 use lockkeeper_testkit::{PostgresServer, with_parameters};
 
 use super::doctor::diagnose;
 use super::{is_busy, mutex, quiet};
+use crate::fixture::maintenance::Procedure;
 
 /// Both names need quotes in SQL.
 const FIRST: &str = "v-App-1";
@@ -33,14 +33,18 @@ async fn note_for(server: &PostgresServer, user: &str) -> Option<Finding> {
     findings.find(|finding| finding.id == "temporary-owner")
 }
 
-/// Runs what a remedy has in backticks, in one session of an administrator.
+/// Follows the procedure that a note names, for the first user.
 async fn follow(server: &PostgresServer, note: &Finding) {
-    let client = server.client().await;
-    for command in note.remedy.split('`').skip(1).step_by(2) {
-        match command.strip_prefix("lockkeeper schema ") {
-            Some(name) => client.sql(&schema(name).unwrap()).await,
-            None => client.sql(command).await,
-        };
+    let title = "Temporary users on PostgreSQL";
+    assert!(note.remedy.contains(title), "{note:?}");
+
+    let mut procedure = Procedure::named(title);
+    for statement in [
+        r#"GRANT permanent TO "name""#,
+        r#"ALTER ROLE "name" SET ROLE permanent"#,
+        r#"REASSIGN OWNED BY "name" TO permanent"#,
+    ] {
+        server.sql(&procedure.then(statement).replace("name", FIRST)).await;
     }
 }
 

@@ -5,7 +5,8 @@ use lockkeeper_testkit::{Authority, Ensemble, Store};
 use zookeeper_client::{Acl, Acls, AuthId, CreateMode, Error as DriverError, Permission};
 
 use super::{connect, eager_namespace};
-use crate::fixture::remedies::{assert_cured, expect_remedy, finding, remote};
+use crate::fixture::maintenance::Procedure;
+use crate::fixture::remedies::{assert_cured, finding, remote};
 use crate::fixture::{RelayedNamespace, hourly, runs};
 
 fn url_with(namespace: &RelayedNamespace, login: &str) -> String {
@@ -54,8 +55,10 @@ async fn the_doctor_reports_an_open_root_until_it_has_an_acl() {
     let open = CreateMode::Persistent.with_acls(Acls::anyone_all());
     client.mkdir(&namespace.root, &open).await.unwrap();
 
-    expect_remedy(&url, "no-password", &["addauth digest", "setAcl -R PATH auth::cdrwa"]).await;
+    let mut procedure = Procedure::advised("Closing other stores to strangers", &url, "no-password").await;
+    procedure.then("addauth digest");
     client.auth("digest", b"shop:sesame").await.unwrap();
+    procedure.then("setAcl -R PATH auth::cdrwa");
     client
         .set_acl(&namespace.root, &Acls::creator_all(), None)
         .await
