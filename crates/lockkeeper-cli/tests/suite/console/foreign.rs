@@ -1,6 +1,6 @@
 //! The CLI on a Redis that also holds the application's own data.
 
-use lockkeeper::Keeper;
+use lockkeeper::{Keeper, Layout};
 use lockkeeper_testkit::{RedisServer, independent_masters};
 use redis::cmd;
 
@@ -188,7 +188,8 @@ async fn unlock_keeps_binary_data() {
 async fn a_binary_value_is_no_owner_id_for_the_library() {
     let server = RedisServer::start();
     set_with_expiry(&server, "a", BINARY_OWNERS[0]).await;
-    let keeper = Keeper::connect(&server.url()).await.unwrap();
+    let builder = Keeper::builder().layout(Layout::Plain);
+    let keeper = builder.connect(&server.url()).await.unwrap();
     let found = keeper.inspect("a").await.unwrap();
 
     assert!(!keeper.force_unlock_holder("a", &found.holders[0].owner).await.unwrap());

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use self::Node::{Data, DownWithData, DownWithLock, Empty, Frozen, FrozenWithData, Lock};
 use super::{Nodes, THREE, TWO_ROUNDS, forget};
-use crate::fixture::{LAYOUTS, SimulatedRedis, secs};
+use crate::fixture::{Client, LAYOUTS, SimulatedRedis, secs};
 
 /// Outlasts each case.
 const TTL: Duration = Duration::from_secs(600);
@@ -68,7 +68,8 @@ impl Entry {
 
     async fn is_data_that_looks_like_a_lock(self) -> bool {
         let reference = self.on_one_server();
-        reference.server().holder("a").is_some() && reference.client().force_unlock("a").await.is_err()
+        let operator = operator_in(Layout::Plain, &reference);
+        reference.server().holder("a").is_some() && operator.force_unlock("a").await.is_err()
     }
 
     fn on_one_server(self) -> SimulatedRedis {
@@ -98,6 +99,11 @@ impl Entry {
         }
         redis
     }
+}
+
+/// A process whose keeper has this layout.
+fn operator_in(layout: Layout, redis: &SimulatedRedis) -> Client {
+    redis.client_from(Keeper::builder().layout(layout))
 }
 
 /// The state of one node.
@@ -140,7 +146,8 @@ const PLACEMENTS: [Placement; 13] = [
 
 #[derive(Clone, Copy, Debug)]
 enum ForcedCall {
-    ForceUnlock,
+    /// `force_unlock`, by a keeper with this layout.
+    ForceUnlock(Layout),
     /// `force_unlock_holder`, with each owner id that any server has.
     ForceUnlockHolder,
     /// What `lockkeeper unlock --force` asks of the library.
@@ -149,8 +156,9 @@ enum ForcedCall {
     CliWithForeign,
 }
 
-const FORCED_CALLS: [ForcedCall; 4] = [
-    ForcedCall::ForceUnlock,
+const FORCED_CALLS: [ForcedCall; 5] = [
+    ForcedCall::ForceUnlock(Layout::Redisson),
+    ForcedCall::ForceUnlock(Layout::Plain),
     ForcedCall::ForceUnlockHolder,
     ForcedCall::Cli,
     ForcedCall::CliWithForeign,
@@ -161,7 +169,7 @@ impl ForcedCall {
     async fn make(self, redis: &SimulatedRedis) {
         let operator = redis.client();
         match self {
-            Self::ForceUnlock => drop(operator.force_unlock("a").await),
+            Self::ForceUnlock(layout) => drop(operator_in(layout, redis).force_unlock("a").await),
             Self::ForceUnlockHolder => {
                 for owner in redis.model.servers().iter().filter_map(|server| server.holder("a")) {
                     drop(operator.force_unlock_holder("a", &owner).await);
@@ -212,26 +220,65 @@ async fn a_quorum_keeps_the_data_that_one_server_keeps(placement: Placement) {
 
 #[test(paused, model = PLACEMENTS.into_iter().filter(|placement| placement.contains(&Data)))]
 async fn force_unlock_rejects_on_any_node_what_it_rejects_on_one_server(placement: Placement) {
-    let mut rejected = 0;
+    // Three entries are short strings with an expiry, which a keeper with the plain layout takes for locks.
+    for (of_keeper, accepted) in [(Layout::Redisson, 0), (Layout::Plain, 3)] {
+        let mut rejected = 0;
 
-    for entry in Entry::all() {
-        let Err(expected) = entry.on_one_server().client().force_unlock("a").await else {
-            continue;
-        };
-        assert!(matches!(expected, Error::WrongKind { .. }), "{expected:?}");
-        rejected += 1;
+        for entry in Entry::all() {
+            let Err(expected) = operator_in(of_keeper, &entry.on_one_server()).force_unlock("a").await else {
+                continue;
+            };
+            assert!(matches!(expected, Error::WrongKind { .. }), "{expected:?}");
+            rejected += 1;
 
-        for layout in LAYOUTS {
-            let redis = entry.on_a_quorum(placement, layout).await;
+            for layout in LAYOUTS {
+                let redis = entry.on_a_quorum(placement, layout).await;
+                let result = operator_in(of_keeper, &redis).force_unlock("a").await;
+
+                let case = format!("{of_keeper:?} keeper, {layout:?} lock: {entry:?}");
+                assert_eq!(result.expect_err(&case).to_string(), expected.to_string(), "{case}");
+            }
+        }
+
+        assert_eq!(rejected, Entry::all().count() - accepted, "{of_keeper:?}");
+    }
+}
+
+/// The values are a rate counter, a session, and a lock of rslock.
+#[test(paused, model = [1_usize, 3])]
+async fn only_a_plain_keeper_and_the_cli_release_another_programs_string(nodes: usize) {
+    for text in ["17", "b5d1c9c04c0f11ef", "\u{fffd}rrrr"] {
+        for release in [ForcedCall::ForceUnlock(Layout::Plain), ForcedCall::CliWithForeign] {
+            let redis = match nodes {
+                1 => SimulatedRedis::new(Layout::Plain),
+                _ => SimulatedRedis::quorum(nodes, Layout::Plain),
+            };
+            for server in redis.model.servers() {
+                server.set_text("a", text, Some(TTL));
+            }
+
             let result = redis.client().force_unlock("a").await;
+            assert!(matches!(result, Err(Error::WrongKind { .. })), "{text}: {result:?}");
+            assert_eq!(redis.nodes_with("a"), nodes, "{text}");
 
-            let error = result.expect_err(&format!("{layout:?}: {entry:?}"));
-            assert_eq!(error.to_string(), expected.to_string(), "{layout:?}: {entry:?}");
+            release.make(&redis).await;
+            assert_eq!(redis.nodes_with("a"), 0, "{release:?}: {text}");
         }
     }
+}
 
-    // The other three are short strings with an expiry, which count as plain locks.
-    assert_eq!(rejected, Entry::all().count() - 3);
+#[test(paused, model = LAYOUTS)]
+async fn a_keeper_of_either_layout_releases_lockkeepers_own_lock(layout: Layout) {
+    for of_keeper in LAYOUTS {
+        for redis in [SimulatedRedis::new(layout), SimulatedRedis::quorum(3, layout)] {
+            let _stuck = redis.client().mutex("a").lock().await.unwrap();
+            sleep(TWO_ROUNDS).await;
+
+            assert!(operator_in(of_keeper, &redis).force_unlock("a").await.unwrap());
+
+            assert_eq!(redis.nodes_with("a"), 0, "{of_keeper:?}");
+        }
+    }
 }
 
 #[test(paused, model = [[Data, Lock, Lock].as_slice(), &[FrozenWithData, Lock, Lock]])]
