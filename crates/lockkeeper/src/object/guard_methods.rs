@@ -174,8 +174,8 @@ macro_rules! hold_methods {
             ///
             /// # Errors
             /// - [`Error::Lost`] if the hold was already lost, or if the server no longer has it after a forced unlock
-            ///   or data loss. A [local hand-off](Unlocked::HandedOff) does not ask the server, and an unlock that
-            ///   leaves [other guards](Unlocked::StillHeld) reports no loss at all.
+            ///   or data loss. A [local hand-off](Unlocked::HandedOff) does not ask the server, and neither does an
+            ///   unlock that leaves [other guards](Unlocked::StillHeld).
             /// - [`Error::ReleaseUnconfirmed`] if the server did not confirm the release before the deadline, or
             ///   refused it permanently.
             ///

@@ -40,7 +40,7 @@ pub enum Unlocked {
     Freed,
     /// The lock was handed off to the next caller in this process, without a release.
     HandedOff,
-    /// Another guard of the same hold (re-entry) still exists. The hold may be lost nevertheless.
+    /// Another guard of the same hold (re-entry) still exists. No loss is known, but the server was not asked.
     StillHeld,
     /// The hold has ended on the server. A reply was lost, so it is unknown whether this call ended it.
     Ended,

@@ -135,6 +135,25 @@ async fn a_released_lock_is_never_renewed(layout: Layout) {
 }
 
 #[test(paused, model = LAYOUTS)]
+async fn each_reentrant_guard_reports_a_known_loss(layout: Layout) {
+    let redis = SimulatedRedis::new(layout);
+    let client = redis.client();
+    let mutex = client.mutex("a").lease(Lease::fixed(LEASE));
+    let scope = Scope::new();
+    let outer = scope.lock(&mutex).await.unwrap();
+    let inner = scope.lock(&mutex).await.unwrap();
+
+    sleep(LEASE * 2).await;
+    let _next = redis.client().mutex("a").try_lock().await.unwrap();
+
+    let before = client.traffic("a");
+    let unlocked = inner.unlock().await;
+    assert!(unlocked.as_ref().is_err_and(Error::is_lost), "{unlocked:?}");
+    assert_eq!(client.traffic("a"), before);
+    assert!(outer.unlock().await.unwrap_err().is_lost());
+}
+
+#[test(paused, model = LAYOUTS)]
 async fn nothing_is_renewed_after_many_fast_cycles(layout: Layout) {
     let redis = SimulatedRedis::new(layout);
     let client = redis.client();
