@@ -17,7 +17,7 @@ use crate::backend::recipes::calls::RENEW;
 use crate::backend::recipes::calls_of;
 use crate::backend::recipes::script::{PubSubKind, Script, ScriptText};
 use crate::engine::all_specs;
-use crate::error::Error;
+use crate::error::{Error, Refusal};
 
 /// All scripts, without duplicates.
 pub(super) fn all() -> Vec<&'static Script> {
@@ -87,7 +87,7 @@ pub fn scripts() -> Vec<LuaScript> {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ScriptLoad {
-    /// The server's address.
+    /// The server's address, or `the replicas of ADDRESS` if the user may not list that master's replicas.
     pub server: String,
     /// `Ok` if the server now has all scripts.
     pub result: Result<(), Error>,
@@ -121,14 +121,7 @@ pub(crate) fn load_scripts(mut deployment: Deployment) -> BoxFuture<'static, Res
                         server: master.peer().server(),
                         result: load_into(&master).await,
                     });
-
-                    for replica in master.replicas().await {
-                        let result = async { load_into(&AdminConnection::open(&replica).await?).await }.await;
-                        results.push(ScriptLoad {
-                            server: replica.server(),
-                            result,
-                        });
-                    }
+                    results.extend(load_into_replicas(&master).await);
                 }
                 // Behind sentinels, the URL has no address of a server. So there is none under which the results could
                 // list this error, and no other master to continue with.
@@ -141,6 +134,35 @@ pub(crate) fn load_scripts(mut deployment: Deployment) -> BoxFuture<'static, Res
         }
         Ok(results)
     })
+}
+
+async fn load_into_replicas(master: &AdminConnection) -> Vec<ScriptLoad> {
+    let replicas = match master.try_replicas().await {
+        Ok(replicas) => replicas,
+        Err(
+            error @ Error::Refused {
+                refusal: Refusal::Permission,
+                ..
+            },
+        ) => {
+            return vec![ScriptLoad {
+                server: format!("the replicas of {}", master.peer().server()),
+                result: Err(error),
+            }];
+        }
+        // Some managed services and proxies lack `ROLE`, and no permission would change that.
+        Err(_) => Vec::new(),
+    };
+
+    let mut results = Vec::new();
+    for replica in replicas {
+        let result = async { load_into(&AdminConnection::open(&replica).await?).await }.await;
+        results.push(ScriptLoad {
+            server: replica.server(),
+            result,
+        });
+    }
+    results
 }
 
 async fn load_into(connection: &AdminConnection) -> Result<(), Error> {

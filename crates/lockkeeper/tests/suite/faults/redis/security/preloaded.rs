@@ -151,6 +151,37 @@ async fn loading_without_permission_is_reported() {
     );
 }
 
+/// `ROLE` lists the replicas. If they stayed empty, no service could lock after the next failover.
+#[test(wire)]
+async fn loading_without_permission_to_list_the_replicas_is_reported() {
+    let server = RedisServer::builder()
+        .user("app", "on >hunter2 ~* &* +@all -@dangerous")
+        .start();
+
+    let loaded = load_scripts(&app_url(&server)).await;
+
+    let [master, replicas] = &loaded[..] else {
+        panic!("{loaded:?}");
+    };
+    master.result.as_ref().unwrap();
+    assert_eq!(replicas.server, format!("the replicas of {}", master.server));
+    let Err(Error::Refused { refusal, detail, .. }) = &replicas.result else {
+        panic!("{replicas:?}");
+    };
+    assert_eq!(*refusal, Refusal::Permission);
+    assert!(detail.contains("'role'"), "{detail}");
+}
+
+#[test(wire)]
+async fn scripts_are_loaded_into_a_server_without_the_role_command() {
+    let server = RedisServer::builder().config("rename-command", "ROLE \"\"").start();
+
+    let loaded = load_scripts(&server.url()).await;
+
+    assert_eq!(loaded.len(), 1, "{loaded:?}");
+    loaded[0].result.as_ref().unwrap();
+}
+
 /// Any replica may become the master, so scripts are loaded into every server of the deployment.
 #[test(long, multi_thread)]
 async fn scripts_are_loaded_into_replicas_too() {
