@@ -29,6 +29,9 @@ pub(crate) const COMMON_PARAMETERS: [&str; 8] = [
 /// The parameters of any store that contain a password.
 const SECRET_PARAMETERS: [&str; 2] = ["password", "sentinel-login"];
 
+/// The advice for a parameter that has ended up in the path, or in another parameter's value.
+const SEPARATOR_ADVICE: &str = "parameters begin with ? and are joined by &; write a real = as %3D";
+
 /// A URL in parts, which are still percent-encoded.
 #[derive(Clone)]
 pub(crate) struct ServerUrl<'a> {
@@ -73,6 +76,13 @@ impl<'a> ServerUrl<'a> {
 
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (authority, path) = split_authority(rest);
+
+        // In `host/db&password=..`, the password would become part of the path, which messages show.
+        if path.contains('=') {
+            return Err(invalid(format!(
+                "the path contains an =; {SEPARATOR_ADVICE}, and a / in a password as %2F"
+            )));
+        }
 
         // The `?` may be part of a password, as in `redis://user:pa?ss@host`. The apparent query is then the rest of
         // that password, and an error must not quote it. So it counts as a real query only if valid hosts precede it,
@@ -293,6 +303,13 @@ impl UrlParameters {
         unlisted: &[&'static str],
         text: QueryText,
     ) -> Result<Self, Error> {
+        // In `user=app?password=..`, the password would become part of a value that messages show.
+        if let Some(secret) = secret_inside_value(query) {
+            return Err(invalid(format!(
+                "the value of a parameter contains the parameter {secret}; {SEPARATOR_ADVICE}"
+            )));
+        }
+
         let listed = [&COMMON_PARAMETERS, own].concat();
         let known = [&listed, unlisted].concat();
         let mut parameters = Self(Vec::new());
@@ -366,6 +383,15 @@ impl UrlParameters {
     pub(crate) fn flag(&self, name: &str) -> Result<bool, Error> {
         Ok(self.read(name, "true or false", |value| value.parse().ok())? == Some(true))
     }
+}
+
+/// Returns the name of a secret parameter that occurs inside a value, followed by an unescaped `=`.
+fn secret_inside_value(query: &str) -> Option<&'static str> {
+    let query = query.to_ascii_lowercase();
+    let values = || query.split('&').filter_map(|pair| Some(pair.split_once('=')?.1));
+    SECRET_PARAMETERS
+        .into_iter()
+        .find(|secret| values().any(|value| value.contains(&format!("{secret}="))))
 }
 
 /// Returns the scheme in lower case.

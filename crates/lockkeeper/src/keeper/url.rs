@@ -207,4 +207,46 @@ mod tests {
             assert!(!message.contains("ary"), "{message}");
         }
     }
+
+    #[test]
+    fn a_password_parameter_after_the_wrong_separator_is_rejected() {
+        for address in [
+            "postgres://host/db",
+            "etcd://host/locks",
+            "zookeeper://host/locks",
+            "redis://host/1",
+            "unix:///run/r.sock",
+            "quorum:redis://one redis://two unix:///run/r.sock",
+        ] {
+            for mistake in [
+                "&password=canary",
+                ";password=canary",
+                "/password=canary",
+                "&password=can@canary",
+                "?client-name=app?password=canary",
+                "?client-name=app;Password=canary",
+                "?client-name=app?sentinel-login=:canary",
+                "?protocol=resp3?password=canary",
+            ] {
+                let url = format!("{address}{mistake}");
+                let message = StoreUrl::parse(&url).expect_err(&url).to_string();
+                assert!(message.contains("begin with ? and are joined by &"), "{message}");
+                assert!(message.contains("%3D"), "{message}");
+                assert!(!message.contains("canary"), "{message}");
+            }
+        }
+    }
+
+    #[test]
+    fn an_equals_sign_is_accepted_if_it_is_escaped_or_in_its_place() {
+        for url in [
+            "postgres://host/a%3Db?user=app?password%3Db",
+            "postgres://user:base64==@host/db?options=-csearch_path=shop",
+            "postgres://host/db?password=base64==",
+            "etcd://host/team%3Dshop",
+            "unix:///run/a%3Db.sock",
+        ] {
+            StoreUrl::parse(url).expect(url);
+        }
+    }
 }
