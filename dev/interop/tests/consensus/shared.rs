@@ -84,7 +84,8 @@ pub(crate) async fn an_upgrade_respects_their_readers(write: SharedObject) {
 }
 
 pub(crate) async fn both_sides_count_the_same_permits(shared: SharedObject) {
-    let semaphore = shared.keeper().await.semaphore(shared.name).permits(3);
+    let stored = shared.keeper().await.semaphore(shared.name);
+    let semaphore = stored.clone().permits(3);
 
     // Each of the peer's requests ends with the semaphore's total number of permits.
     let start = |caller, method| {
@@ -97,7 +98,7 @@ pub(crate) async fn both_sides_count_the_same_permits(shared: SharedObject) {
     // The peer holds one permit and we hold two, so neither side gets a fourth.
     soon(start(0, "acquire").answer()).await.unwrap();
     let two = semaphore.try_acquire_many(2).await.unwrap();
-    assert_eq!(semaphore.available_permits().await.unwrap(), 0);
+    assert_eq!(stored.available_permits().await.unwrap(), 0);
     assert!(semaphore.try_acquire().await.unwrap_err().is_busy());
     assert!(!start(1, "try").value::<bool>().await);
 
@@ -118,19 +119,19 @@ pub(crate) async fn both_sides_count_the_same_permits(shared: SharedObject) {
     };
     let (two, _) = tokio::join!(soon(semaphore.acquire_many(2)), release_when_awaited);
     two.unwrap().unlock().await.unwrap();
-    assert_eq!(semaphore.available_permits().await.unwrap(), 2);
+    assert_eq!(stored.available_permits().await.unwrap(), 2);
 }
 
 /// Curator's first waiter creates its lease node before it has the permit.
 pub(crate) async fn a_waiting_peer_holds_no_permit(shared: SharedObject) {
     let keeper = shared.keeper().await;
-    let semaphore = keeper.semaphore(shared.name).permits(1);
+    let stored = keeper.semaphore(shared.name);
     let _stuck = shared.acquire(Ours, 0).await;
     let waiter = shared.enqueue(Theirs, 1).await;
     assert_still_waiting([&waiter]).await;
 
     assert_eq!(keeper.inspect(shared.name).await.unwrap().holders.len(), 1);
-    assert_eq!(semaphore.available_permits().await.unwrap(), 0);
+    assert_eq!(stored.available_permits().await.unwrap(), 0);
 
     assert!(keeper.force_unlock(shared.name).await.unwrap());
     waiter.wait_for_grant().await.release().await;

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 pub use counting::CountingSemaphore;
 
+use self::operations::PermitCounts;
 use super::guard_methods::hold_methods;
 use super::options::{Options, QueueRef, hold_options, name_method};
 use crate::engine::{Action, SEMAPHORE};
@@ -332,8 +333,7 @@ impl Semaphore {
 
     /// Returns the number of available permits. It is negative if more are held than the total allows.
     ///
-    /// This reads the number stored on the server, which is 0 until it is set. A total that [`permits`](Self::permits)
-    /// declares is stored only by the first acquire.
+    /// It is the [total](Self::total_permits) minus the permits that all processes hold.
     ///
     /// # Errors
     /// The errors of [`try_set_permits`](Self::try_set_permits).
@@ -341,7 +341,7 @@ impl Semaphore {
     /// # Cancel safety
     /// Cancelling has no side effects.
     pub async fn available_permits(&self) -> Result<i64, Error> {
-        Ok(operations::count(&self.queue).await?.available)
+        Ok(self.count().await?.available)
     }
 
     /// Returns the number of permits held by all processes.
@@ -355,9 +355,11 @@ impl Semaphore {
         Ok(operations::count(&self.queue).await?.acquired)
     }
 
-    /// Returns the total number of permits on the server, available or held.
+    /// Returns the total number of permits, available or held.
     ///
-    /// It is negative if [`add_permits`](Self::add_permits) has removed more permits than there were.
+    /// A handle that [declares a total](Self::permits) reports that total, and does not store it. Any other handle
+    /// reports the number on the server, which is 0 until it is set. That number is negative if
+    /// [`add_permits`](Self::add_permits) has removed more permits than there were.
     ///
     /// # Errors
     /// The errors of [`try_set_permits`](Self::try_set_permits).
@@ -365,8 +367,20 @@ impl Semaphore {
     /// # Cancel safety
     /// Cancelling has no side effects.
     pub async fn total_permits(&self) -> Result<i64, Error> {
-        let permits = operations::count(&self.queue).await?;
+        let permits = self.count().await?;
         Ok(permits.available + i64::from(permits.acquired))
+    }
+
+    /// Counts the permits as the next acquire of this handle would, which applies its declared total first.
+    async fn count(&self) -> Result<PermitCounts, Error> {
+        let Some(total) = self.options.total_permits else {
+            return operations::count(&self.queue).await;
+        };
+        operations::checked(total)?;
+
+        let acquired = self.acquired_permits().await?;
+        let available = i64::from(total) - i64::from(acquired);
+        Ok(PermitCounts { available, acquired })
     }
 
     /// Removes the semaphore along with its held permits, and returns whether it existed.

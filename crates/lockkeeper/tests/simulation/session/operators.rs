@@ -145,7 +145,7 @@ async fn a_restored_backup_revives_no_released_entry(flavour: Flavour) {
     assert_eq!(store.roles("permits").len(), 1);
     assert_live_entries_remain(&store);
 
-    assert_eq!(semaphore.available_permits().await.unwrap(), 2);
+    assert_eq!(keeper.semaphore("permits").available_permits().await.unwrap(), 2);
     kept_permit.unlock().await.unwrap();
     kept.unlock().await.unwrap();
     drop(waiter.await.unwrap().unwrap());

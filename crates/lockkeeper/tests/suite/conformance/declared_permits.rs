@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper::{Error, ObjectKind};
+use lockkeeper::{Error, ObjectKind, Semaphore};
 use lockkeeper_testkit::assert_invalid;
 
 use super::capability::Capability;
@@ -11,6 +11,11 @@ use super::{StoreSet, StoreUnderTest};
 use crate::fixture::soon;
 
 const STORES: StoreSet = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]);
+
+async fn available_and_total(semaphore: &Semaphore) -> (i64, i64) {
+    let available = semaphore.available_permits().await.unwrap();
+    (available, semaphore.total_permits().await.unwrap())
+}
 
 #[test(on = STORES)]
 async fn an_acquire_creates_and_restores_the_total(store: StoreUnderTest) {
@@ -35,6 +40,22 @@ async fn an_acquire_creates_and_restores_the_total(store: StoreUnderTest) {
     assert_eq!(total_after_use().await, 5);
 }
 
+#[test(on = STORES)]
+async fn a_handle_counts_by_its_declared_total_without_storing_it(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
+    let stored = keeper.semaphore("counted");
+    let old = stored.clone().permits(3);
+    let new = stored.clone().permits(5);
+
+    assert_eq!(available_and_total(&old).await, (3, 3));
+    assert_eq!(keeper.inspect("counted").await.unwrap().kind, None);
+
+    let _permits = old.acquire_many(2).await.unwrap();
+    assert_eq!(available_and_total(&new).await, (3, 5));
+    assert_eq!(available_and_total(&stored.clone().permits(1)).await, (-1, 1));
+    assert_eq!(available_and_total(&stored).await, (1, 3));
+}
+
 #[test]
 async fn a_new_handle_costs_no_extra_request() {
     let keeper = lockkeeper::Keeper::embedded();
@@ -48,21 +69,22 @@ async fn a_new_handle_costs_no_extra_request() {
 #[test(on = STORES)]
 async fn a_lower_total_takes_no_permit_from_its_holder(store: StoreUnderTest) {
     let old = store.keeper().await.semaphore("shrinks").permits(5);
-    let new = store.keeper().await.semaphore("shrinks").permits(2);
+    let stored = store.keeper().await.semaphore("shrinks");
+    let new = stored.clone().permits(2);
     let one = old.acquire().await.unwrap();
     let two = old.acquire_many(2).await.unwrap();
 
     // Three permits are held, of a total that is now two. Each row has the count before that hold's release.
     for (permit, available) in [(one, -1), (two, 0)] {
         assert!(matches!(new.try_acquire().await, Err(Error::Busy { .. })));
-        assert_eq!(new.available_permits().await.unwrap(), available);
+        assert_eq!(stored.available_permits().await.unwrap(), available);
         permit.unlock().await.unwrap();
     }
 
     // An old process that acquires late does not leave its number behind.
     let _late = old.try_acquire().await.unwrap();
     let _second = new.try_acquire().await.unwrap();
-    assert_eq!(new.available_permits().await.unwrap(), 0);
+    assert_eq!(stored.available_permits().await.unwrap(), 0);
 }
 
 #[test(on = STORES)]
@@ -107,6 +129,9 @@ async fn an_impossible_declaration_changes_nothing(store: StoreUnderTest) {
         let rejected = soon("the rejection", semaphore.acquire_many(wanted)).await;
         assert_invalid(rejected, "permits are too many");
     }
+
+    let too_large = keeper.semaphore("impossible").permits(u32::MAX);
+    assert_invalid(too_large.available_permits().await, "permits are too many");
 
     // A declaration does not overwrite another kind of object.
     assert!(keeper.latch("impossible").try_set_count(7).await.unwrap());

@@ -332,6 +332,7 @@ async fn an_unknown_total_can_be_kept_or_replaced() {
         (client.semaphore("SET").permits(3), 3),
     ] {
         let _permit = semaphore.try_acquire().await.unwrap();
-        assert_eq!(counts(&semaphore).await, (total - 1, 1));
+        let stored = client.semaphore(semaphore.name());
+        assert_eq!(counts(&stored).await, (total - 1, 1));
     }
 }
