@@ -34,7 +34,7 @@ impl Deployment {
     /// node.
     pub(crate) fn from_url(url: &str) -> Result<Self, Error> {
         let Some(urls) = quorum_urls(url) else {
-            return Self::from_parts(ServerUrl::parse(url, &PARAMETERS)?)?.without_stray_quarantine();
+            return Self::from_parts(ServerUrl::parse(url, &PARAMETERS)?)?.without_quorum_settings();
         };
         let nodes = urls.split_whitespace().map(RedisConfig::from_url);
         quorum(nodes.collect::<Result<_, _>>()?)
@@ -108,18 +108,28 @@ impl Deployment {
         let tls = TlsSettings::read(&parameters, "redis", is_encrypted)?;
         let options = ConnectOptions::new(login, &parameters, tls)?;
         let config = RedisConfig::new(info.clone(), &settings.db().to_string(), options, &parameters)?;
-        Self::One(Box::new(config)).without_stray_quarantine()
+        Self::One(Box::new(config)).without_quorum_settings()
     }
 
-    /// Rejects `quarantine=` outside a quorum. Ignoring it would leave the user without a protection that they expect.
-    fn without_stray_quarantine(mut self) -> Result<Self, Error> {
-        if !matches!(self, Self::Quorum(_)) && self.nodes().iter().any(RedisConfig::is_quorum_node) {
-            return Err(invalid(
-                "quarantine is only for a quorum; to keep locks across a restart, set appendonly yes and appendfsync \
-                 always on the server, and across a failover, set replicas= to the number of a master's replicas",
-            ));
+    /// Rejects `quarantine=` and `durable=true` outside a quorum. Ignoring them would leave the user without a
+    /// protection that they expect.
+    fn without_quorum_settings(mut self) -> Result<Self, Error> {
+        if matches!(self, Self::Quorum(_)) {
+            return Ok(self);
         }
-        Ok(self)
+
+        let stray = if self.nodes().iter().any(RedisConfig::is_quorum_node) {
+            "quarantine"
+        } else if self.nodes().iter().any(|node| node.durable) {
+            "durable"
+        } else {
+            return Ok(self);
+        };
+
+        Err(invalid(format!(
+            "{stray} is only for a quorum; to keep locks across a restart, set appendonly yes and appendfsync always \
+             on the server, and across a failover, set replicas= to the number of a master's replicas"
+        )))
     }
 }
 
