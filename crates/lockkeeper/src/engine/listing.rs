@@ -8,6 +8,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 
 use super::StepError;
+use crate::error::Refusal;
 
 /// The names that one request found, and the cursor for the next request. The cursor is `None` after the last page.
 pub(crate) type Page = (Vec<String>, Option<Cursor>);
@@ -29,5 +30,13 @@ impl Cursor {
     pub(crate) fn position<T: Any + Clone + Default>(&self) -> T {
         let position = self.0.as_ref().and_then(|position| position.downcast_ref());
         position.cloned().unwrap_or_default()
+    }
+}
+
+impl StepError {
+    /// The error for a cursor that a failover has made invalid. Continuing on the new master could miss keys.
+    pub(crate) fn master_replaced() -> Self {
+        let detail = "a master was replaced while its keys were being listed; list them again";
+        Self::refused(Refusal::NotReady, detail.to_owned())
     }
 }

@@ -13,7 +13,7 @@ use crate::base::name::Name;
 use crate::base::pattern::Pattern;
 use crate::base::random::HashSet;
 use crate::base::task::join_all;
-use crate::engine::{Cursor, Inspection, Waiters};
+use crate::engine::{Cursor, Inspection, StepError, Waiters};
 use crate::error::Error;
 
 /// The number of names that are inspected concurrently.
@@ -130,9 +130,9 @@ impl Scan {
     /// Nothing is lost. The next call continues from the same position.
     ///
     /// # Errors
-    /// [`Error::Unreachable`], [`Error::NoQuorum`], [`Error::Refused`], [`Error::Tls`] and [`Error::Closed`]. After an
-    /// unreachable server, call again to continue. After a refusal, start a new scan. The refusal that follows a
-    /// failover counts as [retryable](Error::is_retryable), but this scan keeps returning it.
+    /// [`Error::Unreachable`], [`Error::NoQuorum`], [`Error::Refused`], [`Error::Tls`] and [`Error::Closed`]. After a
+    /// [retryable](Error::is_retryable) error, call again to continue. If that error reported a failover, the scan
+    /// starts over on the new master, and skips the names that it has already listed.
     pub async fn next(&mut self) -> Result<Option<Inspection>, Error> {
         loop {
             if let Some(found) = self.found.pop_front() {
@@ -179,6 +179,9 @@ impl Scan {
 
             let timeout = core.settings.response_timeout;
             let page = core.engine.list(cursor, &self.pattern, timeout).await;
+            if page.as_ref().is_err_and(|error| *error == StepError::master_replaced()) {
+                self.cursor = Some(Cursor::default());
+            }
             let (names, next) = page.map_err(|error| error.into_nameless_error("listing"))?;
             self.cursor = next;
 

@@ -22,7 +22,6 @@ use crate::backend::recipes::keys::{name_of, name_revealed_by};
 use crate::base::owner::{MAX_PLAIN_BYTES, is_own_id, may_be_plain};
 use crate::base::pattern::Pattern;
 use crate::engine::{Cursor, Page, StepError};
-use crate::error::Refusal;
 
 /// The `COUNT` of one `SCAN`. It is small, because the server serves no other client during the command.
 const KEYS_PER_STEP: u32 = 100;
@@ -83,7 +82,7 @@ pub(super) fn list<'a>(
         let connection = reconnecting.checkout(until).await?;
         let failovers = connection.server.failovers().map(|failovers| *failovers.borrow());
         if at.failovers.is_some() && at.failovers != failovers {
-            return Err(master_replaced());
+            return Err(StepError::master_replaced());
         }
 
         // The server never gets the caller's wildcards. Older versions need exponential time for many stars
@@ -174,12 +173,6 @@ async fn run_pipeline(connection: &Connection, commands: &Pipeline, until: Insta
         return Ok(Vec::new());
     }
     connection.request_all(commands, until).await
-}
-
-/// The error that ends a scan after a failover. Continuing on the new master could miss keys.
-pub(super) fn master_replaced() -> StepError {
-    let detail = "a master was replaced while its keys were being listed; list them again";
-    StepError::refused(Refusal::NotReady, detail.to_owned())
 }
 
 /// Parses a `SCAN` reply. Keys that are not UTF-8 cannot be names, and are skipped.

@@ -27,7 +27,7 @@ use tokio::time::Instant;
 
 use self::shards::{MAP_TIMEOUT, Shards};
 use super::hedging::after_unanswered;
-use super::listing::{ScanPosition, master_replaced};
+use super::listing::ScanPosition;
 use super::process::process_record_key;
 use super::slot::{slot_of, slot_of_step};
 use super::{RedisConfig, connecting_error};
@@ -187,7 +187,7 @@ impl Engine for ClusterEngine {
 
             let engine = match at.masters.get(at.server) {
                 Some(address) if masters.contains(address) => self.shards.master_at(address.clone()),
-                Some(_) => return Err(master_replaced()),
+                Some(_) => return Err(StepError::master_replaced()),
                 None => return Err(not_ready("no master of the cluster is known".to_owned())),
             };
 

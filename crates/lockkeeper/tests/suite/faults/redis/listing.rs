@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use lockkeeper::{Error, Inspection, Keeper, ObjectKind, Scan};
+use lockkeeper::{Error, Inspection, Keeper, Lease, ObjectKind, Scan};
 use lockkeeper_testkit::{RedisServer, ReplicatedGroup};
 use redis::cmd;
 
 use super::cluster::tolerant_cluster;
+use crate::fixture::HOUR;
 
 const SOON: Duration = Duration::from_secs(30);
 
@@ -227,30 +228,53 @@ async fn every_master_of_a_cluster_is_listed() {
 }
 
 #[test(long, multi_thread)]
-async fn listing_uses_the_sentinels_master_and_fails_after_a_failover() {
+async fn listing_uses_the_sentinels_master_and_starts_over_after_a_failover() {
     let group = ReplicatedGroup::builder().replicas(1).sentinels(3).start().await;
     let keeper = Keeper::connect(&group.url()).await.unwrap();
+    let mut names: Vec<_> = (0..300).map(|number| format!("order:{number}")).collect();
     let mut guards = Vec::new();
-    for number in 0..300 {
-        guards.push(keeper.mutex(format!("order:{number}")).lock().await.unwrap());
+    for name in &names {
+        guards.push(keeper.mutex(name).lease(Lease::fixed(HOUR)).lock().await.unwrap());
     }
-
-    let mut scan = keeper.scan("order:*").unwrap();
-    assert!(scan.next().await.unwrap().is_some());
-    group.fail_over().await;
-
-    // The scan that began on the old master fails, and a new one works.
-    let ended = lockkeeper_testkit::wait_until("the walk ends", SOON, async || match scan.next().await {
-        Err(error) if error.to_string().contains("list them again") => Ok(error),
-        other => Err(other),
-    });
-    assert!(ended.await.is_retryable());
-
-    lockkeeper_testkit::wait_until("a new walk", SOON, async || match listed(&keeper, "order:*").await {
-        Ok(found) if !found.is_empty() => Ok(()),
-        other => Err(other.map(|found| found.len())),
+    lockkeeper_testkit::wait_until("the last lock on the replica", SOON, async || {
+        group.ask(1, cmd("EXISTS").arg(names.last())).await == Some(true)
     })
     .await;
+
+    let mut scan = keeper.scan("order:*").unwrap();
+    let mut found = vec![scan.next().await.unwrap().unwrap().name];
+    let new_master = &group.nodes()[group.fail_over().await];
+    ask(new_master, &["HSET", "after the failover", JAVA, "1"]).await;
+    lockkeeper_testkit::wait_until("the keeper on the new master", SOON, async || {
+        keeper
+            .inspect("after the failover")
+            .await
+            .is_ok_and(|found| found.is_held())
+    })
+    .await;
+
+    // The scan that began on the old master reports the failover once, and then finishes on the new one.
+    let mut refusals = Vec::new();
+    lockkeeper_testkit::wait_until("the end of the scan", SOON, async || {
+        loop {
+            match scan.next().await {
+                Ok(Some(object)) => found.push(object.name),
+                Ok(None) => return Ok(()),
+                Err(error) if error.to_string().contains("list them again") => {
+                    refusals.push(error.clone());
+                    return Err(error);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    })
+    .await;
+
+    assert_eq!(refusals.len(), 1, "{refusals:?}");
+    assert!(refusals[0].is_retryable());
+    found.sort();
+    names.sort();
+    assert_eq!(found, names);
 }
 
 #[test(stores, multi_thread)]
