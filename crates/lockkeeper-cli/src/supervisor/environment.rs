@@ -31,14 +31,14 @@ impl HoldEnvironment {
         quoted.join(", ")
     }
 
-    /// The variables, as of now.
+    /// The variables, as of now. One without a value must be removed, because an outer `lockkeeper` may have set it.
     #[must_use]
-    pub fn variables(&self) -> Vec<(OsString, OsString)> {
+    pub fn variables(&self) -> Vec<(OsString, Option<OsString>)> {
         let remaining = Moment::now().until(self.deadline).as_millis();
         let deadline = self.deadline.time_since_boot().as_millis();
         let mut variables = vec![
-            ("LOCKKEEPER_DEADLINE".to_owned(), deadline.to_string()),
-            ("LOCKKEEPER_REMAINING".to_owned(), remaining.to_string()),
+            ("LOCKKEEPER_DEADLINE".to_owned(), Some(deadline.to_string())),
+            ("LOCKKEEPER_REMAINING".to_owned(), Some(remaining.to_string())),
         ];
 
         for (index, held) in self.names.iter().enumerate() {
@@ -47,16 +47,15 @@ impl HoldEnvironment {
                 1 => String::new(),
                 _ => format!("_{}", index + 1),
             };
-            variables.push((format!("LOCKKEEPER_NAME{number}"), held.name.clone()));
-            variables.push((format!("LOCKKEEPER_OWNER{number}"), held.owner.clone()));
-            if let Some(token) = held.token {
-                variables.push((format!("LOCKKEEPER_TOKEN{number}"), token.to_string()));
-            }
+            let token = held.token.map(|token| token.to_string());
+            variables.push((format!("LOCKKEEPER_NAME{number}"), Some(held.name.clone())));
+            variables.push((format!("LOCKKEEPER_OWNER{number}"), Some(held.owner.clone())));
+            variables.push((format!("LOCKKEEPER_TOKEN{number}"), token));
         }
 
         variables
             .into_iter()
-            .map(|(name, value)| (name.into(), value.into()))
+            .map(|(name, value)| (name.into(), value.map(OsString::from)))
             .collect()
     }
 }

@@ -3,21 +3,24 @@
 //! The command is not passed in the helpers' arguments, where `pkill -f` would find it and kill the guardian too.
 //!
 //! Each word of the message ends with a NUL byte. The first two are the numbers of arguments and of variables. The
-//! program follows, then its arguments, and then each variable's name and value.
+//! program follows, then its arguments, and then each variable's name and value. An empty value removes the variable.
 
 use super::helper::number;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::io::{self, BufRead, ErrorKind};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::process::Command;
 
-pub(super) fn encode(command: &[OsString], variables: &[(OsString, OsString)]) -> io::Result<Vec<u8>> {
+pub(super) fn encode(command: &[OsString], variables: &[(OsString, Option<OsString>)]) -> io::Result<Vec<u8>> {
     let (_program, arguments) = command.split_first().ok_or(ErrorKind::InvalidInput)?;
     let counts = [arguments.len(), variables.len()].map(|count| OsString::from(count.to_string()));
-    let variables = variables.iter().flat_map(|(name, value)| [name, value]);
+    let mut words: Vec<&OsStr> = counts.iter().chain(command).map(OsString::as_os_str).collect();
+    for (name, value) in variables {
+        words.extend([name, value.as_deref().unwrap_or_default()]);
+    }
 
     let mut message = Vec::new();
-    for word in counts.iter().chain(command).chain(variables) {
+    for word in words {
         if word.as_bytes().contains(&0) {
             return Err(io::Error::other(
                 "the command or one of its variables contains a NUL byte",
@@ -39,7 +42,11 @@ pub(super) fn receive(mut gate: impl BufRead) -> io::Result<Command> {
         command.arg(read_word(&mut gate)?);
     }
     for _ in 0..variables {
-        command.env(read_word(&mut gate)?, read_word(&mut gate)?);
+        let name = read_word(&mut gate)?;
+        match read_word(&mut gate)? {
+            value if value.is_empty() => command.env_remove(name),
+            value => command.env(name, value),
+        };
     }
     Ok(command)
 }
@@ -57,7 +64,8 @@ mod tests {
 
     #[test]
     fn a_truncated_message_gives_no_command() {
-        let message = encode(&["echo".into(), "word".into()], &[("NAME".into(), "value".into())]).unwrap();
+        let variables = [("NAME".into(), Some("value".into())), ("REMOVED".into(), None)];
+        let message = encode(&["echo".into(), "word".into()], &variables).unwrap();
         for length in 0..=message.len() {
             assert_eq!(receive(&message[..length]).is_ok(), length == message.len());
         }

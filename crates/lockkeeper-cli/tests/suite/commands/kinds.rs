@@ -193,6 +193,29 @@ fn a_name_may_begin_with_a_dash() {
 }
 
 #[test(wire)]
+fn a_nested_shared_lock_does_not_inherit_the_outer_token() {
+    let server = RedisServer::start();
+    let script = "echo ${LOCKKEEPER_TOKEN-none} ${LOCKKEEPER_TOKEN_1-none}";
+
+    for (outer, inner) in [
+        ("outer", "--as read inner"),
+        ("outer", "--as permit --permits 1 inner"),
+        ("--all outer a", "--as read --all first second"),
+    ] {
+        let mut words = vec!["run"];
+        words.extend(outer.split(' '));
+        words.extend(["--", env!("CARGO_BIN_EXE_lockkeeper"), "run"]);
+        words.extend(inner.split(' '));
+        words.extend(["--", "sh", "-c", script]);
+
+        let output = run(&server, &words);
+
+        assert_ran(&output);
+        assert_eq!(stdout(&output), "none none\n", "{inner}");
+    }
+}
+
+#[test(wire)]
 fn only_exclusive_locks_have_a_token() {
     let server = RedisServer::start();
     let script = "echo ${LOCKKEEPER_TOKEN-none}";
