@@ -40,6 +40,9 @@ impl QueueState {
     /// Fails every waiter that wants the same kind of hold as `waiter`, because it would get the same error.
     fn fail_for_good(&mut self, waiter: &LocalWaiter, failures: FailureStreak) {
         self.dispatcher.pause = None;
+
+        // An earlier attempt of the outage may have taken effect. The outage stays on record for the other waiters.
+        let failures = failures.after(self.failures.clone());
         let error = failures.error.into_error("acquiring", &self.target);
         self.fail_waiters(&error, &|other| other.request.spec == waiter.request.spec);
     }

@@ -3,7 +3,8 @@
 //! An acquire carries a *use-by* time, the end of its timeout, after which the server does not run it. Until then, the
 //! client keeps releasing an owner id whose request is unanswered. That is the *revocation* of the id.
 
-use lockkeeper::{Effect, HoldState, Layout, Lease, LossReason, Unlocked};
+use lockkeeper::simulation::Matcher;
+use lockkeeper::{Effect, Error, HoldState, Layout, Lease, LossReason, Refusal, Unlocked};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::fixture::{
@@ -201,4 +202,27 @@ async fn a_renewal_without_answer_is_retried_and_never_takes_again(layout: Layou
     assert_eq!(client.traffic("renewed").acquires, 1);
     assert_eq!(client.traffic("renewed").renewals, 3);
     assert!(!redis.server().exists("renewed"));
+}
+
+/// The longer outage outlasts the first attempt, so the refusal is the first failure of another one.
+#[test(paused, model = [2_u64, 12])]
+async fn a_refusal_after_a_lost_reply_admits_that_permits_may_be_taken(outage_seconds: u64) {
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let client = redis.client();
+    let semaphore = client.counting_semaphore("a").max_wait(secs(60));
+    semaphore.try_set_permits(1).await.unwrap();
+
+    let lost = client.link.on(acquires("a")).nth(1).swallow_reply_then_reset();
+    let (result, ()) = tokio::join!(semaphore.acquire(), async {
+        lost.fired().await;
+        let away = client.link.on(Matcher::requests()).refuse_connections();
+        sleep(secs(outage_seconds)).await;
+        away.remove();
+        client.link.on(Matcher::requests()).refuse(Refusal::Permission);
+    });
+
+    let error = result.unwrap_err();
+    assert!(matches!(error, Error::Refused { .. }), "{error:?}");
+    assert_eq!(redis.server().text("a").as_deref(), Some("0"), "the permit is taken");
+    assert_eq!(error.effect(), Effect::Possible);
 }
