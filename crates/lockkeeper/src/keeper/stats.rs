@@ -8,7 +8,7 @@ use crate::service::meters::Counted;
 ///
 /// The totals count the same events as the [metrics](crate::guide::monitoring#metrics) of the same names. `acquired`,
 /// `busy`, `timed_out` and `failed` leave out re-entries, upgrades, downgrades, cancelled calls, and the waits at
-/// latches and barriers. They also leave out a job that cannot read its mark.
+/// latches and barriers. A job that cannot read its mark counts like an acquiring call with that error.
 ///
 /// With the `serde` feature, the struct implements `Serialize`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use lockkeeper::Lease;
 
 use super::*;
-use crate::fixture::{WallClock, Warnings, duration_of, soon, utc};
+use crate::fixture::{UNREACHABLE_AFTER, WallClock, Warnings, duration_of, soon, utc};
 use crate::winding_down::{assert_just_after, stop_slowly};
 
 const EVERY_FIVE_MINUTES: &str = "*/5 * * * *";
@@ -134,6 +134,17 @@ async fn a_time_is_tried_through_outages_until_the_next_arrives(store: Store) {
     assert_eq!(warnings.count("missed a scheduled time"), 2);
     assert_eq!(warnings.count("due=2027-01-10T09:00:00Z"), 1);
     assert_eq!(warnings.count("due=2027-01-10T09:10:00Z"), 1);
+}
+
+#[test(paused, model = STORES)]
+async fn a_loop_that_starts_during_an_outage_counts_a_failure(store: Store) {
+    let service = Service::on(store);
+    service.fleet.network.stop(0);
+    let (replica, _loop) = service.deploy(EVERY_FIVE_MINUTES);
+
+    sleep(UNREACHABLE_AFTER + secs(1)).await;
+
+    assert_eq!(replica.keeper.stats().failed, 1);
 }
 
 /// The replica starts 10 ms before 09:05, and its first read of the mark is still unanswered at that time.

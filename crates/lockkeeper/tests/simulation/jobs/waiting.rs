@@ -89,6 +89,37 @@ async fn a_failing_server_ends_a_call_as_it_ends_a_lock(store: Store) {
     }
 }
 
+#[test(paused, model = STORES)]
+async fn a_call_that_cannot_read_the_mark_counts_as_failed_once(store: Store) {
+    let fleet = Fleet::on(store);
+    let replica = fleet.replica();
+
+    // Neither a run, nor a skipped call, nor a late one has failed to read the mark.
+    assert!(runs(&replica.job.clone().due(hour(1))).await.unwrap());
+    assert!(!runs(&replica.job.clone().due(hour(1))).await.unwrap());
+    let late = runs(&replica.job.clone().due(hour(0))).await;
+    assert!(matches!(late, Err(Error::Superseded { .. })), "{late:?}");
+    assert_eq!(replica.keeper.stats().failed, 0);
+
+    fleet.network.stop(0);
+    for calls in 1..=2 {
+        assert!(runs(&replica.job).await.unwrap_err().is_unreachable());
+        assert_eq!(replica.keeper.stats().failed, calls);
+    }
+}
+
+#[test(paused)]
+async fn a_call_that_cannot_read_the_mark_under_its_lock_counts_as_failed() {
+    let fleet = Fleet::on(Store::Redis);
+    let replica = fleet.replica();
+    let second_read = Matcher::requests().containing("ReadMark(Current)");
+    replica.link.on(second_read).refuse(Refusal::Permission);
+
+    runs(&replica.job).await.unwrap_err();
+
+    assert_eq!(replica.keeper.stats().failed, 1);
+}
+
 /// The period limits only the wait for another holder.
 #[test(paused, model = STORES)]
 async fn a_short_period_outlasts_an_outage_during_the_acquire(store: Store) {
