@@ -9,7 +9,6 @@ use std::ops::Deref;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use super::expiring::LeaveToExpireError;
 use super::guard::extend;
 use super::mutex::{Mutex, MutexGuard};
 use super::options::Options;
@@ -207,11 +206,8 @@ macro_rules! forward_leave_to_expire {
             /// assert!(prices.blocking_try_read().unwrap_err().is_busy());
             /// # Ok::<(), lockkeeper::Error>(())
             /// ```
-            pub fn leave_to_expire(self) -> Result<(), LeaveToExpireError<Self>> {
-                self.guard.leave_to_expire().map_err(|failed| LeaveToExpireError {
-                    guard: Self::new(failed.guard.0, $guard),
-                    error: failed.error,
-                })
+            pub fn leave_to_expire(self) -> Result<(), Error> {
+                self.guard.leave_to_expire()
             }
         }
     )+};

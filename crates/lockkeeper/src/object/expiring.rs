@@ -27,10 +27,10 @@ macro_rules! leave_to_expire_method {
             /// On Redis, read locks that are left to expire have [a cost](crate::guide::limitations#read-write-locks).
             ///
             /// # Errors
-            /// A [`LeaveToExpireError`] gives the guard back. Its `error` is:
+            /// An error drops the guard, which releases the hold unless other guards share it.
             ///
             /// - [`Error::Invalid`] if the lease is renewed, if re-entrant guards share the hold, or if this is a
-            ///   leader's guard. The guard is unchanged.
+            ///   leader's guard.
             /// - [`Error::Lost`] if the hold is lost.
             ///
             /// # Examples
@@ -52,52 +52,11 @@ macro_rules! leave_to_expire_method {
             /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
             /// ```
             #[doc(alias("forget", "leak"))]
-            pub fn leave_to_expire(self) -> Result<(), LeaveToExpireError<Self>> {
-                self.0.leave_to_expire().map_err(|(inner, error)| LeaveToExpireError {
-                    guard: Self(inner),
-                    error,
-                })
+            pub fn leave_to_expire(self) -> Result<(), Error> {
+                self.0.leave_to_expire()
             }
         }
     )+};
 }
 
 leave_to_expire_method!(MutexGuard, RwLockReadGuard, RwLockWriteGuard, SemaphorePermit);
-
-/// The error of a guard's [`leave_to_expire`](MutexGuard::leave_to_expire), which gives the guard back.
-///
-/// Converting it into an [`Error`], as `?` does, drops the guard. A boxed error such as `anyhow::Error` keeps the
-/// guard until that error is dropped, and cannot hold a blocking guard. So convert it first, with
-/// `map_err(lockkeeper::Error::from)`.
-///
-/// # Examples
-/// ```
-/// # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-/// let renewed = lockkeeper::Keeper::embedded().mutex("lock:form:1").lock().await?;
-/// let failed = renewed.leave_to_expire().unwrap_err();
-/// failed.guard.unlock().await?;
-/// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
-/// ```
-#[derive(Debug, thiserror::Error)]
-#[error("the lock was not left to expire")]
-#[non_exhaustive]
-pub struct LeaveToExpireError<G = MutexGuard> {
-    /// The guard, returned unchanged.
-    pub guard: G,
-    /// Why the call failed.
-    #[source]
-    pub error: Error,
-}
-
-impl<G> LeaveToExpireError<G> {
-    /// Returns the guard and the error.
-    pub fn into_parts(self) -> (G, Error) {
-        (self.guard, self.error)
-    }
-}
-
-impl<G> From<LeaveToExpireError<G>> for Error {
-    fn from(failed: LeaveToExpireError<G>) -> Self {
-        failed.error
-    }
-}

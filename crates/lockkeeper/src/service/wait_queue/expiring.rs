@@ -13,23 +13,18 @@ use crate::service::Core;
 use crate::service::traffic::RequestClass;
 
 impl GuardInner {
-    /// Leaves the hold to expire, or gives the guard back with the error.
-    pub(crate) fn leave_to_expire(self: Arc<Self>) -> Result<(), (Arc<Self>, Error)> {
-        if let Err(error) = self.check_may_expire() {
-            return Err((self, error));
-        }
+    /// Leaves the hold to expire. An error drops the guard.
+    pub(crate) fn leave_to_expire(self: Arc<Self>) -> Result<(), Error> {
+        self.check_may_expire()?;
 
         // From here on, no scope can re-enter the hold.
         let guard = Arc::try_unwrap(self).map_err(|shared| {
-            let error = shared.cannot_expire(InvalidInput::Call, "other guards share its hold; drop them first");
-            (shared, error)
+            shared.cannot_expire(InvalidInput::Call, "other guards share its hold; drop them first")
         })?;
 
         let now = guard.core().now();
-        if let Err(reason) = guard.queue.end_hold(&guard.hold, HoldEnding::Abandon, now) {
-            let error = guard.lost_error(reason);
-            return Err((Arc::new(guard), error));
-        }
+        let ended = guard.queue.end_hold(&guard.hold, HoldEnding::Abandon, now);
+        ended.map_err(|reason| guard.lost_error(reason))?;
 
         guard.mark_ended();
         guard.report_end();

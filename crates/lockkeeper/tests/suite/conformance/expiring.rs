@@ -1,11 +1,11 @@
 //! `leave_to_expire` gives up a guard without unlocking, so its hold lasts until its lease expires.
 //!
-//! The call needs a fixed lease and a hold that no other guard shares. Otherwise its error gives the guard back.
+//! The call needs a fixed lease and a hold that no other guard shares. Otherwise it fails, and drops the guard.
 //! `real_clock` and the simulation check when a mutex expires.
 
 use std::time::Duration;
 
-use lockkeeper::{Error, HoldState, InvalidInput, Lease, LossReason, Scope, Unlocked};
+use lockkeeper::{Error, HoldState, InvalidInput, Lease, LossReason, Scope};
 use tokio::time::{Instant, sleep};
 
 use super::blocking::Pair;
@@ -72,9 +72,9 @@ fn a_thread_cannot_reenter_a_lock_that_it_left_to_expire(pair: &Pair) {
     let outer = mutex.blocking_lock().unwrap();
     let inner = mutex.blocking_lock().unwrap();
 
-    // The inner guard shares its hold with the outer one, so the error gives it back.
-    let inner = inner.leave_to_expire().unwrap_err().guard;
-    assert_eq!(inner.unlock().unwrap(), Unlocked::StillHeld);
+    // The inner guard shares its hold with the outer one, so it is only dropped.
+    let error = inner.leave_to_expire().unwrap_err();
+    assert!(is_invalid(&error, InvalidInput::Call), "{error:?}");
 
     // The outer guard is the only one now.
     outer.leave_to_expire().unwrap();
@@ -84,38 +84,34 @@ fn a_thread_cannot_reenter_a_lock_that_it_left_to_expire(pair: &Pair) {
 }
 
 #[test(on = STORES.shared_layer())]
-async fn a_renewed_or_shared_guard_comes_back_unchanged(store: StoreUnderTest) {
+async fn a_renewed_or_shared_guard_is_rejected_and_dropped(store: StoreUnderTest) {
     // The default lease is renewed, so the call is rejected.
     let renewed = store.mutex(&store.keeper().await, "lock");
     let scope = Scope::new();
     let guard = scope.lock(&renewed).await.unwrap();
-    let failed = guard.leave_to_expire().unwrap_err();
-    assert!(is_invalid(&failed.error, InvalidInput::Lease), "{failed:?}");
+    let error = guard.leave_to_expire().unwrap_err();
+    assert!(is_invalid(&error, InvalidInput::Lease), "{error:?}");
+    assert!(!renewed.is_locked().await.unwrap());
 
-    // The scope still has the hold, and can re-enter it.
-    drop(scope.try_lock(&renewed).await.unwrap());
-    assert_eq!(failed.guard.unlock().await.unwrap(), Unlocked::Freed);
-
-    // A shared hold is rejected until the other guard is gone.
+    // A shared hold stays with the other guard.
     let fixed = renewed.lease(FIXED);
     let outer = scope.lock(&fixed).await.unwrap();
     let inner = scope.lock(&fixed).await.unwrap();
-    let failed = outer.leave_to_expire().unwrap_err();
-    assert!(is_invalid(&failed.error, InvalidInput::Call), "{failed:?}");
+    let error = outer.leave_to_expire().unwrap_err();
+    assert!(is_invalid(&error, InvalidInput::Call), "{error:?}");
 
-    drop(inner);
-    failed.guard.leave_to_expire().unwrap();
+    inner.leave_to_expire().unwrap();
     assert!(fixed.is_locked().await.unwrap());
 }
 
 #[test(on = StoreSet::ONE_LAYOUT.needing(&[Capability::Election]).shared_layer())]
-async fn a_leaders_guard_comes_back(store: StoreUnderTest) {
+async fn a_leaders_guard_is_rejected_and_dropped(store: StoreUnderTest) {
     let election = store.keeper().await.election("leader").lease(FIXED);
     let leadership = election.campaign().await.unwrap();
 
-    let failed = leadership.leave_to_expire().unwrap_err();
-    assert!(is_invalid(&failed.error, InvalidInput::Call), "{failed:?}");
-    assert_eq!(failed.guard.unlock().await.unwrap(), Unlocked::Freed);
+    let error = leadership.leave_to_expire().unwrap_err();
+    assert!(is_invalid(&error, InvalidInput::Call), "{error:?}");
+    assert_eq!(election.leader().await.unwrap(), None);
 }
 
 #[test(on = OTHER_OBJECTS.timed())]

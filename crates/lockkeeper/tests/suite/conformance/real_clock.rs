@@ -42,7 +42,7 @@ async fn a_lock_that_is_left_to_expire_lasts_for_its_lease(store: StoreUnderTest
     let (first, second) = store.two("left").await;
     let began = Instant::now();
     let guard = first.lease(Lease::fixed(SHORT)).lock().await.unwrap();
-    guard.leave_to_expire().map_err(Error::from).unwrap();
+    guard.leave_to_expire().unwrap();
     drop(soon("the lock after its lease", second.lock()).await.unwrap());
     assert!(began.elapsed() >= SHORT, "released early");
 }
