@@ -37,6 +37,8 @@ async fn unsupported_objects_are_rejected_before_anything_is_sent() {
     assert_unsupported(keeper.rwlock("a").try_read().await);
     assert_unsupported(keeper.rwlock("a").try_write().await);
     assert_unsupported(keeper.election("a").try_campaign().await);
+    assert_unsupported(keeper.election("a").leader().await);
+    assert_unsupported(keeper.election("a").observe().changed().await);
     assert_unsupported(keeper.latch("a").count().await);
     assert_unsupported(keeper.barrier("a", 2).waiting().await);
     assert_unsupported(keeper.barrier("a", 2).wait().await);
