@@ -177,6 +177,11 @@ impl OwnerSource {
         Arc::clone(&self.uuid)
     }
 
+    /// Whether `owner` is an owner id or a permit id from this source.
+    pub(crate) fn has_made(&self, owner: &str) -> bool {
+        process_of(owner) == Some(self.id)
+    }
+
     /// A new owner id. Its number is random, because a counter would repeat in a cloned process or VM.
     pub(crate) fn next(&self) -> Owner {
         // The number has 63 bits, and setting the highest of them gives it 19 digits. Redisson's number is a thread id,

@@ -41,6 +41,24 @@ fn a_waiter_names_the_holder_and_verbose_reports_each_stage() {
     );
 }
 
+/// The server has no replica. So each grant waits in vain for its confirmation, while the CLI inspects the lock.
+#[test(timed, multi_thread)]
+async fn a_process_does_not_name_itself_as_the_holder() {
+    // `run` ends after its first attempt. `elect` may print its report only after the first error.
+    for (command, attempts) in [("run", 1), ("elect", 2)] {
+        let server = RedisServer::start();
+        let url = format!("{}?replicas=1", server.url());
+        let waiter = Background::start_as(&server, command, &["--url", &url], &["job"]);
+
+        wait_until("the unconfirmed grants", Duration::from_secs(20), async || {
+            waiter.errors().contains("replicas confirmed") && server.calls("wait").await >= attempts
+        })
+        .await;
+
+        assert!(!waiter.errors().contains("(pid "), "{}", waiter.errors());
+    }
+}
+
 #[test(timed, multi_thread)]
 async fn a_waiter_names_the_holder_without_listing_the_queue() {
     const QUEUED: u64 = 200;
