@@ -48,18 +48,19 @@ impl PartialEq for LossReason {
 
 impl Eq for LossReason {}
 
-/// Defines each reason's label and the list of all labels from one table, so that the two cannot disagree.
+/// Defines each reason's label and the list of counted labels from one table, so that the two cannot disagree.
 macro_rules! labels {
-    ($($reason:ident => $label:literal,)*) => {
+    (counted { $($reason:ident => $label:literal,)* } uncounted { $($other:ident => $other_label:literal,)* }) => {
         impl LossReason {
-            /// All values of [`as_str`](Self::as_str).
-            pub(crate) const LABELS: &[&str] = &[$($label),*];
+            /// The values of [`as_str`](Self::as_str) that occur in the metric of lost holds.
+            pub(crate) const COUNTED_LABELS: &[&str] = &[$($label),*];
 
             /// A short label for metrics and logs.
             #[must_use]
             pub const fn as_str(&self) -> &'static str {
                 match self {
                     $(Self::$reason { .. } => $label,)*
+                    $(Self::$other { .. } => $other_label,)*
                 }
             }
         }
@@ -67,14 +68,18 @@ macro_rules! labels {
 }
 
 labels! {
-    DeadlinePassed => "deadline",
-    RenewalFailed => "renewal_failed",
-    GoneOnServer => "gone",
-    MaxHoldReached => "max_hold",
-    Forked => "forked",
-    KeeperClosed => "closed",
-    Resigned => "resigned",
-    Released => "released",
+    counted {
+        DeadlinePassed => "deadline",
+        RenewalFailed => "renewal_failed",
+        GoneOnServer => "gone",
+        MaxHoldReached => "max_hold",
+        KeeperClosed => "closed",
+    }
+    uncounted {
+        Forked => "forked",
+        Resigned => "resigned",
+        Released => "released",
+    }
 }
 
 #[cfg(test)]

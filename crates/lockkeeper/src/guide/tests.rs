@@ -61,7 +61,10 @@ fn the_table_of_reasons_matches_the_code() {
         .into_iter()
         .map(|row| row[0].clone())
         .collect();
-    assert_eq!(table, LossReason::LABELS.iter().map(ToString::to_string).collect());
+    assert_eq!(
+        table,
+        LossReason::COUNTED_LABELS.iter().map(ToString::to_string).collect()
+    );
 }
 
 fn sources(folder: &Path, found: &mut Vec<PathBuf>) {

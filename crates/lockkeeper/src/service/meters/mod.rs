@@ -25,11 +25,13 @@ pub(crate) enum Counted {
 }
 
 impl Counted {
-    /// Every event that has a counter. `Lost` occurs once for each reason.
+    /// Every event that has a counter. `Lost` occurs once for each counted reason.
     fn all() -> impl Iterator<Item = Self> {
         use Counted::{Acquired, Busy, Failed, LocalHandoff, Lost, Revocation, TimedOut};
         let others = [Acquired, LocalHandoff, Busy, TimedOut, Failed, Revocation];
-        others.into_iter().chain(LossReason::LABELS.iter().copied().map(Lost))
+        others
+            .into_iter()
+            .chain(LossReason::COUNTED_LABELS.iter().copied().map(Lost))
     }
 }
 

@@ -61,6 +61,20 @@ fn metrics_count_what_happened() {
 }
 
 #[test]
+fn only_the_reasons_that_can_be_counted_are_registered() {
+    let exporter = PrometheusBuilder::new().build_recorder();
+    in_a_runtime(async || drop(metrics::with_local_recorder(&exporter, Keeper::embedded)));
+
+    let page = exporter.handle().render();
+    let series = page
+        .lines()
+        .filter_map(|line| line.strip_prefix("lockkeeper_lost_total{reason=\""));
+    let mut reasons: Vec<_> = series.filter_map(|rest| rest.split('"').next()).collect();
+    reasons.sort_unstable();
+    assert_eq!(reasons, ["closed", "deadline", "gone", "max_hold", "renewal_failed"]);
+}
+
+#[test]
 fn an_exporter_that_is_installed_after_the_keeper_gets_the_totals() {
     let exporter = PrometheusBuilder::new().build_recorder();
     in_a_runtime(async || {
