@@ -268,6 +268,25 @@ async fn only_a_plain_keeper_and_the_cli_release_another_programs_string(nodes: 
 }
 
 #[test(paused, model = LAYOUTS)]
+async fn force_unlock_spares_a_hash_that_looks_like_a_read_write_lock(of_keeper: Layout) {
+    for fields in [
+        &[("mode", "read"), ("page", "42")],
+        &[("mode", "write"), ("offset", "4096")],
+    ] {
+        for ttl in [None, Some(TTL)] {
+            let value = Value::Hash(fields);
+            let entry = Entry { value, ttl };
+            let redis = entry.on_one_server();
+
+            let result = operator_in(of_keeper, &redis).force_unlock("a").await;
+
+            assert!(matches!(result, Err(Error::WrongKind { .. })), "{entry:?}: {result:?}");
+            assert!(entry.is_intact_on(redis.server()), "{entry:?}");
+        }
+    }
+}
+
+#[test(paused, model = LAYOUTS)]
 async fn a_keeper_of_either_layout_releases_lockkeepers_own_lock(layout: Layout) {
     for of_keeper in LAYOUTS {
         for redis in [SimulatedRedis::new(layout), SimulatedRedis::quorum(3, layout)] {
