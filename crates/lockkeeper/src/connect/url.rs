@@ -84,6 +84,16 @@ impl<'a> ServerUrl<'a> {
             )));
         }
 
+        // In `host&password=pa@ss`, half of it would become part of the user.
+        let user = authority
+            .rsplit_once('@')
+            .and_then(|(login, _)| login.split(':').next());
+        if user.is_some_and(|user| user.to_ascii_lowercase().contains("password=")) {
+            return Err(invalid(format!(
+                "the user contains the parameter password; {SEPARATOR_ADVICE}"
+            )));
+        }
+
         // The `?` may be part of a password, as in `redis://user:pa?ss@host`. The apparent query is then the rest of
         // that password, and an error must not quote it. So it counts as a real query only if valid hosts precede it,
         // which `user:pa` is not.

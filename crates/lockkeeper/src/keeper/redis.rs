@@ -31,9 +31,9 @@ impl KeeperBuilder {
     /// Loads all [scripts](crate::redis::scripts) into the deployment at `url`, for Redis users that may only call
     /// scripts by their hash.
     ///
-    /// The scripts go to each master, including all masters of a cluster, and to its connected replicas. If the user
-    /// may not run `ROLE`, which lists the replicas, the results include that refusal. The replicas of a server that
-    /// lacks this command are left out.
+    /// The scripts go to each master, including all masters of a cluster, and to its connected replicas. If `ROLE`,
+    /// which lists the replicas, is forbidden or gets no reply, the results include that error. The replicas of a
+    /// server that lacks this command are left out.
     ///
     /// Returns each server's address with its result, because a failure on one server does not stop the others. A
     /// server loses its scripts when it restarts. Must be called on a tokio runtime.

@@ -237,6 +237,17 @@ mod tests {
         }
     }
 
+    /// What precedes the `@` would be taken for the user, and the rest for the host.
+    #[test]
+    fn a_password_parameter_right_after_the_host_is_rejected() {
+        let message = StoreUrl::parse("postgres://host&password=can@ary")
+            .unwrap_err()
+            .to_string();
+
+        assert!(message.contains("begin with ? and are joined by &"), "{message}");
+        assert!(!message.contains("can@"), "{message}");
+    }
+
     #[test]
     fn an_equals_sign_is_accepted_if_it_is_escaped_or_in_its_place() {
         for url in [

@@ -87,7 +87,7 @@ pub fn scripts() -> Vec<LuaScript> {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ScriptLoad {
-    /// The server's address, or `the replicas of ADDRESS` if the user may not list that master's replicas.
+    /// The server's address, or `the replicas of ADDRESS` if that master's replicas could not be listed.
     pub server: String,
     /// `Ok` if the server now has all scripts.
     pub result: Result<(), Error>,
@@ -139,19 +139,14 @@ pub(crate) fn load_scripts(mut deployment: Deployment) -> BoxFuture<'static, Res
 async fn load_into_replicas(master: &AdminConnection) -> Vec<ScriptLoad> {
     let replicas = match master.try_replicas().await {
         Ok(replicas) => replicas,
-        Err(
-            error @ Error::Refused {
-                refusal: Refusal::Permission,
-                ..
-            },
-        ) => {
+        // Some managed services and proxies lack `ROLE`, and no permission would change that.
+        Err(Error::Refused { refusal, .. }) if refusal != Refusal::Permission => Vec::new(),
+        Err(error) => {
             return vec![ScriptLoad {
                 server: format!("the replicas of {}", master.peer().server()),
                 result: Err(error),
             }];
         }
-        // Some managed services and proxies lack `ROLE`, and no permission would change that.
-        Err(_) => Vec::new(),
     };
 
     let mut results = Vec::new();

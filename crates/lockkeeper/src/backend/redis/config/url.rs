@@ -127,8 +127,8 @@ impl Deployment {
         };
 
         Err(invalid(format!(
-            "{stray} is only for a quorum; to keep locks across a restart, set appendonly yes and appendfsync always \
-             on the server, and across a failover, set replicas= to the number of a master's replicas"
+            "{stray} is only for a quorum; to keep locks across a restart and a failover, follow \"Requiring \
+             replicas\" or, for one server, \"Turning on the append-only file\" in the guide's Maintenance chapter"
         )))
     }
 }

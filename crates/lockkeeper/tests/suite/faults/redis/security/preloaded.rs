@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockkeeper::{Effect, Error, Keeper, Layout, Lease, MutexGuard, Refusal};
-use lockkeeper_testkit::{RedisCluster, RedisFeature, RedisServer, ReplicatedGroup};
+use lockkeeper_testkit::{Matcher, Proxy, RedisCluster, RedisFeature, RedisServer, ReplicatedGroup};
 
 use crate::fixture::clock::SteeredClock;
 use crate::fixture::{HOUR, spawn};
@@ -170,6 +170,18 @@ async fn loading_without_permission_to_list_the_replicas_is_reported() {
     };
     assert_eq!(*refusal, Refusal::Permission);
     assert!(detail.contains("'role'"), "{detail}");
+}
+
+#[test(wire, multi_thread)]
+async fn a_lost_list_of_replicas_is_reported() {
+    let server = RedisServer::start();
+    let proxy = Proxy::start(server.address());
+    let _cut = proxy.on(Matcher::command("ROLE")).swallow_reply_then_reset();
+
+    let loaded = load_scripts(&proxy.url()).await;
+
+    let succeeded: Vec<_> = loaded.iter().map(|load| load.result.is_ok()).collect();
+    assert_eq!(succeeded, [true, false], "{loaded:?}");
 }
 
 #[test(wire)]
