@@ -8,7 +8,7 @@ use crate::error::{Error, InvalidInput};
 /// A fencing token, which lets a resource reject late writes from former holders.
 ///
 /// Tokens for a given name strictly increase with each grant, across all processes, under the
-/// [conditions of your deployment](crate::guide::failover#promises-by-deployment). Store the highest token seen with
+/// [conditions of your deployment](crate::guide::fencing#when-tokens-can-fall). Store the highest token seen with
 /// your data, and reject any write with a lower token. Check, store and write in
 /// [one atomic step](crate::guide::fencing#the-rule).
 ///

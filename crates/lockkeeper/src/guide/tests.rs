@@ -7,15 +7,16 @@ use std::path::{Path, PathBuf};
 use crate::error::LossReason;
 
 const CHAPTER: &str = include_str!("monitoring.md");
+const ALL_EVENTS: &str = include_str!("../../../../docs/events.md");
 const METERS: &str = concat!(
     include_str!("../service/meters/recorder.rs"),
     include_str!("../service/meters/loops.rs")
 );
 
 /// The cells, without backticks, of the table whose header starts with `head`.
-fn rows(head: &str) -> Vec<Vec<String>> {
-    let from = CHAPTER.find(head).unwrap_or_else(|| panic!("no table {head}"));
-    CHAPTER[from..]
+fn rows(page: &str, head: &str) -> Vec<Vec<String>> {
+    let from = page.find(head).unwrap_or_else(|| panic!("no table {head}"));
+    page[from..]
         .lines()
         .skip(2)
         .take_while(|line| line.starts_with('|'))
@@ -47,7 +48,7 @@ fn metrics_in_code() -> BTreeSet<[String; 3]> {
 
 #[test]
 fn the_table_of_metrics_matches_the_code() {
-    let table: BTreeSet<_> = rows("| name | kind | labels |")
+    let table: BTreeSet<_> = rows(CHAPTER, "| name | kind | labels |")
         .into_iter()
         .map(|row| [row[0].clone(), row[1].clone(), row[2].clone()])
         .collect();
@@ -57,7 +58,7 @@ fn the_table_of_metrics_matches_the_code() {
 
 #[test]
 fn the_table_of_reasons_matches_the_code() {
-    let table: BTreeSet<_> = rows("| `reason` | meaning |")
+    let table: BTreeSet<_> = rows(CHAPTER, "| `reason` | meaning |")
         .into_iter()
         .map(|row| row[0].clone())
         .collect();
@@ -146,7 +147,7 @@ fn split_fields(text: &str) -> Vec<&str> {
 
 #[test]
 fn the_table_of_events_matches_the_code() {
-    let table: BTreeSet<_> = rows("| level | message | fields |")
+    let table: BTreeSet<_> = rows(ALL_EVENTS, "| level | message | fields |")
         .into_iter()
         .map(|row| [row[0].clone(), row[1].clone(), row[2].clone()])
         .collect();
@@ -154,14 +155,24 @@ fn the_table_of_events_matches_the_code() {
 
     let missing: Vec<_> = code.difference(&table).collect();
     let stale: Vec<_> = table.difference(&code).collect();
-    assert!(
-        missing.is_empty(),
-        "in the code, not in guide/monitoring.md: {missing:?}; in the guide, not in the code: {stale:?}"
-    );
-    assert!(
-        stale.is_empty(),
-        "in the code, not in guide/monitoring.md: {missing:?}; in the guide, not in the code: {stale:?}"
-    );
+    assert!(missing.is_empty(), "not in docs/events.md: {missing:?}");
+    assert!(stale.is_empty(), "not in the code: {stale:?}");
+}
+
+#[test]
+fn the_guide_has_every_error_and_only_events_of_the_code() {
+    let level_and_message = |row: &[String]| (row[0].clone(), row[1].clone());
+    let table = rows(CHAPTER, "| level | message | when |");
+    let in_guide: BTreeSet<_> = table.iter().map(|row| level_and_message(row)).collect();
+    let in_code: BTreeSet<_> = events_in_code().iter().map(|event| level_and_message(event)).collect();
+
+    let stale: Vec<_> = in_guide.difference(&in_code).collect();
+    let missing: Vec<_> = in_code
+        .difference(&in_guide)
+        .filter(|(level, _)| level == "error")
+        .collect();
+    assert!(stale.is_empty(), "not in the code: {stale:?}");
+    assert!(missing.is_empty(), "not in monitoring.md: {missing:?}");
 }
 
 /// The anchors of a chapter's headings, which rustdoc and code hosts derive in the same way.

@@ -45,8 +45,8 @@ const MAX_NAMES: usize = 4_096;
 /// them, and releasing any of them wakes a waiter. The callers of one keeper that wait for the same names share these
 /// reads and subscriptions. If it cannot subscribe, as on PostgreSQL behind a pooler, the keeper polls instead.
 ///
-/// A crashed holder sends no signal, so the keeper also reads the names again on a timer. Its interval is at least 5 ms
-/// for each name. With 1,024 names, it may therefore notice an expired lock five seconds late.
+/// A crashed holder sends no signal, so the keeper also reads the names again on a timer. With a thousand names, it may
+/// notice an expired lock five seconds late.
 ///
 /// Waiters are served in no particular order. Each waits in the queue of one name. A contended name may pass from
 /// holder to holder without ever appearing free. So if the holder of a waiter's name stays the same while another name

@@ -47,9 +47,7 @@ const READING: &str = "reading the state of a barrier";
 /// If it was the last to arrive, it may already have opened the round. In that case the next round breaks instead, and
 /// no caller returns as the opened round's [leader](BarrierRound::is_leader), because the leader is the last to arrive.
 ///
-/// An unused barrier is removed from the server. A broken one expires after an hour without use. An intact one expires
-/// a minute after the leases of its last round end. On PostgreSQL, etcd and ZooKeeper, an intact one expires a minute
-/// after the round, or with the session of the keeper that used it last.
+/// An unused barrier is removed from the server. A broken one expires after an hour without use.
 ///
 /// # Examples
 /// ```

@@ -24,7 +24,7 @@ macro_rules! leave_to_expire_method {
             /// [session](crate::guide::etcd_and_zookeeper#sessions) expires, which can be before or after the end of
             /// the lease.
             ///
-            /// On Redis, read locks that are left to expire have [a cost](crate::guide::limitations#read-write-locks).
+            /// On Redis, an inspection names the hold's process only until that process calls `close`.
             ///
             /// # Errors
             /// An error drops the guard, which releases the hold unless other guards share it.

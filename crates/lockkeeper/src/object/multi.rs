@@ -67,8 +67,8 @@ const MAX_NAMES: usize = 1_000;
 /// than that to reply.
 ///
 /// # How it waits
-/// The caller tries up to 32 members at a time. If a member is busy, the caller waits in that member's queue. Meanwhile
-/// it keeps some of the other members, and other callers see those as busy.
+/// If a member is busy, the caller waits in that member's queue. Meanwhile it keeps some of the other members, and
+/// other callers see those as busy.
 ///
 /// After a short time, the caller releases those members too, because the busy member's holder may be waiting for one
 /// of them. The caller later starts again, and then keeps its members for longer. It extends their fixed leases while

@@ -269,8 +269,10 @@ async fn the_check_of_the_default_user_covers_every_write_of_the_scripts() {
 
 #[test(wire)]
 fn the_guide_has_every_row() {
-    let guide = include_str!("../../../guide/failover.md");
-    let (table, shown) = guide.split_once("| shown by |").unwrap();
+    let table = include_str!("../../../guide/failover.md");
+    let (_, shown) = include_str!("../../../../tests/README.md")
+        .split_once("| shown by |")
+        .unwrap();
     for id in guarantee::IDS {
         assert!(
             table.contains(&format!("\n| {id} | ")),

@@ -17,7 +17,7 @@ use lockkeeper_testkit::{Need, RedisFeature, needs};
 use super::*;
 use crate::backend::recipes::samples;
 use crate::backend::recipes::script::PubSubKind;
-use crate::doctor::redis::permissions::{BASE, BY_DEPLOYMENT, OBJECT_NEEDS, confining_rule};
+use crate::doctor::redis::permissions::{BASE, BY_DEPLOYMENT, LISTING, OBJECT_NEEDS, confining_rule};
 use crate::engine::{MUTEX, PLAIN_MUTEX};
 
 #[test(stores)]
@@ -114,7 +114,9 @@ async fn each_object_works_with_these_patterns_and_with_none_less() {
 #[test(wire)]
 fn the_guide_has_the_same_tables() {
     // Markdown needs a `|` inside a table cell escaped.
-    let guide = include_str!("../../../../guide/security.md").replace("\\|", "|");
+    let further_objects = include_str!("../../../../../../../docs/permissions.md");
+    let guide = [include_str!("../../../../guide/security.md"), further_objects].concat();
+    let guide = guide.replace("\\|", "|");
     for (_, commands) in BY_DEPLOYMENT {
         let commands = format!("`+{}", commands.join(" +"));
         assert!(guide.contains(&commands), "{commands}");
@@ -134,11 +136,18 @@ fn the_guide_has_the_same_tables() {
     let of_objects = OBJECT_NEEDS.iter().map(|needs| {
         let keys = patterns('~', keys(&needs.object));
         let channels = patterns('&', channels(&needs.object));
-        format!(
-            "| {} | `+{}` | {keys} | {channels} |\n",
-            needs.object,
-            needs.commands.join(" +")
-        )
+        let mut commands = needs.commands.clone();
+
+        // The guide describes two objects by the row of another.
+        let row = match &*needs.object {
+            "Redisson fenced mutex" => "mutex",
+            LISTING => {
+                commands.retain(|command| command != "scan");
+                "inspecting a name"
+            }
+            object => object,
+        };
+        format!("| {row} | `+{}` | {keys} | {channels} |\n", commands.join(" +"))
     });
 
     let missing: Vec<_> = of_base.chain(of_objects).filter(|row| !guide.contains(row)).collect();
