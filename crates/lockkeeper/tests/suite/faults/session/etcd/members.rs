@@ -228,7 +228,7 @@ async fn the_grpc_proxy_is_refused_and_skipped() {
 /// The relay stands for a host name that follows its member.
 #[test(long, multi_thread)]
 async fn the_only_member_can_be_replaced_as_the_guide_says() {
-    let mut cluster = Ensemble::start(Store::Etcd, 1).await;
+    let mut cluster = Ensemble::builder(Store::Etcd).durable().start().await;
     let name = cluster.relay(0);
     let contest = Contest::start(&(cluster.url_of(&[name.address()]) + "/locks")).await;
     etcdctl(&cluster, "put orders 7");
@@ -254,6 +254,13 @@ async fn the_only_member_can_be_replaced_as_the_guide_says() {
             .success()
     };
     wait_until("the removal", LONG_TIMEOUT, removed).await;
+    let leads = async || {
+        cluster
+            .ask(new, "GET /metrics HTTP/1.0\r\n\r\n")
+            .await
+            .contains("\netcd_server_is_leader 1")
+    };
+    wait_until("the new member's election", LONG_TIMEOUT, leads).await;
     cluster.kill(0);
 
     cluster.restart(new).await;
