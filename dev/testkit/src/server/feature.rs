@@ -30,6 +30,8 @@ pub enum RedisFeature {
     ClusterHostNames,
     /// `SSUBSCRIBE` and `SPUBLISH`.
     ShardedChannels,
+    /// An ACL can forbid databases. Only Valkey has that.
+    DatabaseRules,
     /// A bug: the append-only file is replayed with the rights of the user `default`. Redis 8.6 has fixed it.
     ReplayAsDefault,
 }
@@ -51,6 +53,8 @@ impl RedisFeature {
             Self::MinReplicasInScripts => (6, 0, 20),
             Self::ReplayAsDefault if version.kind == ServerKind::Redis && version.at_least(8, 6) => return false,
             Self::ReplayAsDefault => (7, 0, 0),
+            Self::DatabaseRules if version.kind == ServerKind::Redis => return false,
+            Self::DatabaseRules => (9, 1, 0),
             Self::SubcommandRules
             | Self::PermissionQueries
             | Self::ClientProtocols

@@ -71,7 +71,7 @@ const GUARDED_REPLICAS: Guarantee = Guarantee {
     id: "P4",
     deployment: "a master that refuses writes without its replicas",
     promise: "as on one server while there is no failover; an old master stops granting soon after losing all \
-        its replicas, unless it is paused",
+        its replicas, unless it is frozen",
     breaks: "a failover to a replica that missed a grant",
 };
 

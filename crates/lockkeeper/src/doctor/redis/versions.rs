@@ -10,8 +10,8 @@ const FIXED_REDIS: [(u32, u32, u32); 5] = [(6, 2, 20), (7, 2, 11), (7, 4, 6), (8
 const FIXED_VALKEY: [(u32, u32, u32); 3] = [(7, 2, 11), (8, 0, 6), (8, 1, 4)];
 
 const REMEDY: &str = "Update to Redis 6.2.20, 7.2.11, 7.4.6, 8.0.4 or 8.2.2, to Valkey 7.2.11, 8.0.6 or 8.1.4, \
-    or to a later release. That takes a restart, so see the other findings first, and the end of the guide's \
-    Maintenance chapter.";
+    or to a later release. The restart loses all locks unless the server can replay an append-only file. From \
+    Redis 7 on, the user default needs all rights for that.";
 
 pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
     let (program, version) = facts.program_and_version();

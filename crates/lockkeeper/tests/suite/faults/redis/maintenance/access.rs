@@ -89,6 +89,42 @@ async fn a_connected_stranger_never_becomes_an_administrator() {
 }
 
 #[test(timed, multi_thread)]
+async fn closing_the_sentinels() {
+    RedisFeature::SentinelUsers.require();
+    let mut operator = Operator::start(Operator::durable_nodes(), UsersIn::Configuration).await;
+    operator.add_sentinels(3).await;
+    let application = Application::writing_to(operator.master()).await;
+    let mut stranger = connect(&operator.sentinels[0].url()).await.unwrap();
+
+    let mut procedure = Procedure::named(CLOSING);
+    let mut step = |text| procedure.then(text).replace("PASSWORD", PASSWORD);
+    let contest = Contest::start(&format!("{}?{}", operator.url(""), step("sentinel-login=:PASSWORD"))).await;
+    for command in [
+        "SENTINEL CONFIG SET sentinel-pass PASSWORD",
+        "ACL SETUSER default >PASSWORD",
+        "SENTINEL FLUSHCONFIG",
+        "CLIENT KILL USER default",
+    ] {
+        let command = step(command);
+        for sentinel in &operator.sentinels {
+            run(sentinel, &[&command]).await;
+        }
+    }
+
+    let question = command(&format!("SENTINEL MASTER {MASTER_NAME}"));
+    assert!(question.exec_async(&mut stranger).await.is_err());
+
+    // A sentinel keeps its state in its configuration, which this does not remove.
+    operator.sentinels[2].restart_empty();
+    operator.assert_survives_what_comes_next(contest, &application).await;
+    for sentinel in &operator.sentinels {
+        run(sentinel, &[&format!("SENTINEL CKQUORUM {MASTER_NAME}")]).await;
+        let mut stranger = connect(&sentinel.url()).await.unwrap();
+        assert!(question.exec_async(&mut stranger).await.is_err());
+    }
+}
+
+#[test(timed, multi_thread)]
 async fn requiring_replicas() {
     RedisFeature::PausingWrites.require();
     let operator = Operator::with_sentinel(UsersIn::Configuration).await;

@@ -1,5 +1,6 @@
 //! Planned failovers, by hand and by sentinels, and the replacement of sentinels.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use lockkeeper_testkit::replicated::MASTER_NAME;
@@ -41,37 +42,56 @@ fn disconnecting(demotion: &mut Procedure) -> Vec<&'static str> {
     commands.map(|command| demotion.then(command)).to_vec()
 }
 
+async fn named_port(sentinel: &RedisServer) -> u16 {
+    let question = format!("SENTINEL GET-MASTER-ADDR-BY-NAME {MASTER_NAME}");
+    ask::<(String, u16)>(sentinel, &question).await.1
+}
+
+/// Lets a sentinel fail over, and returns the new master's port. Returns `None` if the sentinel refuses or gives up.
+async fn try_failover(sentinel: &RedisServer, command: &str) -> Option<u16> {
+    let old_port = named_port(sentinel).await;
+    try_ask::<()>(sentinel, command).await.ok()?;
+
+    wait_until("the end of the failover", SOON, async || {
+        let master: BTreeMap<String, String> = ask(sentinel, &format!("SENTINEL MASTER {MASTER_NAME}")).await;
+        match named_port(sentinel).await {
+            port if port != old_port => Ok(Some(port)),
+            _ if master["flags"].contains("failover_in_progress") => Err(master),
+            _ => Ok(None),
+        }
+    })
+    .await
+}
+
 pub(super) async fn fail_over_by_sentinels(operator: &Operator) {
     let mut procedure = Procedure::named("A planned Sentinel failover");
     procedure.then("Pause the master");
     let failover = procedure.then("SENTINEL FAILOVER NAME").replace("NAME", MASTER_NAME);
     let unpause = procedure.then("CLIENT UNPAUSE");
 
-    // With TLS, the nodes follow each other on other ports than their first ones.
-    let old_port: u16 = info(operator.replica(), "master_port").await.parse().unwrap();
-
     // A sentinel refuses until it has reconnected to a restarted replica.
-    let starting = async || {
+    let attempt = async || {
         let demotion = pause_master(operator).await;
-        let started = try_ask::<()>(&operator.sentinels[0], &failover).await;
-        if started.is_err() {
+        let Some(port) = try_failover(&operator.sentinels[0], &failover).await else {
             run(operator.master(), &[unpause]).await;
-        }
-        started.map(|()| demotion)
-    };
-    let mut demotion = wait_until("the start of a failover", LONG_TIMEOUT, starting).await;
-
-    let question = format!("{} {MASTER_NAME}", procedure.then("SENTINEL GET-MASTER-ADDR-BY-NAME"));
-    let mut new_master = operator.replica().address();
-    for sentinel in &operator.sentinels {
-        let named = async || match ask::<(String, u16)>(sentinel, &question).await {
-            (_, port) if port == old_port => Err(port),
-            (_, port) => Ok(port),
+            return Err("no failover");
         };
-        new_master.set_port(wait_until("a new master", SOON, named).await);
+        Ok((demotion, port))
+    };
+    let (mut demotion, port) = wait_until("a failover", LONG_TIMEOUT, attempt).await;
+
+    procedure.then("Wait until all sentinels name the new master");
+    for sentinel in &operator.sentinels {
+        wait_until("the new master", SOON, async || named_port(sentinel).await == port).await;
     }
 
-    demote(operator, &mut procedure, new_master).await;
+    // With TLS, that port is not the replica's first one.
+    demote(
+        operator,
+        &mut procedure,
+        SocketAddr::new(operator.replica().address().ip(), port),
+    )
+    .await;
     run(operator.master(), &disconnecting(&mut demotion)).await;
 }
 

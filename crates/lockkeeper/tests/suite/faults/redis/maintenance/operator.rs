@@ -164,7 +164,8 @@ pub(super) async fn start_sentinel(builder: ServerBuilder, master: SocketAddr, q
     let sentinel = builder.argument("--sentinel").config("sentinel", &monitor).start();
 
     add_admin(&sentinel).await;
-    let periods = "SENTINEL DEBUG INFO-PERIOD 300 PUBLISH-PERIOD 500 TILT-PERIOD 2000";
+    // During a failover, a sentinel asks once a second. With a shorter period, it would find all replies too old.
+    let periods = "SENTINEL DEBUG INFO-PERIOD 1000 PUBLISH-PERIOD 500 TILT-PERIOD 2000";
     drop(try_ask::<Value>(&sentinel, periods).await);
     sentinel
 }
@@ -236,8 +237,15 @@ pub(super) async fn wait_for_info(server: &RedisServer, line: &str) {
     wait_until(line, LONG_TIMEOUT, async || info(server, field).await == value).await;
 }
 
+/// Also waits for the rewrite that follows a full synchronization. Until it ends, a crash loses the replica's data.
 pub(super) async fn wait_until_in_sync(replica: &RedisServer) {
-    wait_for_info(replica, "master_link_status:up").await;
+    for state in [
+        "master_link_status:up",
+        "aof_rewrite_scheduled:0",
+        "aof_rewrite_in_progress:0",
+    ] {
+        wait_for_info(replica, state).await;
+    }
 }
 
 /// Fills in the placeholders of `REPLICAOF HOST PORT`.

@@ -43,7 +43,7 @@ async fn with_a_default_user_that_lacks_rights() {
     let url = operator.url("admin:hunter2@");
 
     let mut procedure = Procedure::advised(TURNING_ON, &url, "no-persistence").await;
-    procedure.then("If the user `default` lacks `~* +@all`");
+    procedure.then("If the user `default` lacks");
     let contest = close_to_strangers(&operator, Procedure::named(CLOSING)).await;
     for node in operator.nodes() {
         follow(node, &STEPS).await;

@@ -74,6 +74,19 @@ async fn a_default_user_without_rights_loses_locks_until_it_gets_them() {
 }
 
 #[test(stores, multi_thread)]
+async fn a_default_user_without_databases_loses_locks_until_it_gets_them() {
+    RedisFeature::DatabaseRules.require();
+    let (server, url) = server_with_default("off ~* +@all resetdbs");
+    assert!(!survives_a_restart(&server, &url, "before").await);
+
+    let mut procedure = Procedure::advised("Closing Redis to strangers", &url, "replay-forbidden").await;
+    let remedy = [procedure.then("ACL SETUSER default ~* +@all"), procedure.then("alldbs")].join(" ");
+    run(&url, &[&remedy, "CONFIG REWRITE"]).await;
+
+    assert!(survives_a_restart(&server, &url, "after").await);
+}
+
+#[test(stores, multi_thread)]
 async fn the_doctor_predicts_whether_the_default_users_rights_lose_locks() {
     // Redis 6.0 refuses every login unless `default` has `+hello`.
     for rules in [

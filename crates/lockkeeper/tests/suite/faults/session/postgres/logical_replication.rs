@@ -30,7 +30,10 @@ impl Publication {
             server.sql("CREATE TABLE orders (id serial PRIMARY KEY)").await;
         }
         publisher.sql("CREATE PUBLICATION everything FOR ALL TABLES").await;
-        let source = publisher.url();
+        publisher
+            .sql("CREATE USER copier REPLICATION; GRANT SELECT ON orders TO copier")
+            .await;
+        let source = with_parameters(&publisher.url(), "user=copier");
         let subscribe = format!("CREATE SUBSCRIPTION copy CONNECTION '{source}' PUBLICATION everything");
         subscriber.sql(&subscribe).await;
         Self { publisher, subscriber }
@@ -47,6 +50,10 @@ impl Publication {
 
         let ready = procedure.then("SET lockkeeper.subscribers_ready = on");
         self.publisher.sql(&format!("{ready}; {install}")).await;
+        procedure.then("Grant the subscription's login");
+        let grants = "GRANT USAGE ON SCHEMA lockkeeper TO copier;
+            GRANT SELECT ON ALL TABLES IN SCHEMA lockkeeper TO copier";
+        self.publisher.sql(grants).await;
         self.publisher.restart().await;
         procedure
     }
