@@ -4,6 +4,7 @@
 
 use super::consensus::{MemberFacts, MemberRole};
 use crate::backend::etcd::member;
+pub(super) use crate::backend::etcd::member::admits_strangers;
 use crate::backend::session::config::SessionConfig;
 use crate::base::version::parse_version;
 use crate::doctor::report::Findings;
@@ -33,7 +34,7 @@ pub(super) async fn survey(config: &SessionConfig, index: usize) -> Result<Membe
             for alarm in status.errors.iter().filter(|error| error.contains("alarm:")) {
                 out.add(Serious, "alarm", &format!("an alarm is active ({})", alarm.trim()))
                     .why("etcd refuses new keys and leases, so no lock can be acquired.")
-                    .remedy("Free the space or replace the corrupt member, and disarm the alarm, as etcd's manual describes.");
+                    .remedy("Free space or replace the corrupt member, and disarm the alarm; see etcd's manual.");
             }
         }
         Err(error) if error.is_unanswered() => return Err(error),

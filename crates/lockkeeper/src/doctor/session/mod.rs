@@ -44,7 +44,7 @@ pub(super) async fn diagnose(builder: KeeperBuilder, url: &str) -> Result<Settin
             let SessionKeeper { keeper, engine, .. } = builder.build_on_etcd(url)?;
             let diagnosing = async move {
                 let survey = |member| etcd::survey(&engine.config, member).boxed();
-                let stranger = |member| crate::backend::etcd::member::admits_strangers(&engine.config, member).boxed();
+                let stranger = |member| etcd::admits_strangers(&engine.config, member).boxed();
                 consensus::diagnose(&engine.config, survey, stranger, check_session(&engine).boxed()).await
             };
             (keeper, diagnosing.boxed())
@@ -97,8 +97,8 @@ async fn check_session(engine: &Arc<SessionEngine>) -> Result<SessionFacts, Step
         out.add(Note, "session-limits", &found)
             .why("A crashed holder blocks others for that long, and a longer outage ends every hold.")
             .remedy(
-                "If that matters, change etcd's --election-timeout, or ZooKeeper's tickTime or session limits. Stop the \
-                 keepers while ZooKeeper's members differ in those.",
+                "If that matters, change etcd's --election-timeout, or ZooKeeper's tickTime or session limits. Stop \
+                 the keepers while ZooKeeper's members differ in those.",
             );
     }
 

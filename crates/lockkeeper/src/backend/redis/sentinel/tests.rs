@@ -94,13 +94,15 @@ async fn a_task_that_outlives_the_keeper_stops_waiting() {
 #[test(paused)]
 async fn each_minute_long_loss_of_the_majority_is_logged_once() {
     let warnings = Warnings::collect();
-    let sentinels = sentinels_at("127.0.0.1:1", "");
+    let sentinels = sentinels_at("127.0.0.1:1,127.0.0.1:2,127.0.0.1:3", "");
     let minute = Duration::from_secs(60);
     let second = Duration::from_secs(1);
 
     let scene = async {
         for outages in 1..=2 {
-            sentinels.cast(0, vote_for(1));
+            for member in 0..3 {
+                sentinels.cast(member, vote_for(1));
+            }
             sleep(minute - second).await;
             assert_eq!(warnings.count("no majority"), outages - 1);
 
