@@ -87,7 +87,7 @@ impl<'a> ServerUrl<'a> {
         // In `host&password=pa@ss`, half of it would become part of the user.
         let user = authority
             .rsplit_once('@')
-            .and_then(|(login, _)| login.split(':').next());
+            .and_then(|(login, _)| Login::parse(login).user);
         if user.is_some_and(|user| user.to_ascii_lowercase().contains("password=")) {
             return Err(invalid(format!(
                 "the user contains the parameter password; {SEPARATOR_ADVICE}"

@@ -137,7 +137,7 @@ pub(crate) fn load_scripts(mut deployment: Deployment) -> BoxFuture<'static, Res
 }
 
 async fn load_into_replicas(master: &AdminConnection) -> Vec<ScriptLoad> {
-    let replicas = match master.try_replicas().await {
+    let replicas = match master.replicas().await {
         Ok(replicas) => replicas,
         // Some managed services and proxies lack `ROLE`, and no permission would change that.
         Err(Error::Refused { refusal, .. }) if refusal != Refusal::Permission => Vec::new(),

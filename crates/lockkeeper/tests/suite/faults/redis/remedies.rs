@@ -15,7 +15,7 @@ use redis::cmd;
 use super::doctor::LONG_CONNECT;
 use crate::fixture::maintenance::Procedure;
 use crate::fixture::remedies::{
-    assert_cured, assert_locks, assert_no_warning, diagnose, expect_remedy, finding, remote,
+    assert_cured, assert_locks, assert_no_warning, command, diagnose, expect_remedy, finding, remote,
 };
 use crate::fixture::{HOUR, SOON};
 
@@ -23,10 +23,8 @@ use crate::fixture::{HOUR, SOON};
 pub(super) async fn run(url: &str, commands: &[&str]) {
     let client = redis::Client::open(url).unwrap();
     let mut connection = client.get_multiplexed_async_connection().await.unwrap();
-    for command in commands {
-        let words: Vec<_> = command.split(' ').collect();
-        let command = cmd(words[0]).arg(&words[1..]).take();
-        command.exec_async(&mut connection).await.unwrap();
+    for line in commands {
+        command(line).exec_async(&mut connection).await.unwrap();
     }
 }
 

@@ -5,9 +5,9 @@ use lockkeeper_testkit::replicated::MASTER_NAME;
 use lockkeeper_testkit::{RedisFeature, RedisServer};
 
 use super::application::Application;
-use super::operator::{Operator, PASSWORD, UsersIn, add_admin, ask, command, connect, run};
+use super::operator::{Operator, PASSWORD, UsersIn, add_admin, ask, connect, run};
 use crate::fixture::maintenance::{Contest, Procedure};
-use crate::fixture::remedies::{assert_cured, diagnose, finding, remote};
+use crate::fixture::remedies::{assert_cured, command, diagnose, finding, remote};
 
 pub(super) const CLOSING: &str = "Closing Redis to strangers";
 
@@ -58,7 +58,7 @@ fn turning_default_off(mut procedure: Procedure) -> [&'static str; 3] {
 #[test(timed = [UsersIn::Configuration, UsersIn::AclFile], multi_thread)]
 async fn closing_redis_to_strangers(users_in: UsersIn) {
     RedisFeature::PausingWrites.require();
-    let operator = Operator::with_sentinel(users_in).await;
+    let operator = Operator::with_sentinels(1, users_in).await;
     let application = Application::writing_to(operator.master()).await;
     let url_of = |node: &RedisServer| remote(&format!("redis://admin:{PASSWORD}@{}", node.address()));
 
@@ -91,8 +91,7 @@ async fn a_connected_stranger_never_becomes_an_administrator() {
 #[test(timed, multi_thread)]
 async fn closing_the_sentinels() {
     RedisFeature::SentinelUsers.require();
-    let mut operator = Operator::start(Operator::durable_nodes(), UsersIn::Configuration).await;
-    operator.add_sentinels(3).await;
+    let operator = Operator::with_sentinels(3, UsersIn::Configuration).await;
     let application = Application::writing_to(operator.master()).await;
     let mut stranger = connect(&operator.sentinels[0].url()).await.unwrap();
 
@@ -127,7 +126,7 @@ async fn closing_the_sentinels() {
 #[test(timed, multi_thread)]
 async fn requiring_replicas() {
     RedisFeature::PausingWrites.require();
-    let operator = Operator::with_sentinel(UsersIn::Configuration).await;
+    let operator = Operator::with_sentinels(1, UsersIn::Configuration).await;
     let application = Application::writing_to(operator.master()).await;
 
     // The services' user has the rule that the doctor prints for their present URL.

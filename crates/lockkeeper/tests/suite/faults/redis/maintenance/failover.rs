@@ -132,8 +132,7 @@ async fn demoting_a_master_by_hand(script: Script) {
 #[test(timed, multi_thread)]
 async fn a_planned_sentinel_failover() {
     RedisFeature::PausingWrites.require();
-    let mut operator = Operator::start(Operator::durable_nodes(), UsersIn::Configuration).await;
-    operator.add_sentinels(3).await;
+    let operator = Operator::with_sentinels(3, UsersIn::Configuration).await;
     let contest = Contest::start(&operator.url("")).await;
     let application = Application::writing_to(operator.master()).await;
 
@@ -149,8 +148,7 @@ async fn a_planned_sentinel_failover() {
 #[test(timed, multi_thread)]
 async fn replacing_a_majority_of_the_sentinels() {
     RedisFeature::PausingWrites.require();
-    let mut operator = Operator::start(Operator::durable_nodes(), UsersIn::Configuration).await;
-    operator.add_sentinels(3).await;
+    let mut operator = Operator::with_sentinels(3, UsersIn::Configuration).await;
     let addresses = operator.sentinels.iter().map(RedisServer::address);
     let names: Vec<_> = addresses.map(Proxy::start).collect();
     let contest = Contest::start(&sentinel_url("", names.iter().map(Proxy::address))).await;

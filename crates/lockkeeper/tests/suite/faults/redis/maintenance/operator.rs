@@ -13,6 +13,7 @@ use super::application::Application;
 use super::failover::fail_over_by_sentinels;
 use crate::fixture::LONG_TIMEOUT;
 use crate::fixture::maintenance::Contest;
+use crate::fixture::remedies::command;
 
 pub(super) const PASSWORD: &str = "hunter2";
 
@@ -57,10 +58,10 @@ impl Operator {
         operator
     }
 
-    /// Starts durable nodes and one sentinel.
-    pub(super) async fn with_sentinel(users_in: UsersIn) -> Self {
+    /// Starts durable nodes, and `count` sentinels.
+    pub(super) async fn with_sentinels(count: usize, users_in: UsersIn) -> Self {
         let mut operator = Self::start(Self::durable_nodes(), users_in).await;
-        operator.add_sentinels(1).await;
+        operator.add_sentinels(count).await;
         operator
     }
 
@@ -197,13 +198,6 @@ pub(super) async fn connect(url: &str) -> RedisResult<MultiplexedConnection> {
     let config = AsyncConnectionConfig::new().set_response_timeout(None);
     let client = redis::Client::open(url)?;
     client.get_multiplexed_async_connection_with_config(&config).await
-}
-
-/// A command as an operator would type it. Only a path may be quoted, as its last argument.
-pub(super) fn command(line: &str) -> redis::Cmd {
-    let mut parts = line.split('"');
-    let words: Vec<_> = parts.next().unwrap().split_whitespace().collect();
-    cmd(words[0]).arg(&words[1..]).arg(parts.next()).take()
 }
 
 pub(super) async fn try_ask<T: FromRedisValue>(server: &RedisServer, line: &str) -> RedisResult<T> {

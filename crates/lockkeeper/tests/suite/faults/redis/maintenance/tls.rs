@@ -9,12 +9,12 @@ use lockkeeper_testkit::{
 
 use super::application::Application;
 use super::operator::{
-    Operator, UsersIn, add_admin, append_to_configuration, ask, command, connect, run, sentinel_url, start_sentinel,
-    try_ask, wait_for_info, wait_until_in_sync, with_address,
+    Operator, UsersIn, add_admin, append_to_configuration, ask, connect, run, sentinel_url, start_sentinel, try_ask,
+    wait_for_info, wait_until_in_sync, with_address,
 };
 use crate::fixture::LONG_TIMEOUT;
 use crate::fixture::maintenance::{Contest, Procedure};
-use crate::fixture::remedies::remote;
+use crate::fixture::remedies::{command, remote};
 
 const TURNING_ON: &str = "Turning on TLS";
 
@@ -33,7 +33,7 @@ async fn behind_a_sentinel() {
     needs!(Need::Tls);
     RedisFeature::PausingWrites.require();
     let tls = Certificates::new(&["127.0.0.1"]);
-    let mut operator = Operator::with_sentinel(UsersIn::Configuration).await;
+    let mut operator = Operator::with_sentinels(1, UsersIn::Configuration).await;
     let application = Application::writing_to(operator.master()).await;
     let plain_contest = Contest::start(&operator.url("")).await;
     let mut procedure = Procedure::advised(TURNING_ON, &remote(&operator.url("")), "plain-text").await;
