@@ -12,7 +12,7 @@ use super::deployment::Deployment::{
 };
 use super::{ClientFault, DEFAULT_LEASE, QuietHolders, SHORT_CUT};
 use crate::chaos::checker::Promise;
-use crate::fixture::{HOUR, LONG_TIMEOUT, soon, spawn};
+use crate::fixture::{HOUR, LONG_TIMEOUT, soon, spawn, wait_for_listener};
 
 #[test(multi_thread, packets = [Redis, Sentinel, Cluster, Quorum, Etcd, ZooKeeper, Postgres, PgBouncer])]
 async fn holds_survive_and_never_overlap_under_short_cuts_and_loss(deployment: Deployment) {
@@ -114,10 +114,7 @@ async fn a_waiter_on_postgres_is_served_while_its_listening_connection_is_dead()
     let guard = mutex_of_new_keeper().await.lock().await.unwrap();
     let mutex = mutex_of_new_keeper().await;
     let waiter = spawn(async move { mutex.lock().await });
-
-    // The keeper first sends a `LISTEN` to test whether notifications arrive. The second one is for the lock.
-    let is_listening = async || server.log().matches("statement: LISTEN").count() >= 2;
-    wait_until("a listener", LONG_TIMEOUT, is_listening).await;
+    wait_for_listener(&server).await;
 
     // The lock becomes free on the server, and the waiter's open connections drop all packets.
     network.cut_open_connections(&[server.address()]);

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::roles::{Database, OWNER, SUPERUSER, url_for};
 use super::{enqueue, lock};
-use crate::fixture::{HOUR, soon, spawn};
+use crate::fixture::{HOUR, soon, spawn, wait_for_listener};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Route {
@@ -108,7 +108,7 @@ enum Ending {
 /// The server counts a connection as abandoned if it ends without PostgreSQL's `Terminate` message.
 #[test(stores = [Ending::Closed, Ending::Dropped], long = [Ending::Idle], multi_thread)]
 async fn connections_end_with_terminate(ending: Ending) {
-    let database = Database::start().await;
+    let database = Database::on(PostgresServer::builder().setting("log_statement", "all")).await;
     let abandoned = async || {
         database.wait_for_no_clients().await;
         database
@@ -121,6 +121,9 @@ async fn connections_end_with_terminate(ending: Ending) {
     let mut keepers = vec![database.keeper(OWNER).await, database.keeper(OWNER).await];
     let guard = lock(&keepers[0], "a").await;
     let waiter = enqueue(&keepers[1], "a").await;
+
+    // The waiter's listener is set up in the background. A keeper that ends meanwhile cuts it off during a request.
+    wait_for_listener(&database.server).await;
     guard.unlock().await.unwrap();
     waiter.await.unwrap().unwrap().unlock().await.unwrap();
 

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use lockkeeper::postgres::{DEFAULT_SCHEMA, schema};
 use lockkeeper::{HoldState, Keeper, Refusal};
-use lockkeeper_testkit::{PostgresServer, wait_until, with_parameters};
+use lockkeeper_testkit::{PostgresServer, with_parameters};
 use tokio::time::sleep;
 
 use super::roles::{Database, FREE, HELD, OWNER, READER, SUPERUSER, TENANT, look, look_at, url_for};
-use super::{LONG_TIMEOUT, assert_refused, enqueue, lock, quiet, try_start};
-use crate::fixture::{hourly, runs, soon};
+use super::{assert_refused, enqueue, lock, quiet, try_start};
+use crate::fixture::{hourly, runs, soon, wait_for_listener};
 
 /// Creates `alarm()`, and a trigger function that calls it.
 ///
@@ -354,10 +354,7 @@ async fn a_notification_with_all_that_the_table_shows_grants_nothing() {
 
     let guard = lock(&holder, "a").await;
     let waiter = enqueue(&other, "a").await;
-    wait_until("a listener", LONG_TIMEOUT, async || {
-        database.server.log().contains("LISTEN ")
-    })
-    .await;
+    wait_for_listener(&database.server).await;
 
     // A role that may only read sends each channel several payloads, built from the entries.
     for _ in 0..10 {
