@@ -269,11 +269,9 @@ async fn we_resolve_a_deadlock_with_java_on_two_servers() {
     java.tell(format!("multi unlock {theirs}")).await;
 }
 
-/// On a busy machine, nearly every round meets a deadlock that lasts until Java's wait of three seconds ends. So the
-/// rounds are few, and the timeout only detects a hang. The simulation bounds the waits (`set_orders.rs`).
 #[tokio::test]
 async fn crowds_in_opposite_orders_on_two_servers_all_finish() {
-    const ROUNDS: usize = 3;
+    const ROUNDS: usize = 10;
     let far = RedisServer::start();
     let inside = tokio::sync::Mutex::new(());
 
