@@ -56,7 +56,7 @@ impl PoolShare {
 impl ConfirmingPool {
     /// Returns `None` if no confirmation is configured.
     pub(super) fn new(server: &Arc<Server>, keeper: &Handle) -> Option<Self> {
-        (server.config.replicas > 0).then(|| Self {
+        (server.config.replicas.strict_count() > 0).then(|| Self {
             pool: Pool::new(server, keeper, MAX_ACQUIRES),
             acquires: PoolShare::new(MAX_ACQUIRES),
             renewals: PoolShare::new(MAX_RENEWALS),

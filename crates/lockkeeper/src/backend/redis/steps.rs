@@ -129,7 +129,7 @@ fn parse_rank(rank: &Value) -> Option<Rank> {
 /// `WAIT` should report missing replicas before the client gives up on the reply. So its timeout is at most half of the
 /// response timeout, and at most seven eighths of the time that is left before `until`.
 pub(super) fn wait_command(config: &RedisConfig, until: Instant) -> Option<Cmd> {
-    if config.replicas == 0 {
+    if config.replicas.strict_count() == 0 {
         return None;
     }
 
@@ -139,7 +139,7 @@ pub(super) fn wait_command(config: &RedisConfig, until: Instant) -> Option<Cmd> 
     let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX).max(1);
 
     let mut command = redis::cmd("WAIT");
-    command.arg(config.replicas).arg(timeout_ms);
+    command.arg(config.replicas.strict_count()).arg(timeout_ms);
     Some(command)
 }
 
@@ -151,7 +151,7 @@ pub(super) fn check_confirmed(config: &RedisConfig, reply: Option<&Value>) -> Re
 
     let count = reply.and_then(number).unwrap_or(0);
     let confirmed = u32::try_from(count).unwrap_or(0);
-    let wanted = config.replicas;
+    let wanted = config.replicas.strict_count();
     if confirmed < wanted {
         return Err(Cause::Unconfirmed { confirmed, wanted });
     }

@@ -39,7 +39,7 @@ pub(super) async fn acquire(
     //   wait for the replicas.
     // - An earlier request of this owner id went unanswered, and may have acquired the lock. The small script declines
     //   whenever the lock is held, even by this owner id.
-    let replicas = connection.server.config.replicas;
+    let replicas = connection.server.config.replicas.strict_count();
     let is_worth_trying = step.is_uncontended() && replicas == 0 && !step.requests.has_abandoned();
     // The small script requires a lease of at least 1 ms.
     if !is_worth_trying || step.lease_ms == 0 || contention.affects_acquire(name, sent) {

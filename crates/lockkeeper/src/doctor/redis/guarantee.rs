@@ -135,7 +135,7 @@ pub(super) fn of_cluster(reached: &[ServerFacts], masters: usize) -> Guarantee {
 
 /// Whether the URL's `replicas=N` makes each grant wait for all known replicas, and for at least one.
 fn all_replicas_confirm(facts: &ServerFacts) -> bool {
-    u64::from(facts.config.replicas) >= facts.known_replicas().max(1)
+    u64::from(facts.config.replicas.strict_count()) >= facts.known_replicas().max(1)
 }
 
 /// The guarantee of one server, or `None` for a replica outside a cluster, or for a server that reveals too little.

@@ -47,7 +47,7 @@ pub(crate) const BY_DEPLOYMENT: [DeploymentCommands; 5] = [
     (RedisConfig::has_sentinels, &["role"]),
     // The client reads the uptime of a quorum's node, to detect a restart that may have lost locks.
     (RedisConfig::learns_uptime, &["info"]),
-    (|node| node.replicas > 0, &["wait"]),
+    (|node| node.replicas.strict_count() > 0, &["wait"]),
 ];
 
 /// The commands that have another name in sharded pub/sub, such as `spublish` for `publish`.

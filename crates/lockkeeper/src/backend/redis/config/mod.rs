@@ -11,6 +11,7 @@ mod tests;
 mod url;
 
 use std::fmt;
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use redis::{ConnectionAddr, ConnectionInfo, ProtocolVersion, RedisConnectionInfo};
@@ -77,6 +78,27 @@ impl SentinelConfig {
     }
 }
 
+/// Which replicas must confirm a grant, a renewal or a job's mark. The URL's `replicas` sets it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Confirmation {
+    /// The default: all replicas, except those that are excused while the voters vouch for the master.
+    Automatic,
+    /// `replicas=N`: this many, and none is ever excused.
+    Strict(NonZeroU32),
+    /// `replicas=0`, and the default on the nodes of a quorum.
+    Off,
+}
+
+impl Confirmation {
+    /// The N of `replicas=N`, or 0 in the other modes.
+    pub(crate) const fn strict_count(self) -> u32 {
+        match self {
+            Self::Strict(count) => count.get(),
+            Self::Automatic | Self::Off => 0,
+        }
+    }
+}
+
 /// The address and settings of one Redis or Valkey server.
 #[derive(Clone)]
 pub(crate) struct RedisConfig {
@@ -98,8 +120,7 @@ pub(crate) struct RedisConfig {
     pub(crate) durable: bool,
     /// Whether the URL is that of a cluster. If it is not, the error for a `MOVED` reply suggests such a URL.
     pub(crate) of_cluster: bool,
-    /// How many replicas must confirm each grant and renewal.
-    pub(crate) replicas: u32,
+    pub(crate) replicas: Confirmation,
     pub(super) pub_sub: PubSubKind,
     /// Whether to send `ASKING` before each request, for a slot that is migrating to this server.
     pub(super) asking: bool,
@@ -111,7 +132,7 @@ impl RedisConfig {
     /// In a hand-off, the release script grants the lock, and the receiver may use it at once. That is safe only if
     /// this server alone decides on a grant, without replicas or other nodes of a quorum that must confirm it.
     pub(crate) const fn hands_off(&self) -> bool {
-        self.replicas == 0 && !self.is_quorum_node()
+        self.replicas.strict_count() == 0 && !self.is_quorum_node()
     }
 
     /// Returns the configuration for another server of the same deployment, such as a master that the sentinels name.

@@ -214,9 +214,17 @@ fn invalid_values_are_rejected_by_name_in_every_form_of_url() {
 #[test]
 fn replicas_are_read_from_every_form_of_url() {
     for url in EVERY_FORM {
-        assert!(nodes(url).iter().all(|node| node.replicas == 0), "{url}");
-        let confirmed = nodes(&format!("{url}?replicas=2"));
-        assert!(confirmed.iter().all(|node| node.replicas == 2), "{url}");
+        let default = if nodes(url)[0].is_quorum_node() {
+            Confirmation::Off
+        } else {
+            Confirmation::Automatic
+        };
+        let two = Confirmation::Strict(2.try_into().unwrap());
+
+        for (query, expected) in [("", default), ("?replicas=0", Confirmation::Off), ("?replicas=2", two)] {
+            let nodes = nodes(&format!("{url}{query}"));
+            assert!(nodes.iter().all(|node| node.replicas == expected), "{url}{query}");
+        }
     }
 }
 

@@ -5,11 +5,12 @@
 //! cluster or a quorum. Settings that do not fit that deployment are rejected.
 
 use std::net::IpAddr;
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use redis::{ConnectionAddr, ConnectionInfo, IntoConnectionInfo};
 
-use super::{Deployment, QuorumConfig, RedisConfig, SentinelConfig};
+use super::{Confirmation, Deployment, QuorumConfig, RedisConfig, SentinelConfig};
 use crate::backend::recipes::script::PubSubKind;
 use crate::base::name::Prefix;
 use crate::base::process::ProcessId;
@@ -176,7 +177,10 @@ impl RedisConfig {
             quorum_quarantine: parameters.time("quarantine")?,
             durable: parameters.flag("durable")?,
             of_cluster: false,
-            replicas: (parameters.read("replicas", "a number", |count| count.parse().ok())?).unwrap_or(0),
+            replicas: match parameters.read("replicas", "a number", |count| count.parse().ok())? {
+                None => Confirmation::Automatic,
+                Some(count) => NonZeroU32::new(count).map_or(Confirmation::Off, Confirmation::Strict),
+            },
             pub_sub: PubSubKind::Ordinary,
             asking: false,
         })
@@ -288,6 +292,9 @@ fn quorum(mut nodes: Vec<RedisConfig>) -> Result<Deployment, Error> {
     let quarantine = quarantine.unwrap_or(DEFAULT_QUORUM_QUARANTINE);
     for node in &mut nodes {
         node.quorum_quarantine = Some(quarantine);
+        if node.replicas == Confirmation::Automatic {
+            node.replicas = Confirmation::Off;
+        }
     }
     Ok(Deployment::Quorum(QuorumConfig { nodes, quarantine }))
 }
