@@ -1,4 +1,4 @@
-//! Connections that carry one request at a time, as for `WAIT` on Redis and for HTTP on Kubernetes.
+//! Connections that carry one request at a time, as for `WATCH` on Redis and for HTTP on Kubernetes.
 //!
 //! Such a connection is closed if its request gets no reply. If each caller then opened its own, a silent server would
 //! get a connection for each request. So the attempts to connect begin one after another, and callers meanwhile take
@@ -86,6 +86,7 @@ impl<C: Reusable> IdleConnections<C> {
     ///
     /// It fails as soon as an attempt of any caller fails. An attempt outlives this future, and its connection then
     /// serves a later caller. So `open` needs a timeout.
+    #[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
     pub(crate) async fn take_or_open(
         self: &Arc<Self>,
         pace: &Arc<ConnectPace>,

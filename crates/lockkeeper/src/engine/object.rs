@@ -152,8 +152,7 @@ pub(crate) enum ServerQueue {
     Tickets,
     /// Each waiter has a queue entry and a channel of its own. The server serves the entries in order.
     InOrder,
-    /// Each waiting process has one queue entry. A release hands the lock off to the first entry. An engine that
-    /// cannot do that uses tickets instead.
+    /// Each waiting process has one queue entry. A release hands the lock off to the first entry.
     HandOff,
     /// For stores with sessions: the first waiter of each wait queue has an entry in the store, which ends with the
     /// keeper's session. The engine watches the store, and wakes that waiter when its turn comes.
@@ -233,12 +232,6 @@ pub(crate) struct Support {
     pub(crate) unsupported: Option<&'static str>,
     /// How this engine stores waiters. It replaces the value in the spec.
     pub(crate) server_queue: ServerQueue,
-    /// Whether the engine can do remote hand-offs, in which a release grants the object to a queued waiter, and informs
-    /// that waiter by a [`Notice`](super::Notice). They happen only if the object's `server_queue` uses them too.
-    ///
-    /// A remote hand-off is impossible if other servers must confirm each grant, such as replicas or the nodes of a
-    /// quorum.
-    pub(crate) hands_off_remotely: bool,
     /// Only holds with the same number here may be renewed in one step.
     ///
     /// For example, a Redis cluster uses the name's slot, so that a slow shard does not delay the renewals on the
@@ -252,7 +245,6 @@ impl Support {
         Self {
             unsupported: None,
             server_queue: spec.server_queue,
-            hands_off_remotely: true,
             renewal_group: 0,
         }
     }
@@ -285,7 +277,7 @@ impl Target {
 
     /// Whether a release hands the lock to the next process in the server's queue.
     pub(crate) fn hands_off_remotely(&self) -> bool {
-        self.support.server_queue == ServerQueue::HandOff && self.support.hands_off_remotely
+        self.support.server_queue == ServerQueue::HandOff
     }
 
     /// Whether the callers that want this many permits take turns in the ticket queue.
@@ -295,8 +287,7 @@ impl Target {
     pub(crate) fn has_tickets_for(&self, permits: u32) -> bool {
         match self.support.server_queue {
             ServerQueue::Tickets => permits == 1 || self.spec.is_leased(),
-            ServerQueue::HandOff => !self.support.hands_off_remotely,
-            ServerQueue::None | ServerQueue::InOrder | ServerQueue::Session => false,
+            ServerQueue::None | ServerQueue::HandOff | ServerQueue::InOrder | ServerQueue::Session => false,
         }
     }
 

@@ -78,7 +78,7 @@ impl<'a> NodeTally<'a> {
             Cause::Tls(fault, detail) => NodeOutcome::Unreachable(format!("{fault}: {detail}")),
             Cause::NotHeld => NodeOutcome::NotThere,
             Cause::Quarantined { left } => NodeOutcome::Restarted { counts_in: *left },
-            &Cause::Unconfirmed { confirmed, wanted } => NodeOutcome::Unconfirmed { confirmed, wanted },
+            &Cause::Unconfirmed { confirmed, wanted, .. } => NodeOutcome::Unconfirmed { confirmed, wanted },
             Cause::Invalid(error) => NodeOutcome::Refused(Refusal::Other, error.to_string()),
             // Only a whole quorum reports this cause, so it is not expected from one node.
             Cause::NoQuorum(_) => NodeOutcome::Unreachable("the node is not a single server".to_owned()),

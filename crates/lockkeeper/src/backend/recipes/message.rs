@@ -53,6 +53,17 @@ impl Message {
         }
     }
 
+    /// Turns the notice of a remote hand-off into a call to retry at once, if replicas must confirm grants.
+    ///
+    /// The waiter's request then finds its grant, and writes it again, so that the replicas can confirm it.
+    #[cfg(feature = "redis")]
+    pub(crate) fn unless_unconfirmed(self, has_replicas: impl FnOnce() -> bool) -> Self {
+        match self {
+            Self::Handoff(Notice::Granted(..)) if has_replicas() => Self::Handoff(Notice::RetryAfter(Duration::ZERO)),
+            message => message,
+        }
+    }
+
     /// Delivers the message to this process's subscribers of a channel.
     pub(crate) fn deliver(self, table: &SignalTable, name: &str) {
         // `get` unlocks the table before it returns, which avoids a deadlock. The delivery wakes tasks, and waking a

@@ -145,6 +145,8 @@ impl ReconnectingConnection {
 
     /// Starts an attempt to connect if the pace allows it, unless there is an open connection other than `silent`.
     ///
+    /// A connection that waits for replicas is not silent. A new one would only load the master.
+    ///
     /// Returns when the caller should call again.
     fn start_connecting(self: &Arc<Self>, silent: Option<u64>, urgency: ConnectUrgency) -> Instant {
         let mut state = self.write();
@@ -154,6 +156,10 @@ impl ReconnectingConnection {
         if current.as_ref().is_some_and(|current| Some(current.id) != silent) {
             return Instant::now();
         }
+        if let Some(blocked_until) = current.as_ref().and_then(|current| current.blocked_until()) {
+            return blocked_until;
+        }
+
         let attempt = match self.pace.try_begin(urgency, current.as_deref().map(as_silent)) {
             Ok(attempt) => attempt,
             Err(due) => return due,

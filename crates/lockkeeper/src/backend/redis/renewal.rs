@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::connection::Connection;
 use super::reply::{ScriptReply, place};
 use super::slot::slot_of;
-use super::steps::{check_confirmed, run_with, wait_command};
+use super::steps::run;
 use crate::backend::recipes::calls::Window;
 use crate::backend::recipes::calls_of;
 use crate::backend::recipes::script::status;
@@ -154,7 +154,7 @@ async fn renew_batch(
     }
 }
 
-/// Sends one batch. If replicas must confirm it and too few do, each renewed hold gets an error instead.
+/// Sends one batch.
 fn renew_once<'a>(
     connection: &'a Connection,
     batch: &'a [&'a Renew],
@@ -172,7 +172,6 @@ fn renew_once<'a>(
             .map(|entry| entry.requests.sending_until(sent, window.use_by))
             .collect();
 
-        let wait = || wait_command(&connection.server.config, until).into_iter().collect();
         let parse = |reply: &ScriptReply<'_>| {
             let mut results = vec![Ok(Renewed::Held); batch.len()];
             for lost in reply.rest {
@@ -180,7 +179,7 @@ fn renew_once<'a>(
             }
             (reply.status == status::DONE).then_some(Reply::Renewed(results))
         };
-        let result = run_with(connection, &call, &wait, sent, &parse).await;
+        let result = run(connection, &call, sent, &parse).await;
 
         // A request that was answered, or never sent, cannot run later, so a revocation need not wait for its use-by.
         // Any other request still counts as unanswered.
@@ -190,13 +189,6 @@ fn renew_once<'a>(
             }
         }
 
-        let (answer, confirmed) = result?;
-        let mut answer = answer.of::<Vec<Renew>>()?;
-        if let Err(cause) = check_confirmed(&connection.server.config, confirmed.first()) {
-            for result in answer.reply.iter_mut().filter(|result| **result == Ok(Renewed::Held)) {
-                *result = Err(StepError::possible(cause.clone()));
-            }
-        }
-        Ok(answer)
+        result?.of::<Vec<Renew>>()
     })
 }

@@ -85,9 +85,19 @@ pub(crate) fn time_reply(reply: &Value) -> Option<u64> {
         .checked_add(number(microseconds)?)
 }
 
+/// The role in a reply to `ROLE`.
+pub(super) fn role_name(reply: &Value) -> Option<&str> {
+    text(reply.as_sequence()?.first()?)
+}
+
 /// Whether the reply to `ROLE` is a master's.
 pub(crate) fn is_master(reply: &Value) -> bool {
-    reply.as_sequence().and_then(|fields| text(fields.first()?)) == Some("master")
+    role_name(reply) == Some("master")
+}
+
+/// The replicas in a master's reply to `ROLE`. They come last, on Redis after the replication offset.
+pub(super) fn listed_replicas(reply: &Value) -> Option<&[Value]> {
+    reply.as_sequence().filter(|_| is_master(reply))?.last()?.as_sequence()
 }
 
 /// Reads an integer that is not negative.

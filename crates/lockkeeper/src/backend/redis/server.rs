@@ -6,9 +6,11 @@
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Once};
 
+use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, watch};
 
 use super::config::RedisConfig;
+use super::confirmation::Verdict;
 use super::contention::Contention;
 use super::endpoint::Endpoint;
 use super::membership::KnownNodes;
@@ -17,6 +19,10 @@ use super::uptime::Uptime;
 use crate::base::clock::{Clock, Moment};
 use crate::base::timeouts::ReplyPace;
 use crate::engine::StepError;
+use crate::error::Refusal;
+
+/// Polls the masters of a cluster about the one with this node id.
+pub(super) type ClusterVoters = Box<dyn Fn(String) -> BoxFuture<'static, Result<Verdict, StepError>> + Send + Sync>;
 
 /// A logical server: a fixed address, or the current master of a Sentinel deployment.
 pub(super) struct Server {
@@ -39,7 +45,12 @@ pub(super) struct Server {
     broken_connections: AtomicU64,
     /// The cluster to which this server must belong.
     pub(super) cluster: Option<Arc<KnownNodes>>,
+    pub(super) cluster_voters: Option<ClusterVoters>,
     pub(super) replica_warning: Once,
+    /// The warning that writes cannot be confirmed. The masters of a cluster share it.
+    pub(super) confirmation_warning: Arc<Once>,
+    /// The endpoint if there are no sentinels.
+    fixed: Arc<Endpoint>,
     sentinels: Option<Arc<Sentinels>>,
     /// Whether the address is known to be a sharding proxy, which spreads the keys over several servers.
     ///
@@ -54,6 +65,7 @@ impl Server {
     pub(super) fn new(config: RedisConfig, clock: Arc<dyn Clock>) -> Self {
         let sentinels = config.sentinels().map(|group| Arc::new(Sentinels::new(&config, group)));
         Self {
+            fixed: Endpoint::new(config.clone()),
             config,
             clock,
             uptime: Uptime::default(),
@@ -63,7 +75,9 @@ impl Server {
             disconnections: Arc::default(),
             broken_connections: AtomicU64::new(0),
             cluster: None,
+            cluster_voters: None,
             replica_warning: Once::new(),
+            confirmation_warning: Arc::new(Once::new()),
             sentinels,
             is_spread: AtomicBool::new(false),
             round_trips: AtomicU64::new(0),
@@ -79,7 +93,23 @@ impl Server {
     pub(super) async fn endpoint(&self) -> Result<Arc<Endpoint>, StepError> {
         match &self.sentinels {
             Some(sentinels) => sentinels.endpoint().await,
-            None => Ok(Endpoint::new(self.config.clone())),
+            None => Ok(Arc::clone(&self.fixed)),
+        }
+    }
+
+    /// The server's last known address.
+    pub(super) fn last_endpoint(&self) -> Option<Arc<Endpoint>> {
+        match &self.sentinels {
+            Some(sentinels) => sentinels.last_endpoint(),
+            None => Some(Arc::clone(&self.fixed)),
+        }
+    }
+
+    /// Whether replicas must confirm writes, as far as is known.
+    pub(super) fn has_replicas(&self) -> bool {
+        match self.last_endpoint() {
+            Some(master) => master.confirmer.has_replicas(),
+            None => self.config.replicas.strict_count() > 0,
         }
     }
 
@@ -130,6 +160,16 @@ impl Server {
     /// Its test (`connection/sharding.rs`) sends scripts with random keys, which may all reach one server by chance.
     pub(super) fn note_spread(&self) {
         self.is_spread.store(true, Ordering::Relaxed);
+    }
+
+    /// Why replicas cannot confirm behind a proxy that spreads the keys.
+    pub(super) fn spread_error(&self) -> StepError {
+        let detail = format!(
+            "confirmation by replicas needs a single server, but {} spreads its keys over several; connect with \
+             replicas=0",
+            self.config.server()
+        );
+        StepError::refused(Refusal::Unsupported, detail)
     }
 
     pub(super) fn count_request(&self) {

@@ -113,7 +113,8 @@ impl Subscriber {
     async fn connect_and_serve(&mut self, table: Weak<SignalTable>) -> StepError {
         let pushes = Arc::new(PushState::default());
         let handler = Arc::clone(&pushes);
-        let on_push = Box::new(move |push| handler.handle(&push, &table));
+        let server = Arc::clone(&self.server);
+        let on_push = Box::new(move |push| handler.handle(&push, &table, &server));
         let broken_before = self.server.broken_connections();
         let opened = Connection::open_with_pushes(&self.server, &self.pace, on_push).await;
 
@@ -308,14 +309,17 @@ struct PushState {
 
 impl PushState {
     /// Handles a push message. This runs in the driver's task and must not block.
-    fn handle(&self, push: &PushInfo, table: &Weak<SignalTable>) {
+    fn handle(&self, push: &PushInfo, table: &Weak<SignalTable>, server: &Server) {
         self.had_traffic.store(true, Ordering::Release);
 
         let part = |index| push.data.get(index).and_then(text);
         match push.kind {
             PushKind::Message | PushKind::SMessage => {
                 if let (Some(table), Some(name)) = (table.upgrade(), part(0)) {
-                    Message::parse(part(1).unwrap_or_default()).deliver(&table, name);
+                    let message = Message::parse(part(1).unwrap_or_default());
+                    message
+                        .unless_unconfirmed(|| server.has_replicas())
+                        .deliver(&table, name);
                 }
             }
             PushKind::Unsubscribe | PushKind::SUnsubscribe | PushKind::PUnsubscribe => {

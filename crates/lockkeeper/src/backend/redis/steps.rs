@@ -4,17 +4,14 @@
 //!
 //! - It computes the request's use-by, and notes the request as in flight before it is sent, so that it can be revoked.
 //! - It first tries the cheap requests for an uncontended mutex.
-//! - It sends `WAIT` after a write that replicas must confirm.
 //!
 //! `hedging.rs` calls these functions, and enforces the timeout. Renewals are in `renewal.rs`.
 
 use futures_util::future::BoxFuture;
-use redis::{Cmd, Value};
+use redis::Value;
 use tokio::time::Instant;
 
-use super::config::RedisConfig;
-use super::connection::{Connection, FollowUps, NO_FOLLOW_UPS};
-use super::refusal::server_refused;
+use super::connection::Connection;
 use super::reply::{ScriptReply, not_understood, number, time_left};
 use super::uncontended;
 use crate::backend::recipes::calls::{Window, return_ticket_call};
@@ -22,8 +19,8 @@ use crate::backend::recipes::calls_of;
 use crate::backend::recipes::script::{ScriptCall, status};
 use crate::base::clock::Moment;
 use crate::engine::{
-    Acquire, Acquired, Action, Answer, Busy, Cause, InFlightRequests, Operation, Rank, Release, Released, Reply,
-    ReturnTicket, StepError, Target, UseBy,
+    Acquire, Acquired, Answer, Busy, Cause, InFlightRequests, Operation, Rank, Release, Released, Reply, ReturnTicket,
+    StepError, Target, UseBy,
 };
 
 impl Window {
@@ -52,52 +49,37 @@ fn sending_time(connection: &Connection, requests: &InFlightRequests) -> Result<
     Ok(now)
 }
 
-/// Performs an acquire.
-///
-/// If too few replicas confirm a grant, the acquire fails although the master has stored the lock. The owner id is then
-/// marked for revocation, which removes that lock.
 pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Instant) -> Result<Answer, StepError> {
     let sent = sending_time(connection, &step.requests)?;
     let window = Window::of(connection, sent, until);
     let request = step.requests.acquiring(sent, UseBy::At(window.use_by))?;
 
-    let wait = || wait_command(&connection.server.config, until).into_iter().collect();
     let result = match uncontended::acquire(connection, step, window, sent).await.transpose() {
-        Some(result) => result.map(|answer| (answer, Vec::new())),
-        None => acquire_in_general(connection, step, window, &wait, sent).await,
+        Some(result) => result,
+        None => acquire_in_general(connection, step, window, sent).await,
     };
     match &result {
         Ok(_) => request.answered(),
         Err(error) if error.is_final() => request.ended_with_error(error.effect),
         Err(_) => {}
     }
-    let (answer, after) = result?;
-
-    // A busy reply grants nothing, so it needs no confirmation.
-    if !matches!(answer.reply, Reply::Acquired(Acquired::Busy(_)))
-        && let Err(cause) = check_confirmed(&connection.server.config, after.first())
-    {
-        step.requests.undo();
-        return Err(StepError::possible(cause));
-    }
-    Ok(answer)
+    result
 }
 
-/// Runs the object's general acquire script. Also returns the replies to the `follow_ups`.
+/// Runs the object's general acquire script.
 async fn acquire_in_general(
     connection: &Connection,
     step: &Acquire,
     window: Window,
-    follow_ups: &FollowUps<'_>,
     sent: Moment,
-) -> Result<(Answer, Vec<Value>), StepError> {
+) -> Result<Answer, StepError> {
     let call = calls_of(step.target.spec).acquire(step, window)?;
     let parse = |reply: &ScriptReply<'_>| parse_acquired(reply).map(Reply::Acquired);
-    let (answer, after) = run_with(connection, &call, follow_ups, sent, &parse).await?;
+    let answer = run(connection, &call, sent, &parse).await?;
     if let Reply::Acquired(Acquired::Busy(_)) = answer.reply {
         connection.server.contention.note(&step.target.name, sent);
     }
-    Ok((answer, after))
+    Ok(answer)
 }
 
 fn parse_acquired(reply: &ScriptReply<'_>) -> Option<Acquired> {
@@ -122,40 +104,6 @@ fn parse_rank(rank: &Value) -> Option<Rank> {
         number: number(ticket_number)?,
         signals: number(signals)?,
     })
-}
-
-/// Builds the `WAIT` that follows a grant or a renewal. `None` if no replicas need to confirm.
-///
-/// `WAIT` should report missing replicas before the client gives up on the reply. So its timeout is at most half of the
-/// response timeout, and at most seven eighths of the time that is left before `until`.
-pub(super) fn wait_command(config: &RedisConfig, until: Instant) -> Option<Cmd> {
-    if config.replicas.strict_count() == 0 {
-        return None;
-    }
-
-    let left = until.saturating_duration_since(Instant::now());
-    let timeout = (config.options.response_timeout / 2).min(left - left / 8);
-    // A timeout of 0 would wait forever.
-    let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX).max(1);
-
-    let mut command = redis::cmd("WAIT");
-    command.arg(config.replicas.strict_count()).arg(timeout_ms);
-    Some(command)
-}
-
-/// Checks that enough replicas have confirmed. `reply` is the reply to [`wait_command`], if one was sent.
-pub(super) fn check_confirmed(config: &RedisConfig, reply: Option<&Value>) -> Result<(), Cause> {
-    if let Some(Value::ServerError(error)) = reply {
-        return Err(server_refused(config, error).cause);
-    }
-
-    let count = reply.and_then(number).unwrap_or(0);
-    let confirmed = u32::try_from(count).unwrap_or(0);
-    let wanted = config.replicas.strict_count();
-    if confirmed < wanted {
-        return Err(Cause::Unconfirmed { confirmed, wanted });
-    }
-    Ok(())
 }
 
 pub(super) async fn release(connection: &Connection, step: &Release) -> Result<Answer, StepError> {
@@ -201,62 +149,30 @@ pub(super) async fn operate(connection: &Connection, step: &Operation, until: In
         let outcome = calls.outcome(step.action, reply.rest)?;
         (reply.status == status::DONE).then_some(Reply::Operated(outcome))
     };
-    let config = &connection.server.config;
-    let must_confirm = needs_confirmation(step);
-    let wait = || {
-        wait_command(config, until)
-            .filter(|_| must_confirm)
-            .into_iter()
-            .collect()
-    };
-    let result = run_with(connection, &call, &wait, sent, &parse).await;
+    let result = run(connection, &call, sent, &parse).await;
     if result.as_ref().err().is_none_or(StepError::is_final) {
         request.answered();
     }
-
-    let (answer, after) = result?;
-    if must_confirm {
-        check_confirmed(config, after.first()).map_err(StepError::possible)?;
-    }
-    Ok(answer)
-}
-
-/// Whether replicas must confirm an operation as they confirm a grant.
-///
-/// Only the write of a job's mark needs that. If a failover lost the mark, the job would run again.
-pub(super) const fn needs_confirmation(step: &Operation) -> bool {
-    matches!(step.action, Action::RaiseMark { .. })
+    result
 }
 
 /// Parses a script's reply whose status is not an error. Returns `None` if it is malformed.
 type ReplyParser<'a> = dyn Fn(&ScriptReply<'_>) -> Option<Reply> + Sync + 'a;
 
 /// Runs one script and parses its reply. The server time in the reply updates the estimate of the server's clock.
-pub(super) async fn run(
-    connection: &Connection,
-    call: &ScriptCall,
-    sent: Moment,
-    parse: &ReplyParser<'_>,
-) -> Result<Answer, StepError> {
-    Ok(run_with(connection, call, NO_FOLLOW_UPS, sent, parse).await?.0)
-}
-
-/// Like [`run`], with commands pipelined behind the script. Their replies are returned unparsed.
-pub(super) fn run_with<'a>(
+pub(super) fn run<'a>(
     connection: &'a Connection,
     (script, command): &'a ScriptCall,
-    follow_ups: &'a FollowUps<'_>,
     sent: Moment,
     parse: &'a ReplyParser<'_>,
-) -> BoxFuture<'a, Result<(Answer, Vec<Value>), StepError>> {
+) -> BoxFuture<'a, Result<Answer, StepError>> {
     Box::pin(async move {
-        let (value, after) = connection.evaluate(script, command, follow_ups).await?;
+        let value = connection.evaluate(script, command).await?;
         let reply = ScriptReply::parse(&value)?;
         let server_time = reply.server_time;
         connection.offset.learn(server_time, sent, connection.server.now());
 
         reply.check()?;
-        let answer = Answer::new(parse(&reply).ok_or_else(not_understood)?, sent).ran_at(server_time);
-        Ok((answer, after))
+        Ok(Answer::new(parse(&reply).ok_or_else(not_understood)?, sent).ran_at(server_time))
     })
 }

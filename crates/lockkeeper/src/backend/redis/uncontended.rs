@@ -14,7 +14,7 @@
 
 use redis::Value;
 
-use super::connection::{Connection, NO_FOLLOW_UPS};
+use super::connection::Connection;
 use super::refusal::server_refused;
 use super::reply::{ScriptReply, not_understood, number};
 use crate::backend::recipes::calls::Window;
@@ -34,13 +34,9 @@ pub(super) async fn acquire(
     let contention = &connection.server.contention;
     let name = &step.target.name;
 
-    // The small script is skipped in two cases in which the lock may well be uncontended:
-    // - Replicas must confirm grants. Each request is then followed by `WAIT`, so even a declined one would have to
-    //   wait for the replicas.
-    // - An earlier request of this owner id went unanswered, and may have acquired the lock. The small script declines
-    //   whenever the lock is held, even by this owner id.
-    let replicas = connection.server.config.replicas.strict_count();
-    let is_worth_trying = step.is_uncontended() && replicas == 0 && !step.requests.has_abandoned();
+    // An earlier request of this owner id that went unanswered may have acquired the lock. The small script declines
+    // whenever the lock is held, even by this owner id.
+    let is_worth_trying = step.is_uncontended() && !step.requests.has_abandoned();
     // The small script requires a lease of at least 1 ms.
     if !is_worth_trying || step.lease_ms == 0 || contention.affects_acquire(name, sent) {
         return Ok(None);
@@ -49,7 +45,7 @@ pub(super) async fn acquire(
     let Some((script, command)) = calls_of(step.target.spec).acquire_uncontended(step, window) else {
         return Ok(None);
     };
-    let (reply, _) = connection.evaluate(script, &command, NO_FOLLOW_UPS).await?;
+    let reply = connection.evaluate(script, &command).await?;
 
     let now = connection.server.now();
     match reply {
@@ -87,7 +83,7 @@ pub(super) async fn release(connection: &Connection, step: &Release) -> Result<O
     let receivers = if step.target.spec == &PLAIN_MUTEX {
         let (script, command) = plain_mutex::release_uncontended_call(step);
         // `status::DECLINED` is negative, and so becomes `None`.
-        number(&connection.evaluate(script, &command, NO_FOLLOW_UPS).await?.0)
+        number(&connection.evaluate(script, &command).await?)
     } else {
         release_natively(connection, step).await?
     };
@@ -134,7 +130,7 @@ async fn release_natively(connection: &Connection, step: &Release) -> Result<Opt
 /// An error is ignored, because the caller's release has already succeeded. The waiters then rely on their timers.
 async fn serve_waiters(connection: &Connection, step: &Release) -> Option<u64> {
     let (script, command) = mutex::serve_waiters_call(step);
-    let (reply, _) = connection.evaluate(script, &command, NO_FOLLOW_UPS).await.ok()?;
+    let reply = connection.evaluate(script, &command).await.ok()?;
     let reply = ScriptReply::parse(&reply).ok()?;
     number(reply.rest.first()?).filter(|_| reply.status == status::DONE)
 }

@@ -453,7 +453,6 @@ impl Engine for SessionEngine {
         Support {
             unsupported,
             server_queue: ServerQueue::Session,
-            hands_off_remotely: false,
             // The services renew several holds in one step only if their `renewal_group` is the same. A Redis cluster
             // uses that to keep its shards apart. This engine can renew any holds together, so all get the same number.
             renewal_group: 0,

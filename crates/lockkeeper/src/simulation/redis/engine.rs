@@ -12,12 +12,14 @@ use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
+use super::replica::ModelConnection;
 use super::server::{EPOCH, ModelServer, micros};
 use super::steps::{describe, detach};
 use super::{ModelOptions, RedisDefect};
 use crate::backend::quorum::NodeEngine;
 use crate::backend::recipes::keys::name_of;
 use crate::backend::recipes::mutex::native;
+use crate::backend::redis::confirmation::{MasterConnection, confirmed};
 use crate::backend::redis::uptime::{ServerRun, Uptime};
 use crate::base::clock::{Clock, Moment};
 use crate::base::lock;
@@ -26,7 +28,7 @@ use crate::base::pattern::Pattern;
 use crate::base::process::ProcessId;
 use crate::engine::{
     Answer, Cursor, Engine, Freshness, Listing, Occupied, PEEK_BATCH, Peeks, ProcessFuture, ProcessRequest, Release,
-    Released, Reply, SignalTable, Step, StepError, StepFuture, StepOrigin, Subscription, Support, Target, Topic, UseBy,
+    Released, Reply, SignalTable, Step, StepError, StepFuture, StepOrigin, Subscription, Target, Topic, UseBy,
     peek_in_batches,
 };
 use crate::simulation::network::{Call, CallKind, Link, connection_reset};
@@ -45,6 +47,7 @@ pub(super) struct ModelEngine {
     ///
     /// Only a keeper with a quarantine must notice restarts, so only such a keeper connects again after one.
     connected_to: Mutex<Option<u64>>,
+    connection: Mutex<Option<Arc<ModelConnection>>>,
     round_trips: AtomicU64,
 }
 
@@ -69,6 +72,7 @@ impl ModelEngine {
             disconnections,
             uptime: Uptime::default(),
             connected_to: Mutex::new(None),
+            connection: Mutex::new(None),
             round_trips: AtomicU64::new(0),
         }
     }
@@ -156,6 +160,15 @@ impl ModelEngine {
         Ok(Some(Answer::new(Reply::released(Released::Freed { receivers }), sent)))
     }
 
+    /// The connection on which writes are confirmed. `None` if the server has no replica.
+    fn confirming(&self) -> Option<Arc<ModelConnection>> {
+        let mut connection = lock(&self.connection);
+        connection.take_if(|connection| !connection.is_open());
+
+        let open = || ModelConnection::new(&self.link, &self.server, &self.clock, self.options);
+        (self.server.has_replica()).then(|| Arc::clone(connection.get_or_insert_with(open)))
+    }
+
     async fn perform_step(&self, mut step: Step, timeout: Duration) -> Result<Answer, StepError> {
         let mut timeout = self.stay_connected(timeout).await?;
         if let Step::Release(release) = &step
@@ -217,7 +230,23 @@ impl Engine for ModelEngine {
     }
 
     fn perform(&self, _origin: StepOrigin, step: Step, timeout: Duration) -> StepFuture<'_> {
-        Box::pin(self.perform_step(step, timeout))
+        let Some(connection) = self.confirming() else {
+            return Box::pin(self.perform_step(step, timeout));
+        };
+
+        Box::pin(async move {
+            let request = Box::pin(self.perform_step(step.clone(), timeout));
+            confirmed(&connection, &step, Instant::now() + timeout, request).await
+        })
+    }
+
+    fn check_replicas<'a>(&'a self, _: &'a Name, timeout: Duration) -> BoxFuture<'a, Result<(), StepError>> {
+        Box::pin(async move {
+            match self.confirming() {
+                Some(connection) => connection.confirmer().check_replicas(timeout).await,
+                None => Ok(()),
+            }
+        })
     }
 
     /// Returns all names in one page, whether they match the pattern or not.
@@ -269,13 +298,6 @@ impl Engine for ModelEngine {
 
     fn subscribe(&self, target: &Target, topic: &Topic) -> Subscription {
         self.listen(&target.channel_of(topic))
-    }
-
-    fn support(&self, target: &Target) -> Support {
-        Support {
-            hands_off_remotely: self.options.hands_off,
-            ..Support::of(target.spec)
-        }
     }
 
     fn shard_of(&self, name: &Name) -> u64 {

@@ -2,7 +2,7 @@
 //!
 //! A [`server`] runs each step with the Rust models of the embedded engine. The differential test compares those models
 //! with the Lua scripts. In a keeper, the model's [`engine`] replaces the real Redis engine, and [`subscriptions`]
-//! replaces the signal connection.
+//! replaces the signal connection. A server can have a [`replica`].
 //!
 //! The model's engine differs from the real one in four ways:
 //!
@@ -13,6 +13,7 @@
 
 mod controls;
 mod engine;
+mod replica;
 mod server;
 mod steps;
 mod subscriptions;
@@ -44,8 +45,8 @@ pub struct ModelOptions {
     pub response_timeout: Duration,
     /// How long a restarted node of a quorum does not vote. `None` declares the nodes durable.
     pub quarantine: Option<Duration>,
-    /// Whether a single server makes remote hand-offs. A real server does not if replicas must confirm each grant.
-    pub hands_off: bool,
+    /// The URL's `replicas`. It applies once the server [has a replica](ModelServer::connect_replica).
+    pub replicas: Option<u32>,
     /// Whether the keeper learns of [failovers](ModelServer::announce_failover), as it does behind sentinels.
     pub has_sentinels: bool,
     /// The shard of each name, as on a cluster. The model keeps all shards on one server.
@@ -58,7 +59,7 @@ impl Default for ModelOptions {
             address: "the model",
             response_timeout: Duration::from_secs(2),
             quarantine: None,
-            hands_off: true,
+            replicas: None,
             has_sentinels: false,
             shard_of: |_| 0,
         }
@@ -130,7 +131,7 @@ impl RedisModel {
             options.response_timeout,
             |clock, process, runtime| {
                 let engine = |server: &ModelServer| {
-                    let signals = subscriptions::table(link, server, options.response_timeout, &runtime);
+                    let signals = subscriptions::table(link, server, options, &runtime);
                     Arc::new(ModelEngine::new(link, server, &clock, process, options, signals))
                 };
                 if !self.is_quorum {

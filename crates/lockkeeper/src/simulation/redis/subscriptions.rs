@@ -12,6 +12,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
+use super::ModelOptions;
 use super::server::ModelServer;
 use crate::backend::recipes::message::Message;
 use crate::base::timeouts::PING_INTERVAL;
@@ -26,6 +27,8 @@ const RESUBSCRIBE_PAUSE: Duration = Duration::from_millis(100);
 pub(super) struct Subscriber {
     link: Link,
     channel: Arc<Channel>,
+    /// Whether the server's replica must confirm the keeper's grants.
+    needs_confirmation: bool,
     /// Set when the client abandons the connection. A subscribe request that is still on its way then has no effect.
     is_ended: AtomicBool,
     closed_by_server: Notify,
@@ -49,6 +52,7 @@ impl Subscriber {
             ..self.call(CallKind::Signal, node)
         };
 
+        let message = message.unless_unconfirmed(|| self.needs_confirmation);
         let channel = Arc::clone(&self.channel);
         self.link.signal(call, move || message.clone().deliver_to(&channel));
     }
@@ -69,20 +73,15 @@ impl Subscriber {
 struct Listener {
     link: Link,
     server: ModelServer,
-    response_timeout: Duration,
+    options: ModelOptions,
 }
 
 /// Creates the table of a keeper's channels. Each channel in the table gets a task that keeps it subscribed.
-pub(super) fn table(
-    link: &Link,
-    server: &ModelServer,
-    response_timeout: Duration,
-    runtime: &Handle,
-) -> Arc<SignalTable> {
+pub(super) fn table(link: &Link, server: &ModelServer, options: ModelOptions, runtime: &Handle) -> Arc<SignalTable> {
     let listener = Arc::new(Listener {
         link: link.clone(),
         server: server.clone(),
-        response_timeout,
+        options,
     });
     SignalTable::with_tasks(runtime, move |channel| Arc::clone(&listener).listen(channel).boxed())
 }
@@ -93,6 +92,7 @@ impl Listener {
             let subscriber = Arc::new(Subscriber {
                 link: self.link.clone(),
                 channel: Arc::clone(&channel),
+                needs_confirmation: self.server.has_replica() && self.options.replicas != Some(0),
                 is_ended: AtomicBool::new(false),
                 closed_by_server: Notify::new(),
             });
@@ -117,7 +117,7 @@ impl Listener {
         let server = self.server.clone();
         let wanted = Arc::clone(subscriber);
         let call = subscriber.call(CallKind::Subscribe, server.node());
-        let confirmed = self.link.call(call, self.response_timeout, move || {
+        let confirmed = self.link.call(call, self.options.response_timeout, move || {
             if !wanted.is_ended.load(Ordering::Relaxed) {
                 server.subscribe(Arc::clone(&wanted));
             }

@@ -2,4 +2,5 @@
 
 mod holds;
 mod objects;
+mod replicas;
 mod server;

@@ -33,8 +33,12 @@ if is_late(ARGV.use_by, ARGV.timeout) then
 end
 
 local given = tonumber(get_string(KEYS.granted))
-if given then
-  return given == 0 and {${BUSY}, now, -1} or {${DONE}, now}
+if given == 0 then
+  return {${BUSY}, now, -1}
+elseif given then
+  -- A retry writes too, for the same reason as in `extend_and_replicate`.
+  call('SET', KEYS.granted, integer(given), 'KEEPTTL')
+  return {${DONE}, now}
 end
 
 local available, other = read_available('counting semaphore')

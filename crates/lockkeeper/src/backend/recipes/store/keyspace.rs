@@ -37,6 +37,7 @@ impl Now {
 }
 
 /// The value of a key, by Redis type. As on Redis, a key is deleted when its collection loses its last element.
+#[derive(Clone)]
 #[cfg_attr(test, derive(Debug))]
 pub(crate) enum Value {
     Text(String),
@@ -83,6 +84,7 @@ impl Value {
 }
 
 /// A key's value and its expiry, if it has one.
+#[derive(Clone)]
 pub(crate) struct KeyEntry {
     pub(crate) value: Value,
     pub(crate) expiry: Option<Moment>,
@@ -113,7 +115,7 @@ impl KeyEntry {
 }
 
 /// All keys. An expired key is invisible at once, and is deleted later.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Keyspace {
     entries: HashMap<String, KeyEntry>,
     /// The size of the map at which `put` next *sweeps* it, that is, deletes all expired keys.

@@ -8,6 +8,7 @@
 //! - [`shards`] keeps that map up to date, and has the Redis engine of each master.
 //! - [`agreement`] chooses a map when the nodes report different ones.
 //! - [`successor`] finds the cluster that has replaced the known one.
+//! - [`vouching`] judges whether the masters vouch for one whose replica is missing.
 //! - [`signals`] subscribes to each channel on the master of the channel's slot.
 
 mod agreement;
@@ -15,6 +16,7 @@ pub(crate) mod map;
 mod shards;
 mod signals;
 mod successor;
+mod vouching;
 
 use std::fmt;
 use std::sync::Arc;
@@ -214,10 +216,24 @@ impl Engine for ClusterEngine {
     /// script cannot use keys of different slots.
     fn support(&self, target: &Target) -> Support {
         Support {
-            hands_off_remotely: self.shards.template.hands_off(),
             renewal_group: slot_of(target.name.stored()),
             ..Support::of(target.spec)
         }
+    }
+
+    fn check_replicas<'a>(&'a self, name: &'a Name, timeout: Duration) -> BoxFuture<'a, Result<(), StepError>> {
+        Box::pin(async move {
+            let Some(master) = self.shards.known_master(slot_of(name.stored())) else {
+                return Ok(());
+            };
+
+            let result = master.check_replicas(name, timeout).await;
+            if let Err(error) = &result {
+                // The master may have been replaced. This finds no redirect, but has the slot map read again.
+                self.shards.redirect(&master, &error.cause);
+            }
+            result
+        })
     }
 
     fn shard_of(&self, name: &Name) -> u64 {

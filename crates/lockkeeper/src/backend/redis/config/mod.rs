@@ -90,6 +90,14 @@ pub(crate) enum Confirmation {
 }
 
 impl Confirmation {
+    /// Interprets the URL's `replicas`, which may be left out.
+    pub(crate) fn of(replicas: Option<u32>) -> Self {
+        match replicas {
+            None => Self::Automatic,
+            Some(count) => NonZeroU32::new(count).map_or(Self::Off, Self::Strict),
+        }
+    }
+
     /// The N of `replicas=N`, or 0 in the other modes.
     pub(crate) const fn strict_count(self) -> u32 {
         match self {
@@ -127,12 +135,9 @@ pub(crate) struct RedisConfig {
 }
 
 impl RedisConfig {
-    /// Whether a release may hand a lock off to another process.
-    ///
-    /// In a hand-off, the release script grants the lock, and the receiver may use it at once. That is safe only if
-    /// this server alone decides on a grant, without replicas or other nodes of a quorum that must confirm it.
-    pub(crate) const fn hands_off(&self) -> bool {
-        self.replicas.strict_count() == 0 && !self.is_quorum_node()
+    /// Whether the address may be that of a sharding proxy. Sentinels and a cluster report only real servers.
+    pub(super) const fn may_be_proxy(&self) -> bool {
+        !self.of_cluster && !self.has_sentinels()
     }
 
     /// Returns the configuration for another server of the same deployment, such as a master that the sentinels name.

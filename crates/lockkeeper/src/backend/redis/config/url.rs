@@ -5,7 +5,6 @@
 //! cluster or a quorum. Settings that do not fit that deployment are rejected.
 
 use std::net::IpAddr;
-use std::num::NonZeroU32;
 use std::time::Duration;
 
 use redis::{ConnectionAddr, ConnectionInfo, IntoConnectionInfo};
@@ -177,10 +176,7 @@ impl RedisConfig {
             quorum_quarantine: parameters.time("quarantine")?,
             durable: parameters.flag("durable")?,
             of_cluster: false,
-            replicas: match parameters.read("replicas", "a number", |count| count.parse().ok())? {
-                None => Confirmation::Automatic,
-                Some(count) => NonZeroU32::new(count).map_or(Confirmation::Off, Confirmation::Strict),
-            },
+            replicas: Confirmation::of(parameters.read("replicas", "a number", |count| count.parse().ok())?),
             pub_sub: PubSubKind::Ordinary,
             asking: false,
         })

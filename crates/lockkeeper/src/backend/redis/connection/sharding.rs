@@ -14,8 +14,8 @@
 //! the probe. It runs in only two cases:
 //!
 //! - The doctor checks a deployment.
-//! - A keeper has `replicas=` in its URL. It has its grants confirmed with `WAIT`, a command without a key, which a
-//!   proxy might send to another server than the grant.
+//! - Replicas confirm a keeper's grants. That takes `WAIT`, a command without a key, which a proxy might send to
+//!   another server than the grant.
 //!
 //! # Sharding and the clock key
 //!
@@ -49,10 +49,13 @@ pub(crate) static PROBE: Script = Script::new("probe", &[], include_str!("probe.
 pub(crate) const PROBE_PREFIX: &str = "lockkeeper_probe:";
 
 /// How many scripts look for the probe's key. Each has another random first key, its *route*.
-///
-/// Even a server with only a hundredth of all keys is almost certain to get one: the chance that none of the routes
-/// leads to it is about 1 in 20,000.
-const ROUTES: usize = 1_000;
+#[derive(Clone, Copy)]
+pub(in crate::backend::redis) enum ProbeSize {
+    /// Finds shards of similar size. It is cheap enough for each run of the CLI.
+    Quick = 64,
+    /// Misses a server with only a hundredth of all keys about once in 20,000 probes.
+    Thorough = 1_000,
+}
 
 // The replies of the script.
 const FOUND: Value = Value::Int(1);
@@ -80,7 +83,7 @@ impl Connection {
     /// Finds out how the keys are spread, by a probe if that is not known yet. The caller enforces the timeout.
     ///
     /// A probe without a clear result is an error, so that no caller mistakes it for proof of a single server.
-    pub(in crate::backend::redis) async fn probe(&self) -> Result<Sharding, StepError> {
+    pub(in crate::backend::redis) async fn probe(&self, size: ProbeSize) -> Result<Sharding, StepError> {
         if self.checks_slots() {
             return Ok(Sharding::BySlot);
         }
@@ -98,26 +101,24 @@ impl Connection {
         }
 
         // The probe's key expires by itself, so a failed probe leaves nothing that the caller must undo.
-        self.probe_round().await.map_err(|error| StepError::none(error.cause))
+        self.probe_round(size)
+            .await
+            .map_err(|error| StepError::none(error.cause))
     }
 
     /// Runs the probe in one round trip: writes a key, looks for it on all routes, and removes it.
-    async fn probe_round(&self) -> Result<Sharding, StepError> {
+    async fn probe_round(&self, size: ProbeSize) -> Result<Sharding, StepError> {
         // The seed comes from the operating system. The thread's generator may have been given a fixed seed, by a
         // simulation or by the application, and two clients could then choose the same key.
         let mut random = fastrand::Rng::with_seed(u64::from_ne_bytes(crate::base::random::bytes()));
         let key = probe_key(random.u64(..));
 
-        // These calls are pipelined right behind the write: all the lookups, and then the removal. They are built by a
-        // closure because `evaluate` sends them again if it must first load the script.
-        let follow_ups = || {
-            let mut routes = fastrand::Rng::with_seed(random.get_seed());
-            let finds = (0..ROUTES).map(|_| probe_call(&probe_key(routes.u64(..)), &key, "find").1);
-            finds.chain([probe_call(&key, &key, "remove").1]).collect()
-        };
+        // These calls are pipelined right behind the write: all the lookups, and then the removal.
+        let finds = (0..size as usize).map(|_| probe_call(&probe_key(random.u64(..)), &key, "find").1);
+        let follow_ups: Vec<_> = finds.chain([probe_call(&key, &key, "remove").1]).collect();
 
         let (script, write) = probe_call(&key, &key, "write");
-        let (_, replies) = self.evaluate(script, &write, &follow_ups).await?;
+        let (_, replies) = self.evaluate_with(script, &write, &follow_ups).await?;
         if replies.iter().all(|reply| *reply == FOUND) {
             return Ok(Sharding::None);
         }

@@ -7,7 +7,7 @@ use redis::{Pipeline, PushInfo, Value};
 use tokio::time::{sleep, timeout};
 
 use super::Sentinels;
-use crate::backend::redis::config::RedisConfig;
+use crate::backend::redis::config::{Confirmation, RedisConfig};
 use crate::backend::redis::endpoint::{DriverConnection, PushHandler, connect};
 use crate::backend::redis::refusal::{not_connected, note_sentinel_login, server_refused};
 use crate::backend::redis::reply::{HostAndPort, field, host_and_port, not_understood, text};
@@ -15,7 +15,8 @@ use crate::base::dns::lookup_note;
 use crate::base::task::join_all;
 use crate::base::timeouts::{CONNECT_INTERVAL, NO_REPLY_AFTER};
 use crate::connect::timeout_unless_resolving;
-use crate::engine::StepError;
+use crate::engine::{Cause, StepError};
+use crate::error::Refusal;
 
 /// The channel on which a sentinel announces a failover.
 const FAILOVER_CHANNEL: &str = "+switch-master";
@@ -51,6 +52,8 @@ pub(super) struct SentinelReply {
     /// The number that rises with each failover, unless the sentinel was not asked for it, or has refused.
     pub(super) epoch: Option<u64>,
     pub(super) quorum: SentinelQuorum,
+    /// How many replicas the sentinel knows, or 0 if it was not asked. The error is its refusal to say.
+    pub(super) replicas: Result<u32, StepError>,
 }
 
 impl Sentinels {
@@ -82,8 +85,10 @@ impl Sentinels {
     }
 
     fn add_question(&self, commands: &mut Pipeline) {
-        if self.has_one_address() {
+        if self.has_one_address() || self.config.replicas == Confirmation::Automatic {
             self.add_command(commands, "MASTER");
+        }
+        if self.has_one_address() {
             self.add_command(commands, "CKQUORUM");
         }
 
@@ -92,25 +97,33 @@ impl Sentinels {
         self.add_command(commands, "GET-MASTER-ADDR-BY-NAME");
     }
 
-    fn add_command(&self, commands: &mut Pipeline, subcommand: &str) {
+    pub(super) fn add_command(&self, commands: &mut Pipeline, subcommand: &str) {
         commands.cmd("SENTINEL").arg(subcommand).arg(&self.group.master);
     }
 
     fn parse(&self, replies: &[Value]) -> Result<SentinelReply, StepError> {
-        let master = |address| self.unless_refused(address).map(host_and_port);
-        match replies {
-            [address] => Ok(SentinelReply {
-                master: master(address),
-                epoch: None,
-                quorum: SentinelQuorum::Unknown,
-            }),
-            [details, quorum, address] => Ok(SentinelReply {
-                master: master(address),
-                epoch: field(details, "config-epoch").and_then(|epoch| epoch.parse().ok()),
-                quorum: SentinelQuorum::of(quorum),
-            }),
-            _ => Err(not_understood()),
-        }
+        let (address, earlier) = replies.split_last().ok_or_else(not_understood)?;
+        let details = earlier.first();
+        let number = |name| field(details?, name)?.parse::<u64>().ok();
+
+        let replicas = number("num-slaves").and_then(|count| count.try_into().ok());
+        let refusal = details.and_then(|details| self.refusal_of_command(details));
+        Ok(SentinelReply {
+            master: self.unless_refused(address).map(host_and_port),
+            epoch: number("config-epoch"),
+            quorum: earlier.get(1).map_or(SentinelQuorum::Unknown, SentinelQuorum::of),
+            replicas: refusal.map_or(Ok(replicas.unwrap_or(0)), Err),
+        })
+    }
+
+    /// The error if the sentinel forbids or lacks the command, as opposed to knowing no master of this name.
+    pub(super) fn refusal_of_command(&self, reply: &Value) -> Option<StepError> {
+        let error = self.unless_refused(reply).err()?;
+        matches!(
+            error.cause,
+            Cause::Refused(Refusal::Permission | Refusal::Unsupported, _)
+        )
+        .then_some(error)
     }
 
     fn unless_refused<'a>(&self, reply: &'a Value) -> Result<&'a Value, StepError> {

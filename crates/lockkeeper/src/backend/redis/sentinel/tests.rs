@@ -25,6 +25,7 @@ fn sentinels_at(hosts: &str, parameters: &str) -> Sentinels {
 fn vote_for(port: u16) -> Vote {
     Vote::For {
         master: ("node".to_owned(), port),
+        replicas: Ok(0),
         until: Instant::now() + Duration::from_secs(1),
     }
 }

@@ -13,11 +13,22 @@ pub(super) enum Vote {
     /// The sentinel names this master. The vote counts `until` its next reply is overdue.
     For {
         master: HostAndPort,
+        /// How many replicas the sentinel knows, or its refusal to say.
+        replicas: Result<u32, StepError>,
         until: Instant,
     },
     /// The sentinel knows no master of this name.
     UnknownName,
     Failed(StepError),
+}
+
+impl Vote {
+    const fn replicas(&self) -> Option<&Result<u32, StepError>> {
+        match self {
+            Self::For { replicas, .. } => Some(replicas),
+            _ => None,
+        }
+    }
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -33,6 +44,8 @@ pub(super) struct Votes {
     by_member: BTreeMap<usize, Vote>,
     members: usize,
     majority: usize,
+    /// The most replicas that a sentinel knows. It falls only while a majority replies.
+    known_replicas: u32,
 }
 
 impl Votes {
@@ -41,11 +54,33 @@ impl Votes {
             by_member: BTreeMap::new(),
             members: group.hosts.len(),
             majority: group.majority(),
+            known_replicas: 0,
         }
     }
 
-    pub(super) fn replace(&mut self, member: usize, vote: Vote) {
+    pub(super) fn replace(&mut self, member: usize, vote: Vote, now: Instant) {
         self.by_member.insert(member, vote);
+
+        let counts = self
+            .valid(now)
+            .filter_map(|vote| vote.replicas()?.as_ref().ok().copied());
+        let mut counts: Vec<_> = counts.collect();
+        if counts.len() < self.majority {
+            counts.push(self.known_replicas);
+        }
+        self.known_replicas = counts.into_iter().max().unwrap_or(0);
+    }
+
+    /// How many replicas the sentinels know. Fails if a majority refuses to say.
+    pub(super) fn known_replicas(&self) -> Result<u32, StepError> {
+        let mut refusals = self
+            .by_member
+            .values()
+            .filter_map(|vote| vote.replicas()?.as_ref().err());
+        refusals
+            .nth(self.majority - 1)
+            .cloned()
+            .map_or(Ok(self.known_replicas), Err)
     }
 
     /// Lets the count wait again for the sentinels that have named no master.

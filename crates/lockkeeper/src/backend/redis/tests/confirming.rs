@@ -46,7 +46,8 @@ fn is_unconfirmed(outcome: &Result<Acquired, StepError>) -> bool {
         Err(StepError {
             cause: Cause::Unconfirmed {
                 confirmed: 0,
-                wanted: 1
+                wanted: 1,
+                ..
             },
             ..
         })

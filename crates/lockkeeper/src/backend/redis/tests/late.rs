@@ -56,7 +56,7 @@ async fn a_request_outside_of_its_window_does_nothing() {
         ] {
             let window = Window { use_by, timeout };
             let (script, command) = calls_of(target.spec).acquire(&asking(&target, &owner), window).unwrap();
-            let (reply, _) = session.evaluate(script, &command, &Vec::new).await.unwrap();
+            let reply = session.evaluate(script, &command).await.unwrap();
             let told = ScriptReply::parse(&reply).unwrap();
             assert_eq!(told.status, status);
             assert!(told.server_time >= now);
@@ -76,7 +76,7 @@ async fn a_request_outside_of_its_window_does_nothing() {
         ] {
             let entries = [renewing(&target, &owner)];
             let (script, command) = calls_of(target.spec).renew(&[&entries[0]], Window { use_by, timeout });
-            let (reply, _) = session.evaluate(script, &command, &Vec::new).await.unwrap();
+            let reply = session.evaluate(script, &command).await.unwrap();
             assert_eq!(ScriptReply::parse(&reply).unwrap().status, status);
             let left: i64 = redis.ask(&["PTTL", target.name.as_str()]).await;
             assert_eq!(left > 5000, status == status::DONE, "{left}");
@@ -161,7 +161,7 @@ async fn every_script_with_a_use_by_refuses_a_late_request() {
         for (script, command) in steps.iter().filter_map(samples::call_of) {
             let source = script.ordinary_source();
             if source.lines().any(declares_use_by) {
-                let (reply, _) = connection.evaluate(script, &command, &Vec::new).await.unwrap();
+                let reply = connection.evaluate(script, &command).await.unwrap();
                 assert_eq!(ScriptReply::parse(&reply).unwrap().status, status::LATE, "{source:.40}");
                 tried += 1;
             }

@@ -6,7 +6,7 @@ use lockkeeper_testkit::{ManagedRedis, RedisFeature, Restriction};
 
 use super::*;
 use crate::backend::redis::connection::Connection;
-use crate::backend::redis::connection::sharding::Sharding;
+use crate::backend::redis::connection::sharding::{ProbeSize, Sharding};
 use crate::engine::Cause;
 use crate::error::Refusal;
 
@@ -57,7 +57,7 @@ impl Client {
         Connection::open(&self.engine.server, &crate::connect::ConnectPace::default())
             .await
             .unwrap()
-            .probe()
+            .probe(ProbeSize::Thorough)
             .await
             .unwrap_or(Sharding::Unknown)
     }

@@ -9,9 +9,9 @@ use futures_util::FutureExt;
 use lockkeeper_testkit::{Matcher, Proxy, wait_until};
 
 use super::*;
-use crate::backend::redis::pool::Pool;
+use crate::backend::redis::connection::Connection;
 use crate::base::token::Token;
-use crate::connect::ConnectUrgency;
+use crate::connect::ConnectPace;
 use crate::engine::{Action, JOB, Operation};
 use crate::error::Effect;
 
@@ -303,11 +303,8 @@ async fn a_broken_connection_is_reported_but_a_failed_handshake_is_not() {
     cut.remove();
 
     // A later connection succeeds. Only its loss is reported.
-    let pool = Pool::new(&engine.server, keeper.handle(), 1);
-    let _pooled = pool
-        .take_or_open(&Arc::default(), ConnectUrgency::Ordinary)
-        .await
-        .unwrap();
+    let opened = Connection::open(&engine.server, &ConnectPace::default()).await;
+    let _connection = opened.unwrap();
     assert_eq!(disconnections.notified().now_or_never(), None);
 
     proxy.reset_all();

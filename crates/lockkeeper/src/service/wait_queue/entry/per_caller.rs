@@ -17,10 +17,7 @@ use crate::service::wait_queue::state::QueueState;
 
 /// Whether a release may grant a fair mutex to this caller directly. One that polls would not get the notice.
 pub(super) fn accepts_handoff(queue: &WaitQueue, request: &Request) -> bool {
-    queue.target.queues_each_caller()
-        && request.polling.is_none()
-        && queue.target.support.hands_off_remotely
-        && queue.shared().poll_order.allows_handoff()
+    queue.target.queues_each_caller() && request.polling.is_none() && queue.shared().poll_order.allows_handoff()
 }
 
 pub(super) struct PerCaller {

@@ -78,6 +78,13 @@ impl QueueState {
         }
     }
 
+    /// Whether the latest failure was a grant that too few replicas confirmed.
+    pub(crate) fn lacks_replicas(&self) -> bool {
+        self.failures
+            .as_ref()
+            .is_some_and(|outage| outage.error.is_unconfirmed())
+    }
+
     /// When an attempt that the dispatcher starts at `now` stops retrying.
     ///
     /// An attempt normally gives up once the server has been silent for the setting `unreachable_after`. But a waiter

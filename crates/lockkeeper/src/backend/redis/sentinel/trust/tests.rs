@@ -12,6 +12,7 @@ fn reply(epoch: u16, quorum: SentinelQuorum) -> SentinelReply {
         master: Ok(Some((String::new(), epoch))),
         epoch: Some(epoch.into()),
         quorum,
+        replicas: Ok(0),
     }
 }
 

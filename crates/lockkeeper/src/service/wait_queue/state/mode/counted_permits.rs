@@ -27,7 +27,9 @@ impl LocalMode for CountedPermits {
     }
 
     fn failed(&mut self, waiter: &Arc<LocalWaiter>, failures: &FailureStreak) {
-        if failures.error.is_transient() && failures.error.effect == Effect::Possible {
+        // An unconfirmed grant is not in doubt. The master has just replied, so the revocation reaches it too.
+        let error = &failures.error;
+        if error.is_transient() && error.effect == Effect::Possible && !error.is_unconfirmed() {
             self.in_doubt.push((Arc::clone(waiter), failures.clone()));
         }
     }

@@ -1,21 +1,19 @@
-//! A pool of connections for commands that cannot share a connection.
+//! The connections of optimistic updates.
 //!
-//! `WAIT` blocks its connection, and `WATCH` applies to all commands on it. Steps that replicas must confirm use
-//! `WAIT`, and optimistic updates, the API that writes keys only if they are unchanged, use `WATCH`. So each of them
-//! takes a connection for itself, and puts it back afterwards.
+//! `WATCH` applies to all commands on its connection. So each update takes a connection for itself, and puts it back
+//! afterwards.
 
 use std::fmt;
 use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use super::connection::Connection;
-use super::server::Server;
 use crate::backend::keeper_ended;
+use crate::backend::redis::connection::Connection;
+use crate::backend::redis::server::Server;
 use crate::base::task::spawn;
-use crate::connect::{ConnectPace, ConnectUrgency, IdleConnections, Reusable};
+use crate::connect::{ConnectPace, IdleConnections, Reusable};
 use crate::engine::StepError;
 
 /// Connections that are used by one caller at a time.
@@ -41,34 +39,17 @@ impl Pool {
         }
     }
 
-    /// See [`IdleConnections::take_or_open`].
-    pub(super) async fn take_or_open(
-        &self,
-        pace: &Arc<ConnectPace>,
-        urgency: ConnectUrgency,
-    ) -> Result<Connection, StepError> {
-        self.idle
-            .take_or_open(pace, urgency, &self.keeper, || self.opening())
-            .await
-    }
-
-    /// A slow handshake extends only its own attempt, and does not delay the next. A pool closes each connection that
-    /// gets no reply, so one hanging attempt would otherwise leave it with nothing for the whole overload.
-    fn opening(&self) -> BoxFuture<'static, Result<Connection, StepError>> {
-        let server = Arc::clone(&self.server);
-        Box::pin(async move { Connection::open(&server, &ConnectPace::default()).await })
-    }
-
     /// Opens a connection at once.
     ///
     /// The attempt outlives this future, and its connection then serves a later caller. It keeps `permit` until then,
     /// or callers that give up and come back could open any number of connections.
     pub(super) async fn open(&self, permit: Arc<OwnedSemaphorePermit>) -> Result<Connection, StepError> {
         let (caller, opened) = oneshot::channel();
-        let opening = self.opening();
+        let server = Arc::clone(&self.server);
         let idle = Arc::clone(&self.idle);
         spawn(&self.keeper, async move {
-            if let Err(Ok(unwanted)) = caller.send(opening.await) {
+            let opened = Connection::open(&server, &ConnectPace::default()).await;
+            if let Err(Ok(unwanted)) = caller.send(opened) {
                 idle.put(unwanted);
             }
             drop(permit);

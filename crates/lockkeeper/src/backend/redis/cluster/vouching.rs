@@ -1,0 +1,211 @@
+//! Finds out whether the masters of a cluster vouch for one of them, so that its missing replica can be excused.
+//!
+//! A failover needs a majority of the masters. Each is asked itself, because a node also learns by gossip when others
+//! have replied, and so believes to be in touch with nodes that it cannot reach.
+
+use std::time::Duration;
+
+use redis::Value;
+
+use crate::backend::redis::confirmation::{IN_TOUCH_WITHIN, Verdict, heard_by};
+use crate::backend::redis::reply::{text, time_reply};
+
+/// One line of `CLUSTER NODES`. Its times are on the clock of the node that has replied, and zero stands for none.
+#[derive(Debug)]
+struct NodeLine {
+    id: String,
+    flags: String,
+    /// When the oldest unanswered ping was sent.
+    ping_sent: Duration,
+    pong_received: Duration,
+    epoch: u64,
+    is_connected: bool,
+    /// The first and the last slot of each range.
+    slots: Vec<(u16, u16)>,
+}
+
+impl NodeLine {
+    fn parse(line: &str) -> Option<Self> {
+        let words: Vec<_> = line.split(' ').collect();
+        let ([id, _address, flags, _master, ping_sent, pong_received, epoch, link], slots) =
+            words.split_first_chunk()?;
+
+        // A slot that is being moved is also listed in brackets, which this leaves out.
+        let range = |word: &&str| {
+            let (first, last) = word.split_once('-').unwrap_or((word, word));
+            first.parse().ok().zip(last.parse().ok())
+        };
+        Some(Self {
+            id: (*id).to_owned(),
+            flags: (*flags).to_owned(),
+            ping_sent: Duration::from_millis(ping_sent.parse().ok()?),
+            pong_received: Duration::from_millis(pong_received.parse().ok()?),
+            epoch: epoch.parse().ok()?,
+            is_connected: *link == "connected",
+            slots: slots.iter().filter_map(range).collect(),
+        })
+    }
+
+    fn has_flag(&self, wanted: &str) -> bool {
+        self.flags.split(',').any(|flag| flag == wanted)
+    }
+
+    /// Only a master with slots votes in a failover.
+    fn is_voter(&self) -> bool {
+        self.has_flag("master") && !self.slots.is_empty()
+    }
+
+    fn has_slot(&self, slot: u16) -> bool {
+        self.slots.iter().any(|(first, last)| (*first..=*last).contains(&slot))
+    }
+}
+
+/// One node's replies to a poll.
+#[derive(Debug)]
+pub(super) struct NodeView {
+    lines: Vec<NodeLine>,
+    now: Duration,
+}
+
+impl NodeView {
+    /// Parses the replies to `CLUSTER NODES` and to a `TIME` that has followed it.
+    pub(super) fn parse(nodes: &Value, time: &Value) -> Option<Self> {
+        Some(Self {
+            lines: text(nodes)?.lines().filter_map(NodeLine::parse).collect(),
+            now: Duration::from_micros(time_reply(time)?),
+        })
+    }
+
+    fn own_line(&self) -> Option<&NodeLine> {
+        self.lines.iter().find(|line| line.has_flag("myself"))
+    }
+
+    fn line_of(&self, id: &str) -> Option<&NodeLine> {
+        self.lines.iter().find(|line| line.id == id)
+    }
+
+    /// Whether this node knows of a failover of `master`, which is that node's own line, or would vote for one.
+    ///
+    /// A failover moves all slots, so the first one shows it. An owner with a lower epoch is only outdated news.
+    fn has_veto(&self, master: &NodeLine) -> bool {
+        let is_successor = |line: &NodeLine| {
+            let has_its_slot = master.slots.first().is_some_and(|(slot, _)| line.has_slot(*slot));
+            has_its_slot && line.id != master.id && line.epoch > master.epoch
+        };
+        self.line_of(&master.id).is_some_and(|line| line.has_flag("fail")) || self.lines.iter().any(is_successor)
+    }
+
+    /// How long ago this node has heard from the node `id`, if it is a voter and in touch with it.
+    fn heard_from(&self, id: &str) -> Option<Duration> {
+        if !self.own_line()?.is_voter() {
+            return None;
+        }
+
+        let line = self.line_of(id)?;
+        if line.has_flag("myself") {
+            return Some(Duration::ZERO);
+        }
+        let is_overdue = !line.ping_sent.is_zero() && self.now.saturating_sub(line.ping_sent) > IN_TOUCH_WITHIN;
+        (line.is_connected && !is_overdue).then(|| self.now.saturating_sub(line.pong_received))
+    }
+}
+
+/// Judges the master `id` by the `views` of those masters that have replied, which must include its own.
+pub(super) fn verdict(id: &str, views: &[NodeView]) -> Verdict {
+    let mut own_lines = views.iter().filter_map(NodeView::own_line);
+    let Some(master) = own_lines.find(|line| line.id == id && line.has_flag("master")) else {
+        return Verdict::AGAINST;
+    };
+    if views.iter().any(|view| view.has_veto(master)) {
+        return Verdict::AGAINST;
+    }
+
+    let voters = |view: &NodeView| view.lines.iter().filter(|line| line.is_voter()).count();
+    let majority = views.iter().map(voters).max().unwrap_or(0) / 2 + 1;
+    let heard = heard_by(majority, views.iter().filter_map(|view| view.heard_from(id)));
+    Verdict {
+        is_in_touch: heard.is_some(),
+        heard,
+        linked: 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW_MS: u64 = 100_000;
+    const B_AND_C: &str = "b h:2 master - 0 99000 2 connected 100-199\nc h:3 master - 0 99000 3 connected 200 300-399";
+
+    /// The view of the node `own`, which shows the master `a` with this line, and then the `others`.
+    fn view(own: &str, a: &str, others: &str) -> NodeView {
+        let lines = format!("a h:1 {a}\n{others}");
+        let mark = |line: &str| match line.split_once(" master") {
+            Some((start, rest)) if start.starts_with(own) => format!("{start} myself,master{rest}"),
+            _ => line.to_owned(),
+        };
+        let nodes = Value::BulkString(lines.lines().map(mark).collect::<Vec<_>>().join("\n").into());
+        let time = Value::Array(vec![Value::Int((NOW_MS / 1000).cast_signed()), Value::Int(0)]);
+        NodeView::parse(&nodes, &time).unwrap()
+    }
+
+    fn own_view() -> NodeView {
+        view("a", "master - 0 0 1 connected 0-99 [5->-b]", B_AND_C)
+    }
+
+    #[test]
+    fn one_other_master_of_three_vouches_by_its_own_clock() {
+        for (shown, heard_ms) in [
+            ("master - 0 93000 1 connected 0-99", Some(7_000)),
+            ("master - 98500 93000 1 connected 0-99", Some(7_000)),
+            ("master - 97500 93000 1 connected 0-99", None),
+            ("master - 0 99900 1 disconnected 0-99", None),
+        ] {
+            let verdict = verdict("a", &[own_view(), view("b", shown, B_AND_C)]);
+            assert_eq!(verdict.heard, heard_ms.map(Duration::from_millis), "{shown}");
+            assert_eq!(verdict.is_in_touch, heard_ms.is_some(), "{shown}");
+        }
+    }
+
+    #[test]
+    fn a_master_vouches_for_itself_only_if_it_is_the_only_one() {
+        assert_eq!(verdict("a", &[own_view()]), Verdict::AGAINST);
+
+        let alone = view(
+            "a",
+            "master - 0 0 1 connected 0-16383",
+            "r h:2 slave,fail a 1 1 1 disconnected",
+        );
+        assert_eq!(verdict("a", &[alone]), Verdict::UNOPPOSED);
+    }
+
+    #[test]
+    fn a_master_without_slots_has_no_vote() {
+        let others = format!("{B_AND_C}\nd h:4 master - 0 99000 0 connected");
+        let empty = view("d", "master - 0 99900 1 connected 0-99", &others);
+        assert_eq!(verdict("a", &[own_view(), empty]), Verdict::AGAINST);
+    }
+
+    #[test]
+    fn one_veto_suffices_but_outdated_news_is_none() {
+        for (shown, owner, is_veto) in [
+            ("master,fail - 0 99900 1 connected 0-99", "", true),
+            (
+                "master - 0 99900 1 connected",
+                "r h:4 master - 0 99900 4 connected 0-99",
+                true,
+            ),
+            (
+                "slave r 0 50000 0 disconnected",
+                "r h:4 master - 0 50000 0 connected 0-99",
+                false,
+            ),
+            ("master,fail? - 50000 50000 1 disconnected 0-99", "", false),
+        ] {
+            let vouching = view("b", "master - 0 99900 1 connected 0-99", B_AND_C);
+            let doubting = view("c", shown, &format!("{B_AND_C}\n{owner}"));
+            let verdict = verdict("a", &[own_view(), vouching, doubting]);
+            assert_eq!(verdict.is_in_touch, !is_veto, "{shown}");
+        }
+    }
+}
