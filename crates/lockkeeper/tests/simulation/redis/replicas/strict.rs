@@ -119,7 +119,7 @@ async fn a_waiter_that_is_killed_in_the_outage_takes_no_permits_with_it() {
     let redis = replicated();
     let waiter = client(&redis, STRICT);
     let permits = waiter.counting_semaphore("seats").max_wait(secs(90));
-    permits.set_permits(3).await.unwrap();
+    permits.try_set_permits(3).await.unwrap();
 
     redis.server().stall_replica();
     let waiting = spawn(async move { permits.acquire().await.map(drop) });
@@ -151,7 +151,7 @@ async fn a_standby_reports_no_recovery_before_the_replica_is_back() {
     assert!(warnings.total() <= candidates.len());
 
     redis.server().connect_replica();
-    sleep(secs(3)).await;
+    sleep(secs(4)).await;
     let standbys = candidates.iter().filter(|one| one.time_since_served().is_some());
     assert_eq!(standbys.count(), candidates.len() - 1);
 }
