@@ -14,6 +14,9 @@ pub(crate) enum Contender {
     Plain,
     /// Lockkeeper with a hand-off budget of 50 ms.
     LongBudget,
+    /// Lockkeeper with `replicas=0`, which waits for no replica.
+    #[value(name = "replicas-0")]
+    ReplicasZero,
     /// The crate rslock.
     Rslock,
     /// The Java library Redisson.
@@ -46,6 +49,7 @@ impl Contender {
             ],
             Deployment::Cluster => &[Self::Lockkeeper, Self::Plain, Self::Rslock, Self::Redisson],
             Deployment::Replicated => &[Self::Lockkeeper],
+            Deployment::Sentinel => &[Self::Lockkeeper, Self::ReplicasZero, Self::Redisson],
             Deployment::Quorum => &[Self::Lockkeeper, Self::Rslock],
             Deployment::ChecksSlots => &[Self::Lockkeeper, Self::Plain, Self::Rslock],
             Deployment::Postgres => &[Self::Lockkeeper, Self::LongBudget, Self::Advisory, Self::LeaseRow],
@@ -63,6 +67,7 @@ impl Contender {
             Self::Lockkeeper => "Lockkeeper",
             Self::Plain => "plain layout",
             Self::LongBudget => "budget of 50 ms",
+            Self::ReplicasZero => "`replicas=0`",
             Self::Rslock => "rslock",
             Self::Redisson => "Redisson",
             Self::Redsync => "redsync",
@@ -81,7 +86,15 @@ impl Contender {
     }
 
     pub(crate) const fn is_ours(self) -> bool {
-        matches!(self, Self::Lockkeeper | Self::Plain | Self::LongBudget)
+        matches!(
+            self,
+            Self::Lockkeeper | Self::Plain | Self::LongBudget | Self::ReplicasZero
+        )
+    }
+
+    /// Whether it is Lockkeeper with every object, and so takes part in every line of its deployments.
+    pub(crate) const fn runs_every_line(self) -> bool {
+        matches!(self, Self::Lockkeeper | Self::ReplicasZero)
     }
 
     pub(crate) const fn is_in_rust(self) -> bool {
@@ -105,9 +118,9 @@ impl Contender {
             | Object::WriteLock
             | Object::OneReader
             | Object::MostlyRead
-            | Object::Latch => matches!(self, Self::Lockkeeper | Self::Redisson),
-            Object::TenMutexes | Object::Barrier => matches!(self, Self::Lockkeeper),
-            Object::Semaphore => matches!(self, Self::Lockkeeper | Self::Redisson | Self::Curator),
+            | Object::Latch => self.runs_every_line() || matches!(self, Self::Redisson),
+            Object::BlockingMutex | Object::TenMutexes | Object::Barrier => self.runs_every_line(),
+            Object::Semaphore => self.runs_every_line() || matches!(self, Self::Redisson | Self::Curator),
         }
     }
 }

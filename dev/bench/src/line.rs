@@ -312,8 +312,7 @@ impl Line {
 
     /// Whether a contender takes part.
     pub(crate) fn admits(&self, contender: Contender) -> bool {
-        let is_invited =
-            contender == Contender::Lockkeeper || self.peers.is_none_or(|peers| peers.contains(&contender));
+        let is_invited = contender.runs_every_line() || self.peers.is_none_or(|peers| peers.contains(&contender));
         is_invited && contender.has(self.load.object)
     }
 

@@ -44,6 +44,8 @@ pub(crate) enum Object {
     Mutex,
     /// A mutex whose guard is dropped instead of unlocked. rslock must be unlocked, and only serves for comparison.
     DroppedMutex,
+    /// A mutex that is locked with the blocking calls, by a thread for each task. Only for new names without work.
+    BlockingMutex,
     FairMutex,
     /// A multi mutex of ten names.
     TenMutexes,

@@ -4,10 +4,11 @@ use crate::contender::Contender::{Redisson, Rslock};
 use crate::figure::Figure::{LongestWait, Rate, Scripts, ServerTime, WakeTime, WakeTimeEach};
 use crate::line::{Line, MANY_NAMES, NEW_NAMES, USUAL};
 use crate::load::{Load, Names, Object, Section};
-use crate::server::Deployment::{Cluster, Quorum, Redis, Replicated};
+use crate::server::Deployment::{Cluster, Quorum, Redis, Replicated, Sentinel};
 
 const CLIENT_PER_TASK: u32 = u32::MAX;
 
+const ONE_CALLER: Load = Load { tasks: 1, ..NEW_NAMES };
 const READERS: Load = one_name(800, Object::ReadLock, Section::Sleep);
 const WRITERS: Load = one_name(32, Object::WriteLock, Section::Work);
 const FOUR_PERMITS: Load = one_name(32, Object::SmallSemaphore, Section::Sleep);
@@ -19,7 +20,7 @@ const fn one_name(tasks: u32, object: Object, section: Section) -> Load {
 }
 
 const UNCONTENDED: Line = Line {
-    deployments: &[Redis, Cluster],
+    deployments: &[Redis, Cluster, Sentinel],
     load: MANY_NAMES,
     peers: Some(&[Redisson]),
     figures: &[Rate, Scripts],
@@ -42,7 +43,16 @@ const OPENING: Line = Line {
     ..CONTENDED
 };
 
+/// The usual work of a mutex, where replicas confirm by default.
+const CONFIRMED: Line = Line {
+    deployments: &[Sentinel],
+    load: NEW_NAMES,
+    figures: &[Rate, Scripts, ServerTime],
+    ..UNCONTENDED
+};
+
 const GROWING: Line = Line {
+    deployments: &[Redis, Cluster],
     peers: Some(&[]),
     sizes: &[8, 32, 100],
     turn_factor: 1,
@@ -54,7 +64,7 @@ pub(crate) const OBJECT_LINES: &[Line] = &[
     Line {
         name: "mutex",
         title: "mutex: 32 clients, 5 ms",
-        deployments: &[Redis, Cluster, Replicated],
+        deployments: &[Redis, Cluster, Replicated, Sentinel],
         ..CONTENDED
     },
     Line {
@@ -138,9 +148,32 @@ pub(crate) const OBJECT_LINES: &[Line] = &[
     Line {
         name: "free-mutex",
         title: "uncontended mutex: 64 callers on 64 names",
-        deployments: &[Redis, Cluster, Replicated],
+        deployments: &[Redis, Cluster, Replicated, Sentinel],
         peers: Some(&[Rslock, Redisson]),
         ..UNCONTENDED
+    },
+    Line {
+        name: "new-mutexes",
+        title: "uncontended mutex: 64 callers, always new names",
+        ..CONFIRMED
+    },
+    Line {
+        name: "one-caller",
+        title: "uncontended mutex: one caller, always new names",
+        load: ONE_CALLER,
+        ..CONFIRMED
+    },
+    Line {
+        name: "blocking",
+        title: "blocking calls: 64 threads, always new names",
+        load: NEW_NAMES.on(Object::BlockingMutex),
+        ..CONFIRMED
+    },
+    Line {
+        name: "one-blocking",
+        title: "blocking calls: one thread, always new names",
+        load: ONE_CALLER.on(Object::BlockingMutex),
+        ..CONFIRMED
     },
     Line {
         name: "free-redlock",

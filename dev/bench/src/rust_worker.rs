@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use crc::{CRC_16_XMODEM, Crc};
 use lockkeeper::{CountingSemaphore, Keeper, Layout, MultiLock, Mutex, RwLock, Semaphore};
+use lockkeeper_testkit::with_parameters;
 use redis::aio::MultiplexedConnection;
 use redis::io::tcp::TcpSettings;
 use redis::{AsyncCommands, IntoConnectionInfo};
@@ -160,6 +161,10 @@ impl Client {
                 let keeper = Keeper::builder().handoff_budget(LONG_BUDGET).connect(url).await;
                 Self::Lockkeeper(keeper.expect("the server answers"))
             }
+            Contender::ReplicasZero => {
+                let keeper = Keeper::connect(&with_parameters(url, "replicas=0")).await;
+                Self::Lockkeeper(keeper.expect("the server answers"))
+            }
             Contender::Rslock => {
                 let (scheme, rest) = url.split_once("://").expect("a URL");
                 let hosts = rest.split_once('?').map_or(rest, |(hosts, _)| hosts);
@@ -311,7 +316,13 @@ async fn run(clients: &[Client], url: &str, name: &str, length: Duration, load: 
             Names::One => name.to_owned(),
             Names::PerTask | Names::Fresh => format!("{name}:{number}"),
         };
-        tasks.spawn(task(Arc::clone(&shared), client.clone(), number, name));
+        let shared = Arc::clone(&shared);
+        if load.object == Object::BlockingMutex {
+            let keeper = client.keeper().expect("the blocking calls need a keeper").clone();
+            tasks.spawn_blocking(move || blocking_task(&shared, &keeper, &name));
+        } else {
+            tasks.spawn(task(shared, client.clone(), number, name));
+        }
     }
 
     tokio::time::sleep(length).await;
@@ -377,6 +388,24 @@ async fn task(shared: Arc<Shared>, client: Client, number: u32, name: String) ->
             _ => continue,
         };
         tokio::time::sleep(longest_pause.mul_f64(fastrand::f64())).await;
+    }
+}
+
+/// As [`task`], for an [`Object::BlockingMutex`].
+fn blocking_task(shared: &Shared, keeper: &Keeper, name: &str) -> (u64, Duration) {
+    let mut pairs = 0;
+    let mut longest_wait = Duration::ZERO;
+    loop {
+        let mutex = keeper.mutex(format!("{name}:{pairs}"));
+        let requested = Instant::now();
+        let guard = mutex.blocking_lock().expect("the lock is granted");
+        longest_wait = longest_wait.max(requested.elapsed());
+        guard.unlock().expect("the lock is released");
+
+        if shared.is_over.load(Ordering::Relaxed) {
+            return (pairs, longest_wait);
+        }
+        pairs += 1;
     }
 }
 

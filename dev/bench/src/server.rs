@@ -17,6 +17,9 @@ use crate::usage::{processor_time, processor_time_with_children};
 
 const INSTALLER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../.ci/stores");
 
+/// The default of Sentinel. A master that gets no core for a second must not be replaced.
+const DEFAULT_DOWN_AFTER: Duration = Duration::from_secs(30);
+
 /// A store and the arrangement of its servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Deployment {
@@ -28,6 +31,8 @@ pub(crate) enum Deployment {
     ChecksSlots,
     /// A Redis master with one replica, which confirms each lock.
     Replicated,
+    /// A Redis master with one replica and three sentinels. The URL has no parameters.
+    Sentinel,
     /// Three independent Redis masters, for Redlock.
     Quorum,
     /// One PostgreSQL server.
@@ -62,6 +67,7 @@ pub(crate) enum Server {
     Redis(RedisServer),
     Cluster(RedisCluster),
     Replicated(ReplicatedGroup),
+    Sentinel(ReplicatedGroup),
     /// Independent masters, and their URL.
     Quorum(Vec<RedisServer>, String),
     /// A server that syncs each commit to the disk, and the pooler that all clients use.
@@ -82,6 +88,10 @@ impl Server {
             Deployment::ChecksSlots => Self::Cluster(RedisCluster::start(1, false).await),
             Deployment::Replicated => {
                 Self::Replicated(ReplicatedGroup::builder().replicas(1).sentinels(0).start().await)
+            }
+            Deployment::Sentinel => {
+                let group = ReplicatedGroup::builder().replicas(1).down_after(DEFAULT_DOWN_AFTER);
+                Self::Sentinel(group.start().await)
             }
             Deployment::Quorum => {
                 let (masters, url) = independent_masters(3);
@@ -148,6 +158,7 @@ impl Server {
             let arrangement = match (self, masters.len()) {
                 (Self::Redis(_), _) => "one server",
                 (Self::Replicated(_), _) => "a master with `replicas=1`",
+                (Self::Sentinel(_), _) => "Sentinel with one replica",
                 (Self::Quorum(..), _) => "Redlock on three nodes",
                 (_, 1) => "one address that checks slots",
                 _ => "cluster of three masters",
@@ -163,7 +174,7 @@ impl Server {
         format!("{name}, {}", if is_single { "one server" } else { "three members" })
     }
 
-    /// The URL for clients. A cluster redirects its clients, so it takes no `delay`. Nor does a quorum.
+    /// The URL for clients. A cluster redirects its clients, so it takes no `delay`. Nor do the sentinels or a quorum.
     pub(crate) fn url(&self, delay: Option<Duration>) -> String {
         let reach = |address: SocketAddr| delay.map_or(address, |delay| lockkeeper_testkit::delayed(address, delay));
         match (self, &self.masters()[..]) {
@@ -171,6 +182,7 @@ impl Server {
             (Self::Postgres(server, None), _) => PostgresServer::url_of(&[reach(server.address())]),
             (Self::Postgres(_, Some(pooler)), _) => PostgresServer::url_of(&[reach(pooler.address())]) + POOLED,
             (Self::Cluster(cluster), [_, _, ..]) => cluster.url(),
+            (Self::Sentinel(group), _) => group.url(),
             (Self::Quorum(_, url), _) => url.clone(),
             (Self::Replicated(_), masters) => format!("redis://{}?replicas=1", reach(masters[0].address())),
             (_, masters) => format!("redis://{}", reach(masters[0].address())),
@@ -182,7 +194,7 @@ impl Server {
         match self {
             Self::Redis(server) => vec![server],
             Self::Cluster(cluster) => cluster.nodes().collect(),
-            Self::Replicated(group) => vec![&group.nodes()[0]],
+            Self::Replicated(group) | Self::Sentinel(group) => vec![&group.nodes()[0]],
             Self::Quorum(masters, _) => masters.iter().collect(),
             Self::Postgres(..) | Self::Ensemble(..) => Vec::new(),
         }
@@ -191,7 +203,9 @@ impl Server {
     /// What the servers have counted since their start, and what they store now.
     pub(crate) async fn totals(&self) -> Figures {
         let (ensemble, member) = match self {
-            Self::Redis(_) | Self::Cluster(_) | Self::Replicated(_) => return redis_totals(&self.masters(), 1).await,
+            Self::Redis(_) | Self::Cluster(_) | Self::Replicated(_) | Self::Sentinel(_) => {
+                return redis_totals(&self.masters(), 1).await;
+            }
             Self::Quorum(masters, _) => return redis_totals(&self.masters(), masters.len()).await,
             Self::Postgres(server, _) => {
                 let time = processor_time_with_children(server.pid());
@@ -236,6 +250,7 @@ fn install_servers(deployment: Deployment) {
         | Deployment::Cluster
         | Deployment::ChecksSlots
         | Deployment::Replicated
+        | Deployment::Sentinel
         | Deployment::Quorum => Some("--redis"),
         Deployment::ZooKeeper | Deployment::ZooKeeperThree => Some("--with-java"),
         _ => None,

@@ -133,11 +133,14 @@ fn value(round: &Round, contender: Contender, figure: Figure) -> Option<f64> {
 }
 
 /// The median ratio of Lockkeeper to the best other library in the same round, whose values share the same noise.
+///
+/// If no other library took part, Lockkeeper is compared with [`Contender::ReplicasZero`].
 fn ratio(rounds: &[Round], figure: Figure) -> Option<f64> {
     let in_round = |round: &Round| {
         let others = round.keys().filter(|contender| !contender.is_ours());
         let values = others.filter_map(|&contender| value(round, contender, figure));
-        let best = values.reduce(|one, other| figure.better(one, other))?;
+        let best = values.reduce(|one, other| figure.better(one, other));
+        let best = best.or_else(|| value(round, Contender::ReplicasZero, figure))?;
         Some(value(round, Contender::Lockkeeper, figure)? / best)
     };
     median(rounds.iter().filter_map(in_round)).filter(|ratio| ratio.is_finite())

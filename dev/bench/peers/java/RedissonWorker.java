@@ -51,6 +51,11 @@ public final class RedissonWorker extends Worker {
             var cluster = config.useClusterServers().addNodeAddress(address).setTimeout(TIMEOUT_MS);
             int idle = Math.max(1, cluster.getMasterConnectionMinimumIdleSize() / count);
             cluster.setMasterConnectionMinimumIdleSize(idle).setSlaveConnectionMinimumIdleSize(idle);
+        } else if (url.getScheme().equals("redis+sentinel")) {
+            var sentinels = config.useSentinelServers().setMasterName(url.getPath().substring(1));
+            sentinels.addSentinelAddress(address).setTimeout(TIMEOUT_MS);
+            int idle = Math.max(1, sentinels.getMasterConnectionMinimumIdleSize() / count);
+            sentinels.setMasterConnectionMinimumIdleSize(idle).setSlaveConnectionMinimumIdleSize(idle);
         } else {
             var server = config.useSingleServer().setAddress(address).setTimeout(TIMEOUT_MS);
             server.setConnectionMinimumIdleSize(Math.max(1, server.getConnectionMinimumIdleSize() / count));
