@@ -16,6 +16,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use nix::unistd::Gid;
 
+use crate::RedisServer;
+
 const ADVICE: &str = "this test changes the network, and needs namespaces of its own: run it with .ci/packets";
 
 /// Completed once this process has proved that its namespace is private.
@@ -66,11 +68,29 @@ impl Network {
 
     /// Drops all packets between a server's process and its peers. Clients still reach it.
     pub fn isolate(&self, pid: u32) {
-        let group = fs::metadata(format!("/proc/{pid}")).expect("the server runs").gid();
+        let group = group_of(pid);
 
         // Only an outgoing packet shows its process, so it marks its connection for both directions.
         self.add_rule("sent", &format!("meta skgid {group} ct mark != 0 ct mark set {group}"));
         self.add_rule("peers", &format!("ct mark {group} drop"));
+    }
+
+    /// Drops all packets between the servers of one side and those of the other. Clients still reach both.
+    ///
+    /// It does not cut the bus of a cluster, which has other ports.
+    pub fn separate(&self, one: &[&RedisServer], other: &[&RedisServer]) {
+        let mark = NEXT_ID.fetch_add(1, Ordering::Relaxed);
+        for (from, to) in [(one, other), (other, one)] {
+            let groups: Vec<_> = from.iter().map(|server| group_of(server.pid()).to_string()).collect();
+            let ports: Vec<_> = to.iter().map(|server| server.address().port().to_string()).collect();
+            let crosses = format!(
+                "meta skgid {{ {} }} tcp dport {{ {} }}",
+                groups.join(", "),
+                ports.join(", ")
+            );
+            self.add_rule("sent", &format!("{crosses} ct mark set {mark}"));
+        }
+        self.add_rule("peers", &format!("ct mark {mark} drop"));
     }
 
     /// Stops dropping packets.
@@ -145,6 +165,10 @@ pub(crate) fn give_own_group(server: &mut Command) {
     if is_private() {
         server.gid(NEXT_ID.fetch_add(1, Ordering::Relaxed));
     }
+}
+
+fn group_of(pid: u32) -> u32 {
+    fs::metadata(format!("/proc/{pid}")).expect("the server runs").gid()
 }
 
 /// A new namespace differs from that of the process which started this one, and none of its interfaces is up.

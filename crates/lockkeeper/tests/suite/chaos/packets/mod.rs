@@ -6,6 +6,7 @@ mod fleet;
 mod one_server;
 mod outages;
 mod peers;
+mod replicas;
 mod workload;
 
 use std::net::SocketAddr;

@@ -15,6 +15,7 @@ mod prefix;
 mod processes;
 mod quorum;
 mod remedies;
+pub(crate) mod replicas;
 mod security;
 mod sentinel;
 mod server;

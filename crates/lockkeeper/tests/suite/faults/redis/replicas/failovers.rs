@@ -1,0 +1,108 @@
+//! Failovers under Sentinel that promote a replica which lacks the latest writes.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use lockkeeper_testkit::replicated::MASTER_NAME;
+use lockkeeper_testkit::{ReplicatedGroup, lanes, wait_until};
+use redis::cmd;
+use tokio::time::sleep;
+
+use super::Setting;
+use super::callers::Callers;
+use crate::fixture::{LONG_TIMEOUT, ms};
+
+/// A replica is excused only after a `WAIT` of one second has fallen short. From then on, a crash may lose locks.
+const BEFORE_ANY_EXCUSE: Duration = ms(900);
+
+/// Long enough for the sentinels to leave a proxied link alone until the test has cut it.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Node 1 lags, and is promoted.
+#[derive(Clone, Copy, Debug)]
+enum Lagging {
+    OnlyReplica,
+    /// Another replica goes on confirming.
+    PreferredReplica,
+}
+
+const LAGS: [(Lagging, Setting); 4] = [
+    (Lagging::OnlyReplica, Setting::Default),
+    (Lagging::OnlyReplica, Setting::ReplicasZero),
+    (Lagging::PreferredReplica, Setting::Default),
+    (Lagging::PreferredReplica, Setting::ReplicasZero),
+];
+
+#[test(multi_thread, long = LAGS)]
+async fn a_crash_while_a_replica_lags_loses_nothing((lagging, setting): (Lagging, Setting)) {
+    let group = start_with_proxied_links(lagging).await;
+    let mut callers = Callers::new(&group.url(), setting);
+    callers.wait_until_served().await;
+    callers.start_older_work().await;
+
+    let lag_began = Instant::now();
+    group.cut_link(1);
+    callers.finish_older_work();
+    match setting {
+        Setting::Default => callers.call_until(sleep(BEFORE_ANY_EXCUSE / 2)).await,
+        Setting::ReplicasZero => callers.wait_until_served().await,
+    }
+    group.nodes()[0].kill();
+    if matches!(setting, Setting::Default) && lag_began.elapsed() > BEFORE_ANY_EXCUSE {
+        lanes::skip("the machine has stalled, so the replica may have been excused before the crash");
+    }
+
+    let promoted = callers.call_until(group.wait_for_master_other_than(0)).await;
+    callers.wait_until_served().await;
+
+    assert_eq!(promoted, 1);
+    callers.assert_outcome(&group.nodes()[promoted].url()).await;
+}
+
+/// The old master goes on granting until its clients learn of the failover, and a second replica goes on confirming.
+///
+/// With `replicas=0`, the loss depends on a call within that short time, so no row shows it.
+#[test(multi_thread, long = [1_usize, 2])]
+async fn a_forced_failover_loses_nothing(replicas: usize) {
+    let group = ReplicatedGroup::builder().replicas(replicas).down_after(ms(5_000));
+    let group = group.start().await;
+    let mut callers = Callers::new(&group.url(), Setting::Default);
+    callers.set_pace(ms(25));
+    callers.wait_until_served().await;
+
+    let promoted = callers.call_until(group.fail_over()).await;
+    callers.wait_until_served().await;
+
+    callers.assert_outcome(&group.nodes()[promoted].url()).await;
+}
+
+async fn start_with_proxied_links(lagging: Lagging) -> ReplicatedGroup {
+    let group = ReplicatedGroup::builder()
+        .proxied_links()
+        .down_after(ms(3_000))
+        .failover_timeout(FAILOVER_TIMEOUT);
+
+    match lagging {
+        Lagging::OnlyReplica => group.replicas(1).start().await,
+        Lagging::PreferredReplica => {
+            let group = group.replicas(2).start().await;
+            forbid_promotion(&group, 2).await;
+            group
+        }
+    }
+}
+
+/// Gives a replica the priority 0, and waits until all sentinels know that.
+async fn forbid_promotion(group: &ReplicatedGroup, node: usize) {
+    let setting = ["SET", "replica-priority", "0"];
+    let () = group.nodes()[node].query(cmd("CONFIG").arg(&setting)).await;
+
+    for sentinel in group.sentinels() {
+        wait_until("the new priority", LONG_TIMEOUT, async || {
+            let replicas: Vec<BTreeMap<String, String>> =
+                sentinel.query(cmd("SENTINEL").arg("REPLICAS").arg(MASTER_NAME)).await;
+            replicas.iter().any(|replica| replica["slave-priority"] == "0")
+        })
+        .await;
+    }
+}

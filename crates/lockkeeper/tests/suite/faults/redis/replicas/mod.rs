@@ -1,0 +1,27 @@
+//! Replicas confirm locks by default. The cases that need a partition are in `chaos::packets::replicas`.
+
+pub(crate) mod callers;
+mod failovers;
+pub(crate) mod missing;
+pub(crate) mod servers;
+
+use lockkeeper::Keeper;
+use lockkeeper_testkit::with_parameters;
+
+/// Whether a keeper waits for replicas. A scenario's row with `ReplicasZero` shows that its fault can lose a lock.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Setting {
+    Default,
+    ReplicasZero,
+}
+
+impl Setting {
+    /// A keeper that connects at its first call.
+    pub(crate) fn keeper(self, url: &str) -> Keeper {
+        let url = match self {
+            Self::Default => url.to_owned(),
+            Self::ReplicasZero => with_parameters(url, "replicas=0"),
+        };
+        Keeper::connect_lazy(&url).unwrap()
+    }
+}
