@@ -1,6 +1,6 @@
 //! A cluster with slot migrations and failovers.
 
-use lockkeeper_testkit::{RedisCluster, boot_time_ns, wait_until};
+use lockkeeper_testkit::{RedisCluster, wait_until};
 use tokio::time::sleep;
 
 use super::checker::Promise;
@@ -18,10 +18,9 @@ enum Fault {
     Kill(usize),
 }
 
-/// Slot migrations and manual failovers lose no lock. A master that dies, or is frozen until it is replaced, may lose
-/// grants that were not yet replicated.
+/// A master that dies, or is frozen until it is replaced, has had each grant confirmed by its replica.
 #[test(long, multi_thread)]
-async fn every_overlap_is_explained_by_a_master_that_was_lost() {
+async fn nothing_overlaps_in_migrations_and_failovers() {
     let cluster = RedisCluster::start(3, true).await;
     let mut names = Vec::new();
     for shard in 0..3 {
@@ -43,10 +42,8 @@ async fn every_overlap_is_explained_by_a_master_that_was_lost() {
         Fault::Kill(0),
     ];
 
-    let mut failovers = Vec::new();
     run.inject(&faults, &mut async |_: &mut Run, fault: Fault| {
         sleep(HEALTHY).await;
-        let began = boot_time_ns();
 
         match fault {
             Fault::MoveSlot { from, to } => {
@@ -67,7 +64,6 @@ async fn every_overlap_is_explained_by_a_master_that_was_lost() {
 
         if let Fault::Freeze(shard) | Fault::Kill(shard) = fault {
             cluster.wait_for_takeover(shard).await;
-            failovers.push(began..boot_time_ns());
         }
     })
     .await;
@@ -75,9 +71,5 @@ async fn every_overlap_is_explained_by_a_master_that_was_lost() {
     // The pause exposes overlaps with holds of the dead master.
     tokio::join!(run.wait_until_served(1), sleep(LEASE + HEALTHY));
 
-    let promise = Promise::ExclusionButFor {
-        failovers,
-        lease: LEASE,
-    };
-    run.check(promise).await;
+    run.check(Promise::Exclusion).await;
 }

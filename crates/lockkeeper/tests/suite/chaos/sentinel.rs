@@ -17,6 +17,9 @@ pub(super) const LEASE: Duration = ms(2_000);
 /// The pause before a fault.
 pub(super) const HEALTHY: Duration = ms(700);
 
+/// A keeper in use requires a replica again within this time of its return. An earlier failover may lose locks.
+const REQUIRED_AGAIN: Duration = ms(3_000);
+
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     Force,
@@ -24,10 +27,15 @@ enum Fault {
     Freeze,
 }
 
+#[test(long, multi_thread)]
+async fn by_default_nothing_overlaps() {
+    run("", |_| Promise::Exclusion).await;
+}
+
 /// Without confirmation there may be two holders at once, but only around a failover, and never with one token.
 #[test(long, multi_thread)]
-async fn every_overlap_is_explained_by_a_failover() {
-    run("", |failovers| Promise::ExclusionButFor {
+async fn with_replicas_0_every_overlap_is_explained_by_a_failover() {
+    run("&replicas=0", |failovers| Promise::ExclusionButFor {
         failovers,
         lease: LEASE,
     })
@@ -88,7 +96,7 @@ async fn run(parameters: &str, promise: fn(Vec<Range<u64>>) -> Promise) {
         failovers.push(began..boot_time_ns());
 
         group.wait_until_replicating().await;
-        run.wait_until_served(1).await;
+        tokio::join!(run.wait_until_served(1), sleep(REQUIRED_AGAIN));
     })
     .await;
 

@@ -2,16 +2,14 @@
 //!
 //! Each cut lasts for a whole lease after the failover, so a keeper that stays with the old server loses its holds.
 
-use lockkeeper_testkit::{
-    Network, PostgresServer, RedisCluster, ReplicatedGroup, Replication, Store, boot_time_ns, wait_until,
-};
+use lockkeeper_testkit::{Network, PostgresServer, RedisCluster, ReplicatedGroup, Replication, Store, wait_until};
 use tokio::time::sleep;
 
 use super::{DEFAULT_LEASE, QuietHolders, SHORT_CUT, add_keepers};
 use crate::chaos::checker::Promise;
 use crate::chaos::driver::Run;
 use crate::chaos::job::HOT;
-use crate::chaos::sentinel::{HEALTHY, LEASE, run_on};
+use crate::chaos::sentinel::run_on;
 use crate::chaos::session::jobs;
 use crate::faults::redis::cluster::name_on;
 use crate::faults::session::members::{quick_to_elect, url_from};
@@ -24,15 +22,6 @@ async fn assert_keepers_have_moved(holders: QuietHolders, run: &Run) {
     run.wait_until_served(1).await;
 }
 
-/// Redis may lose the grants that the old master made between `began` and now.
-fn exclusion_but_for_failover_since(began: u64) -> Promise {
-    let failover = began..boot_time_ns();
-    Promise::ExclusionButFor {
-        failovers: vec![failover],
-        lease: LEASE,
-    }
-}
-
 /// The quiet keepers are connected only to the old master, so its outdated slot map is the first to arrive.
 #[test(packets, multi_thread)]
 async fn keepers_leave_a_deposed_master_of_a_cluster() {
@@ -43,18 +32,16 @@ async fn keepers_leave_a_deposed_master_of_a_cluster() {
     let mut run = run_on(&names);
     add_keepers(&mut run, &[cluster.url()]).await;
 
-    let began = boot_time_ns();
     network.isolate(cluster.master(0).pid());
     let role = async || cluster.replica(0).info_field("replication", "role").await;
     wait_until("a new master", LONG_TIMEOUT, async || role().await == "master").await;
-    let promise = exclusion_but_for_failover_since(began);
 
     assert_keepers_have_moved(holders, &run).await;
 
     network.heal();
     cluster.wait_for_takeover(0).await;
     run.wait_until_served(1).await;
-    run.check(promise).await;
+    run.check(Promise::Exclusion).await;
 }
 
 #[test(packets, multi_thread)]
@@ -65,19 +52,15 @@ async fn keepers_leave_a_deposed_master_under_sentinel() {
     let mut run = run_on(&[HOT, "warm"]);
     add_keepers(&mut run, &[group.url()]).await;
 
-    let began = boot_time_ns();
     network.isolate(group.nodes()[0].pid());
     group.wait_for_master_other_than(0).await;
-    // The old master keeps granting until the announcement has reached each keeper.
-    sleep(HEALTHY).await;
-    let promise = exclusion_but_for_failover_since(began);
 
     assert_keepers_have_moved(holders, &run).await;
 
     network.heal();
     group.wait_until_replicating().await;
     run.wait_until_served(1).await;
-    run.check(promise).await;
+    run.check(Promise::Exclusion).await;
 }
 
 #[test(multi_thread, packets = Store::ALL)]
