@@ -123,7 +123,9 @@ fn events_in_code() -> BTreeSet<[String; 3]> {
                     .map(name)
                     .filter(|name| !name.is_empty())
                     .collect();
-                found.insert([level.to_owned(), message.to_owned(), fields.join(", ")]);
+
+                // `rows` drops the backticks of a message too.
+                found.insert([level.to_owned(), message.replace('`', ""), fields.join(", ")]);
             }
         }
     }

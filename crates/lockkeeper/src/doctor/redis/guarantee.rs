@@ -83,6 +83,24 @@ const CONFIRMED_REPLICAS: Guarantee = Guarantee {
         without raising replicas=; or node clocks that differ",
 };
 
+const WATCHED_REPLICAS: Guarantee = Guarantee {
+    deployment: "a master whose replicas confirm each grant, unless the sentinels excuse one",
+    promise: "a lock is exclusive until the guard's deadline, even across a failover while all replicas confirm",
+    breaks: "a failover while a replica is excused or has just returned; a restart of a node that does not sync every \
+        write, or whose user default lacks rights; or node clocks that differ",
+    ..CONFIRMED_REPLICAS
+};
+
+const UNWATCHED_REPLICAS: Guarantee = Guarantee {
+    deployment: "a master whose replicas confirm each grant, unless one is missing",
+    promise: "a lock is exclusive until the guard's deadline, even across a failover while all replicas confirm, if \
+        the old master is down or loses its clients",
+    breaks: "an old master that keeps its clients; a failover while a replica is excused or has just returned; a \
+        restart of a node that does not sync every write, or whose user default lacks rights; or node clocks that \
+        differ",
+    ..CONFIRMED_REPLICAS
+};
+
 const QUORUM_NODE: Guarantee = Guarantee {
     id: "P7",
     deployment: "one of several independent masters",
@@ -122,15 +140,37 @@ const CONFIRMED_CLUSTER: Guarantee = Guarantee {
     ..CLUSTER
 };
 
+const WATCHED_CLUSTER: Guarantee = Guarantee {
+    deployment: "a cluster whose replicas confirm each grant, unless the masters excuse one",
+    promise: "a lock is exclusive until the guard's deadline, even across a failover of its shard while all replicas \
+        confirm",
+    breaks: "a failover while a replica is excused or has just returned; a restart of a node that does not sync every \
+        write, or whose user default lacks rights; node clocks that differ; two slot moves at once; a failover during \
+        a move; or CLUSTER FAILOVER FORCE or TAKEOVER",
+    ..CLUSTER
+};
+
 pub(super) const fn of_quorum(nodes: usize) -> Guarantee {
     if nodes < 5 { QUORUM_OF_THREE } else { QUORUM_OF_FIVE }
 }
 
 /// The guarantee of a whole cluster. `reached` has the facts of those of its `masters` that replied.
-/// `CONFIRMED_CLUSTER` requires that all have replied, and that all their replicas confirm each grant.
+/// A failover is safe only if all have replied, and the replicas of each confirm its grants.
 pub(super) fn of_cluster(reached: &[ServerFacts], masters: usize) -> Guarantee {
-    let is_confirmed = reached.len() == masters && reached.iter().all(all_replicas_confirm);
-    if is_confirmed { CONFIRMED_CLUSTER } else { CLUSTER }
+    if reached.len() < masters {
+        CLUSTER
+    } else if reached.iter().all(all_replicas_confirm) {
+        CONFIRMED_CLUSTER
+    } else if reached.iter().all(confirms_as_a_shard) {
+        WATCHED_CLUSTER
+    } else {
+        CLUSTER
+    }
+}
+
+/// Only a keeper with a cluster's URL asks the other masters before it excuses a replica.
+fn confirms_as_a_shard(facts: &ServerFacts) -> bool {
+    facts.config.of_cluster && facts.confirms_by_default()
 }
 
 /// Whether the URL's `replicas=N` makes each grant wait for all known replicas, and for at least one.
@@ -140,15 +180,20 @@ fn all_replicas_confirm(facts: &ServerFacts) -> bool {
 
 /// The guarantee of one server, or `None` for a replica outside a cluster, or for a server that reveals too little.
 pub(super) fn of_server(facts: &ServerFacts) -> Option<Guarantee> {
-    let is_confirmed = all_replicas_confirm(facts);
     Some(if facts.is_cluster {
-        if is_confirmed { CONFIRMED_CLUSTER } else { CLUSTER }
+        of_cluster(std::slice::from_ref(facts), 1)
     } else if !facts.hello.is("role", "master") {
         return None;
     } else if facts.config.is_quorum_node() {
         QUORUM_NODE
-    } else if is_confirmed {
+    } else if all_replicas_confirm(facts) {
         CONFIRMED_REPLICAS
+    } else if facts.confirms_by_default() && facts.can_fail_over() {
+        if facts.config.has_sentinels() {
+            WATCHED_REPLICAS
+        } else {
+            UNWATCHED_REPLICAS
+        }
     } else if facts.known_replicas() > 0 {
         let is_guarded = stops_when_isolated(facts.version(), &facts.settings.0);
         if is_guarded { GUARDED_REPLICAS } else { REPLICAS }

@@ -3,8 +3,9 @@
 //! - [`facts`] queries a server, and `sentinel_views` asks each sentinel what it knows about the master.
 //! - `durability` finds out what a restart does to locks, and `tokens` whether the fencing tokens are ahead of the
 //!   server's clock.
-//! - The checks in [`server`], [`replication`], [`sentinels`], [`clocks`] and [`versions`] turn these facts into
-//!   findings, without any I/O.
+//! - `obstacles` finds out what prevents a keeper from waiting for replicas.
+//! - The checks in [`server`], [`confirmation`], [`replication`], [`sentinels`], [`clocks`] and [`versions`] turn these
+//!   facts into findings, without any I/O.
 //! - [`quorum`] and [`cluster`] check several masters together.
 //! - [`guarantee`] classifies the deployment.
 //! - [`permissions`] lists the ACL permissions that Lockkeeper needs, and [`access`] finds out which of them the URL's
@@ -13,10 +14,12 @@
 mod access;
 mod clocks;
 mod cluster;
+mod confirmation;
 mod durability;
 mod facts;
 mod fields;
 mod guarantee;
+mod obstacles;
 pub(crate) mod permissions;
 mod quorum;
 mod replication;
@@ -46,7 +49,8 @@ const CHECKS: &[fn(&ServerFacts, &mut Findings)] = &[
     server::check_persistence,
     server::check_memory,
     replication::check_availability,
-    replication::check_failover,
+    confirmation::check,
+    replication::check_old_master,
     replication::check_restarts,
     sentinels::check,
     sentinels::check_replicas,

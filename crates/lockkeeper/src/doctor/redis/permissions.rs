@@ -12,11 +12,11 @@ use std::sync::LazyLock;
 
 use crate::backend::recipes::calls_of;
 use crate::backend::recipes::script::{PubSubKind, Script};
-use crate::backend::redis::RedisConfig;
 use crate::backend::redis::connection::sharding::PROBE_PREFIX;
 use crate::backend::redis::inspect::INSPECT;
 use crate::backend::redis::process::PROCESS_RECORD_PREFIX;
 use crate::backend::redis::slot::clock_key_with;
+use crate::backend::redis::{Confirmation, RedisConfig};
 use crate::base::version::VersionNumbers;
 use crate::engine::{Target, all_specs};
 
@@ -49,6 +49,15 @@ pub(crate) const BY_DEPLOYMENT: [DeploymentCommands; 5] = [
     (RedisConfig::learns_uptime, &["info"]),
     (|node| node.replicas.strict_count() > 0, &["wait"]),
 ];
+
+/// The commands with which a keeper waits for replicas by default. It locks without them too, as with `replicas=0`.
+pub(crate) const CONFIRMING: &[&str] = &["role", "wait"];
+
+/// What a cluster adds to [`CONFIRMING`].
+pub(crate) const ASKING_A_CLUSTER: &[&str] = &["cluster|myid", "cluster|nodes", "cluster|replicas"];
+
+/// What the user on the sentinels needs for the same purpose.
+pub(crate) const ASKING_SENTINELS: &[&str] = &["sentinel|master", "sentinel|replicas", "sentinel|sentinels"];
 
 /// The commands that have another name in sharded pub/sub, such as `spublish` for `publish`.
 const UNSHARDED: [&str; 3] = ["publish", "subscribe", "unsubscribe"];
@@ -137,7 +146,7 @@ pub(crate) fn confining_rule(nodes: &[RedisConfig], pubsub: PubSubKind, version:
     // In an ACL rule, `~` allows a key pattern, `&` a channel pattern, and `+` a command.
     let keys = rules('~', &keys);
     let channels = rules('&', &channels);
-    let commands = rules('+', &service_commands(nodes, pubsub));
+    let commands = rules('+', &(&service_commands(nodes, pubsub) | &confirming_commands(node)));
     Some(if version < CHANNEL_RULES_SINCE {
         format!("resetkeys {keys} -@all {commands}")
     } else {
@@ -150,7 +159,17 @@ fn rules(sign: char, words: &BTreeSet<String>) -> String {
     rules.join(" ")
 }
 
-/// The commands of a service that uses every object on these servers.
+/// The commands with which a keeper waits for this server's replicas, if its URL has no `replicas=`.
+pub(super) fn confirming_commands(node: &RedisConfig) -> BTreeSet<String> {
+    if node.replicas != Confirmation::Automatic {
+        return BTreeSet::new();
+    }
+
+    let of_cluster = if node.of_cluster { ASKING_A_CLUSTER } else { &[] };
+    CONFIRMING.iter().chain(of_cluster).map(ToString::to_string).collect()
+}
+
+/// The commands without which a service cannot use every object on these servers.
 pub(super) fn service_commands(nodes: &[RedisConfig], pubsub: PubSubKind) -> BTreeSet<String> {
     let of_objects = OBJECT_NEEDS.iter().filter(|needs| needs.object != LISTING);
     let mut commands: Vec<_> = of_objects

@@ -43,7 +43,7 @@ async fn a_cluster_is_checked_as_a_whole_and_master_by_master() {
 async fn assert_any_node_leads_to_all_masters(cluster: &RedisCluster) {
     let replica = cluster.replica(0).address();
     for url in [cluster.url(), format!("redis+cluster://{replica}")] {
-        let report = report_on(&url).await;
+        let report = report_on(&format!("{url}?replicas=0")).await;
         assert_eq!(report.len(), 4, "the whole, and each master");
         assert_eq!(report[0].guarantee.unwrap().deployment, "a cluster");
         assert_eq!(ids(&report[0]), ["slow-failover"], "{report:?}");
@@ -58,7 +58,7 @@ async fn assert_any_node_leads_to_all_masters(cluster: &RedisCluster) {
 async fn assert_confirmed_grants_change_the_guarantee(cluster: &RedisCluster) {
     let report = report_on(&format!("{}?replicas=1", cluster.url())).await;
     assert!(
-        report[0].guarantee.unwrap().deployment.contains("confirm"),
+        report[0].guarantee.unwrap().deployment.contains("all confirm"),
         "{report:?}"
     );
 }

@@ -12,6 +12,7 @@ use super::*;
 use crate::doctor::report::Severity;
 
 mod cluster;
+mod confirmation;
 mod proxies;
 mod quorum;
 mod sentinels;
@@ -164,12 +165,12 @@ async fn open_channels_are_reported_only_with_several_users() {
 }
 
 #[test(wire)]
-async fn a_master_with_replicas_and_the_replica_are_reported() {
+async fn a_master_whose_replicas_do_not_confirm_and_the_replica_are_reported() {
     let master = RedisServer::builder()
         .config("repl-diskless-sync-delay", "0")
         .user("blind", "on >hunter2 ~* &* +@all -config")
         .start();
-    let without_settings = format!("redis://blind:hunter2@{}", master.address());
+    let without_settings = format!("redis://blind:hunter2@{}?replicas=0", master.address());
 
     let replica = RedisServer::start();
     let follow = redis::cmd("REPLICAOF")
@@ -206,7 +207,7 @@ async fn a_master_with_replicas_and_the_replica_are_reported() {
 
 /// The user of the URL `without_settings` may not run `CONFIG`, and gets the main warning too.
 async fn assert_unguarded_master_is_reported(master: &RedisServer, without_settings: &str) {
-    let url = master.url();
+    let url = master.url() + "?replicas=0";
     let (report, blind) = tokio::join!(diagnosis(&url), diagnosis(without_settings));
     assert_eq!(
         severity(&blind, "old-master-goes-on"),
@@ -234,7 +235,7 @@ async fn assert_only_a_short_lag_limit_guards_the_master(master: &RedisServer) {
         },
     ] {
         let _: () = master.query(&set("min-replicas-max-lag", lag)).await;
-        let report = diagnosis(&master.url()).await;
+        let report = diagnosis(&(master.url() + "?replicas=0")).await;
         assert_eq!(report.guarantee.unwrap().id, guarantee, "{lag}: {report:?}");
         assert_eq!(severity(&report, "old-master-goes-on"), goes_on, "{lag}");
     }

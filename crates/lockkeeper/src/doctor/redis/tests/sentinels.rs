@@ -50,7 +50,7 @@ fn guarantee_with_min_replicas() -> &'static str {
 }
 
 async fn assert_healthy_sentinels_have_no_findings(group: &ReplicatedGroup) {
-    let report = diagnosis(&group.url()).await;
+    let report = diagnosis(&(group.url() + "?replicas=0")).await;
     assert_eq!(report.guarantee.unwrap().id, "P3", "{report:?}");
 
     let of_sentinels = [
@@ -63,7 +63,7 @@ async fn assert_healthy_sentinels_have_no_findings(group: &ReplicatedGroup) {
         assert_eq!(severity(&report, id), None, "{report:?}");
     }
 
-    // The master has the default settings, which do cause warnings.
+    // Without confirmation, the default settings of the master cause warnings.
     assert_eq!(severity(&report, "unconfirmed-replicas"), Some(Severity::Warning));
     assert_eq!(severity(&report, "old-master-goes-on"), Some(Severity::Warning));
 }
@@ -86,7 +86,7 @@ async fn assert_min_replicas_raise_the_guarantee(group: &ReplicatedGroup) {
         let _: () = group.nodes()[0].query(&set(name, "1")).await;
     }
 
-    let report = diagnosis(&group.url()).await;
+    let report = diagnosis(&(group.url() + "?replicas=0")).await;
     assert_eq!(report.guarantee.unwrap().id, guarantee_with_min_replicas());
 }
 

@@ -223,7 +223,7 @@ async fn a_missing_command_is_named(lacking: &'static str) {
     };
 
     let (server, url) = server_with_user(&format!("~* &* +@all {lacking}"));
-    // A keeper sends `WAIT` only if replicas must confirm.
+    // Only with `replicas=N` can a keeper not lock without `WAIT`.
     let parameters = if lacking == "-wait" { "?replicas=1" } else { "" };
     let report = diagnose(&(url + parameters)).await;
 

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use lockkeeper::doctor::Severity;
 use lockkeeper::{Keeper, Lease};
 use lockkeeper_testkit::replicated::MASTER_NAME;
 use lockkeeper_testkit::{
@@ -246,13 +247,17 @@ async fn behind_sentinels() {
 
     if RedisFeature::MinReplicasInScripts.exists() {
         let settings = ["min-replicas-to-write 1", "min-replicas-max-lag 1"];
-        cure_by_settings(&url, "old-master-goes-on", &nodes, &settings).await;
+        cure_by_settings(&confirmed_by(0), "old-master-goes-on", &nodes, &settings).await;
         configure(&nodes, &["min-replicas-to-write 0"]).await;
     }
 
-    expect_remedy(&url, "unconfirmed-replicas", &["replicas=2"]).await;
-    expect_remedy(&confirmed_by(1), "not-all-confirm", &["replicas=2"]).await;
-    cure_by_syncing(&confirmed_by(2), "unsynced-nodes", &nodes).await;
+    // Each of these remedies leads to the URL without `replicas=`.
+    let mut procedure = Procedure::advised("Requiring replicas", &confirmed_by(0), "unconfirmed-replicas").await;
+    procedure.then("Remove any `replicas=0`");
+    expect_remedy(&confirmed_by(1), "not-all-confirm", &["Remove replicas="]).await;
+    expect_remedy(&confirmed_by(3), "too-few-to-confirm", &["remove replicas="]).await;
+    cure_by_syncing(&url, "unsynced-nodes", &nodes).await;
+    assert_no_warning(&url).await;
     assert_no_warning(&confirmed_by(2)).await;
 
     configure(&nodes[1..], &["replica-priority 0"]).await;
@@ -271,13 +276,17 @@ async fn for_replicas_that_the_sentinels_remember() {
     let url = group.url();
     let confirmed = format!("{url}?replicas=1");
 
-    // A replica that is gone still counts for the guarantee, but no remedy lets grants wait for it.
+    // By default, a replica that is gone is excused. With `replicas=N`, it still counts for the guarantee.
     group.nodes()[2].kill();
     let absent = expect_remedy(&url, "absent-replicas", &["Replacing sentinels or members"]).await;
     assert!(absent.found.contains("1 of the 2 replicas"), "{absent:?}");
+    assert_eq!(absent.severity, Severity::Note);
+    assert!(absent.why.contains("while most sentinels are silent"), "{absent:?}");
+    assert_locks(&url).await;
+
     assert_eq!(diagnose(&confirmed).await[0].guarantee.unwrap().id, "P3");
-    for (url, id) in [(&url, "unconfirmed-replicas"), (&confirmed, "not-all-confirm")] {
-        assert!(!finding(url, id).await.unwrap().remedy.contains("replicas="));
+    for id in ["absent-replicas", "not-all-confirm"] {
+        assert_eq!(finding(&confirmed, id).await.unwrap().severity, Severity::Warning);
     }
 
     // The pause between the sentinels matters only if the master fails meanwhile.
@@ -288,7 +297,7 @@ async fn for_replicas_that_the_sentinels_remember() {
     // Without any replica, `min-replicas-to-write` would stop all locks.
     group.nodes()[1].kill();
     expect_remedy(&url, "no-failover", &["replica"]).await;
-    assert_eq!(finding(&url, "old-master-goes-on").await, None);
+    assert_eq!(finding(&format!("{url}?replicas=0"), "old-master-goes-on").await, None);
 
     group.nodes()[1].restart();
     assert_cured(&confirmed, "no-failover").await;
@@ -306,7 +315,7 @@ async fn sentinels_without_any_replica_cannot_fail_over() {
 async fn on_a_cluster() {
     let cluster = RedisCluster::start(3, true).await;
     let nodes: Vec<_> = cluster.nodes().collect();
-    let url = cluster.url() + "?replicas=1";
+    let url = cluster.url();
     configure(
         &nodes,
         &["cluster-node-timeout 60000", "cluster-require-full-coverage yes"],
@@ -316,11 +325,14 @@ async fn on_a_cluster() {
     cure_by_settings(&url, "all-or-none", &nodes, &["cluster-require-full-coverage no"]).await;
     cure_by_syncing(&url, "unsynced-nodes", &nodes).await;
     assert_no_warning(&url).await;
+    assert_no_warning(&format!("{url}?replicas=1")).await;
 
-    // These remedies apply to all shards, and would stop one that has lost its replica.
-    expect_remedy(&cluster.url(), "unconfirmed-replicas", &["Requiring replicas"]).await;
+    let unconfirmed = url + "?replicas=0";
+    expect_remedy(&unconfirmed, "unconfirmed-replicas", &["Requiring replicas"]).await;
+
+    // This remedy applies to all shards, and would stop one that has lost its replica.
     if RedisFeature::MinReplicasInScripts.exists() {
-        expect_remedy(&cluster.url(), "old-master-goes-on", &["Once every master has"]).await;
+        expect_remedy(&unconfirmed, "old-master-goes-on", &["Once every master has"]).await;
     }
 }
 

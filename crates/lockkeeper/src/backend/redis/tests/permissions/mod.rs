@@ -17,7 +17,9 @@ use lockkeeper_testkit::{Need, RedisFeature, needs};
 use super::*;
 use crate::backend::recipes::samples;
 use crate::backend::recipes::script::PubSubKind;
-use crate::doctor::redis::permissions::{BASE, BY_DEPLOYMENT, LISTING, OBJECT_NEEDS, confining_rule};
+use crate::doctor::redis::permissions::{
+    ASKING_A_CLUSTER, ASKING_SENTINELS, BASE, BY_DEPLOYMENT, CONFIRMING, LISTING, OBJECT_NEEDS, confining_rule,
+};
 use crate::engine::{MUTEX, PLAIN_MUTEX};
 
 #[test(stores)]
@@ -117,7 +119,9 @@ fn the_guide_has_the_same_tables() {
     let further_objects = include_str!("../../../../../../../docs/permissions.md");
     let guide = [include_str!("../../../../guide/security.md"), further_objects].concat();
     let guide = guide.replace("\\|", "|");
-    for (_, commands) in BY_DEPLOYMENT {
+    let of_deployments = BY_DEPLOYMENT.map(|(_, commands)| commands);
+    let of_confirmation = [CONFIRMING, ASKING_A_CLUSTER, ASKING_SENTINELS];
+    for commands in of_deployments.into_iter().chain(of_confirmation) {
         let commands = format!("`+{}", commands.join(" +"));
         assert!(guide.contains(&commands), "{commands}");
     }

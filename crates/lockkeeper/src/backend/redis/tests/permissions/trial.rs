@@ -18,7 +18,7 @@ use crate::backend::recipes::samples;
 use crate::base::name::Prefix;
 use crate::base::owner::OwnerSource;
 use crate::base::pattern::Pattern;
-use crate::doctor::redis::permissions::{BASE, LISTING, ObjectCommands};
+use crate::doctor::redis::permissions::{BASE, CONFIRMING, LISTING, ObjectCommands};
 use crate::engine::{
     Action, BARRIER, BarrierAction, COUNTING_SEMAPHORE, Cause, Cursor, EntryRequest, FAIR_MUTEX, ForceRelease, IfBusy,
     Inspect, JOB, LATCH, MUTEX, ObjectSpec, Operation, PLAIN_MUTEX, READER, Release, SEMAPHORE, TicketRole, WRITER,
@@ -565,6 +565,7 @@ impl Trial {
 pub(super) fn rules_without(needs: &ObjectCommands, key: Option<&str>, channel: Option<&str>) -> String {
     let base = BASE.iter().flat_map(|(_, commands)| *commands).copied();
     let commands: Vec<_> = base
+        .chain(CONFIRMING.iter().copied())
         .chain(needs.commands.iter().map(String::as_str))
         .map(|command| format!("+{command}"))
         .collect();

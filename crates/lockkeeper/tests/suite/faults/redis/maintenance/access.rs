@@ -7,7 +7,7 @@ use lockkeeper_testkit::{RedisFeature, RedisServer};
 use super::application::Application;
 use super::operator::{Operator, PASSWORD, UsersIn, add_admin, ask, connect, run};
 use crate::fixture::maintenance::{Contest, Procedure};
-use crate::fixture::remedies::{assert_cured, command, diagnose, finding, remote};
+use crate::fixture::remedies::{assert_cured, command, diagnose, expect_remedy, finding, remote};
 
 pub(super) const CLOSING: &str = "Closing Redis to strangers";
 
@@ -130,24 +130,28 @@ async fn requiring_replicas() {
     let application = Application::writing_to(operator.master()).await;
 
     // The services' user has the rule that the doctor prints for their present URL.
-    let admin = operator.url("admin:hunter2@") + "?prefix=shop:";
+    let admin = operator.url("admin:hunter2@") + "?prefix=shop:&replicas=0";
     let rule = diagnose(&admin).await.remove(0).acl_rule.unwrap();
     let user = format!("ACL SETUSER app on >{PASSWORD} {rule}");
     operator.change_every_node(&[&user]).await;
     let old_url = admin.replace("admin:", "app:");
+    let new_url = old_url.replace("&replicas=0", "");
     let old_contest = Contest::start(&old_url).await;
 
     let mut procedure = Procedure::advised("Requiring replicas", &admin, "unconfirmed-replicas").await;
-    let grant = format!("ACL SETUSER app {}", procedure.then("+wait"));
-    operator.change_every_node(&[&grant]).await;
+    let rules = "+role +wait";
+    expect_remedy(&new_url, "cannot-confirm", &[rules, "Requiring replicas"]).await;
+    procedure.then("grant the keepers' users the commands");
+    operator.change_every_node(&[&format!("ACL SETUSER app {rules}")]).await;
     old_contest.assert_served_in_turn().await;
 
-    let parameter = procedure.then("replicas=N").replace('N', "1");
-    let contest = Contest::start(&format!("{old_url}&{parameter}")).await;
+    procedure.then("Remove any `replicas=0`");
+    let waits = operator.master().calls("wait").await;
+    let contest = Contest::start(&new_url).await;
+    assert!(operator.master().calls("wait").await > waits);
 
-    assert_eq!(
-        finding(&format!("{admin}&{parameter}"), "unconfirmed-replicas").await,
-        None
-    );
+    for id in ["unconfirmed-replicas", "cannot-confirm"] {
+        assert_eq!(finding(&new_url, id).await, None);
+    }
     operator.assert_survives_what_comes_next(contest, &application).await;
 }

@@ -12,8 +12,12 @@ use crate::fixture::spawn;
 const SOON: Duration = Duration::from_secs(20);
 
 /// These replace `cluster`, `pubsub`, `publish`, `subscribe` and `unsubscribe`.
-const NEEDED: [&str; 6] = [
+///
+/// `confirming_user.rs` covers `cluster|nodes`, which a keeper sends only while a replica is missing.
+const NEEDED: [&str; 8] = [
     "cluster|slots",
+    "cluster|myid",
+    "cluster|replicas",
     "pubsub|shardnumsub",
     "asking",
     "spublish",

@@ -4,6 +4,7 @@
 
 mod anonymous;
 mod cluster_user;
+mod confirming_user;
 mod passwords;
 mod preloaded;
 mod provider;
