@@ -12,8 +12,8 @@ const DEFAULT_ATTEMPTS: u32 = 16;
 impl Keeper {
     /// Returns the API for optimistic updates of keys on this keeper's server.
     ///
-    /// These keys are the application's own, so the URL's `prefix` does not apply to them. Nor does `replicas`, so a
-    /// failover can undo an update that has succeeded.
+    /// These keys are the application's own, so the URL's `prefix` does not apply to them. Replicas do not confirm
+    /// an update, so a failover can undo one that has succeeded.
     ///
     /// # Errors
     /// [`Error::Invalid`] unless the keeper uses a single Redis master, with or without Sentinel.

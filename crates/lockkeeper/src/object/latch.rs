@@ -29,9 +29,9 @@ use crate::service::watch::{SignalCounts, Watch};
 /// in Redisson too.
 ///
 /// # Failover
-/// A Redis replica that missed recent writes may have a higher count, or no latch at all. `replicas` in the URL does
-/// not prevent that. Waiters read the latch again after each reconnect, and act on that state. etcd and ZooKeeper lose
-/// no writes if a minority of their servers fails. PostgreSQL loses none in a
+/// A Redis replica that missed recent writes may have a higher count, or no latch at all, because replicas confirm
+/// no change of a latch. Waiters read the latch again after each reconnect, and act on that state. etcd and ZooKeeper
+/// lose no writes if a minority of their servers fails. PostgreSQL loses none in a
 /// [safe failover](crate::guide::postgres#when-the-server-fails). On these three stores, a waiter whose keeper has no
 /// session at the moment when the latch opens or is removed may get [`LatchEnd::Vanished`].
 ///

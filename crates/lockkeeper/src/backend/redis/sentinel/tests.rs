@@ -51,6 +51,27 @@ async fn only_a_majority_for_another_master_retires_the_endpoint() {
     assert_eq!(*sentinels.failovers.borrow(), 1);
 }
 
+/// A sentinel that is cut off with the master may have been reset, and know no replica.
+#[test(paused)]
+async fn replicas_are_forgotten_only_by_a_majority() {
+    let sentinels = sentinels_at("a,b,c", "");
+    let knowing = |replicas| Vote::For {
+        master: ("node".to_owned(), 1),
+        replicas: Ok(replicas),
+        until: Instant::now() + Duration::from_secs(1),
+    };
+    sentinels.cast(0, knowing(1));
+    sentinels.cast(1, knowing(2));
+    assert_eq!(sentinels.known_replicas(), Ok(2));
+
+    sleep(Duration::from_secs(1)).await;
+    sentinels.cast(0, knowing(0));
+    assert_eq!(sentinels.known_replicas(), Ok(2));
+
+    sentinels.cast(2, knowing(1));
+    assert_eq!(sentinels.known_replicas(), Ok(1));
+}
+
 #[test(paused)]
 async fn a_vote_does_not_count_once_the_next_is_overdue() {
     let sentinels = sentinels_at("a,b,c", "");

@@ -216,6 +216,25 @@ async fn assert_early_release_revokes_its_owner(redis: &EngineOnRedis, target: &
     assert_eq!(stored(redis, target).await, "1");
 }
 
+/// From Redis 7.2 on, `WAIT` counts a silent replica unless its connection has written.
+#[test(wire)]
+async fn the_retry_of_a_counting_semaphores_acquire_writes() {
+    let redis = EngineOnRedis::new().await;
+    let target = of(&COUNTING_SEMAPHORE, "x");
+    operate(&redis, &target, add(5)).await;
+    let take_two = taking(&target, &owner(), 2);
+    redis.granted(&take_two).await;
+    let changes = async || {
+        let info: redis::InfoDict = redis.ask(&["INFO", "persistence"]).await;
+        info.get::<u64>("rdb_changes_since_last_save").unwrap()
+    };
+
+    let before = changes().await;
+    redis.granted(&take_two).await;
+
+    assert!(changes().await > before);
+}
+
 async fn assert_adding_keeps_the_ttl(redis: &EngineOnRedis) {
     let target = of(&COUNTING_SEMAPHORE, "y");
     let set_for_a_minute = Action::TrySetPermits {

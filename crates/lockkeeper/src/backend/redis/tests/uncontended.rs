@@ -353,9 +353,9 @@ async fn an_unknown_error_for_hdel_is_not_taken_for_a_lost_hold() {
     assert_eq!(released.map_err(|error| error.effect), Err(Effect::Possible));
 }
 
-/// `WAIT` follows each script, and blocks while a replica is missing even if the script wrote nothing.
+/// `WAIT` would block while a replica is missing, even though the script wrote nothing.
 #[test(wire, paused)]
-async fn a_busy_name_waits_for_replicas_only_once() {
+async fn a_busy_name_waits_for_no_replica() {
     let _stopped = stop_timers();
     let redis = warm_engine().await;
     let step = asking(&target(Layout::Redisson, "a"), &owner());
@@ -368,5 +368,5 @@ async fn a_busy_name_waits_for_replicas_only_once() {
 
     let refused = engine.ask(StepOrigin::Background, asking(&step.target, &owner()), 6 * LONG_TIMEOUT);
     assert!(matches!(refused.await.unwrap().reply, Acquired::Busy(_)));
-    assert_eq!(redis.server.calls("wait").await, 1);
+    assert_eq!(redis.server.calls("wait").await, 0);
 }

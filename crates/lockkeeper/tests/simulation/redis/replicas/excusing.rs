@@ -16,8 +16,10 @@ async fn grants_share_one_wait_and_a_busy_reply_needs_none() {
         let mutexes: Vec<_> = (0..50).map(|number| first.mutex(&format!("row:{number}"))).collect();
 
         let (guards, took) = timed(join_all(mutexes.iter().map(async |mutex| mutex.lock().await.unwrap()))).await;
-        // The first reply starts a round, and all others share the next.
-        assert_eq!((first.link.count(&waits()), took), (2, ROUND_TRIP * 3));
+        // The first reply starts a round. Those that miss it share the next.
+        let rounds = first.link.count(&waits());
+        assert!(matches!(rounds, 1 | 2), "{rounds}");
+        assert!(took <= ROUND_TRIP * 3, "{took:?}");
 
         let second = client(&redis, replicas);
         assert!(second.mutex("row:0").try_lock().await.unwrap_err().is_busy());

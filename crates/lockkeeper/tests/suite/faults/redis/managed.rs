@@ -213,7 +213,7 @@ async fn confirmation_by_replicas_is_refused_behind_a_proxy(restriction: Restric
 async fn confirmation_by_replicas_is_asked_of_a_server_that_checks_slots() {
     let redis = ManagedRedis::start(Restriction::ChecksSlots).await;
     let keeper = Keeper::connect(&format!("{}?replicas=1", redis.url())).await.unwrap();
-    let error = keeper.mutex("a").max_wait(LONG_TIMEOUT).lock().await.unwrap_err();
+    let error = keeper.mutex("a").try_lock().await.unwrap_err();
     assert!(matches!(error, Error::Unconfirmed { wanted: 1, .. }), "{error:?}");
 }
 

@@ -3,6 +3,7 @@
 pub(crate) mod callers;
 mod failovers;
 pub(crate) mod missing;
+mod one_address;
 pub(crate) mod servers;
 
 use lockkeeper::Keeper;

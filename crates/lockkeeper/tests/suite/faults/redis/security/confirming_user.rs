@@ -168,7 +168,7 @@ async fn use_locks(keeper: &Keeper) {
 async fn the_published_users_confirm_without_a_warning(shape: Shape) {
     let servers = Servers::start(shape).await;
     let (master, replica) = servers.pair();
-    let warnings = ServerWarnings::about(servers.all());
+    let warnings = ServerWarnings::about(servers.all().map(RedisServer::address));
     let doctors_rules = diagnose(&servers.admin_url()).await.remove(0).acl_rule.unwrap();
 
     for rules in [guides_rules(shape), doctors_rules] {
@@ -197,7 +197,7 @@ async fn the_published_users_confirm_without_a_warning(shape: Shape) {
 async fn a_user_without_the_confirming_commands_locks_with_one_warning(shape: Shape) {
     let servers = Servers::start(shape).await;
     let (master, replica) = servers.pair();
-    let warnings = ServerWarnings::about(servers.all());
+    let warnings = ServerWarnings::about(servers.all().map(RedisServer::address));
 
     let mut rules = without_confirming(&guides_rules(shape));
     if shape == Shape::Sentinel {

@@ -178,7 +178,8 @@ async fn a_lost_list_of_replicas_is_reported() {
     let proxy = Proxy::start(server.address());
     let _cut = proxy.on(Matcher::command("ROLE")).swallow_reply_then_reset();
 
-    let loaded = load_scripts(&proxy.url()).await;
+    // By default, the handshake would be the first to send `ROLE`.
+    let loaded = load_scripts(&(proxy.url() + "?replicas=0")).await;
 
     let succeeded: Vec<_> = loaded.iter().map(|load| load.result.is_ok()).collect();
     assert_eq!(succeeded, [true, false], "{loaded:?}");

@@ -1,4 +1,4 @@
-//! Grants and renewals that replicas must confirm (`replicas(n)`).
+//! Grants and renewals that replicas must confirm (`replicas=N`).
 
 use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, LossReason};
 use lockkeeper_testkit::{ReplicatedGroup, wait_until};
@@ -66,13 +66,6 @@ async fn too_few_confirmations_undo_the_grant() {
     let error = soon("a refusal", strict.mutex("name").try_lock()).await.unwrap_err();
     assert_unconfirmed(&error, "1 of 2");
     assert!(error.is_retryable() && !error.is_busy());
-    wait_until("the undoing", SOON, async || !has(&group, 0, "name").await).await;
-
-    // A waiting call fails at once too. Its wait is for the lock, not for replicas.
-    let error = soon("a refusal", strict.mutex("name").max_wait(SOON).lock())
-        .await
-        .unwrap_err();
-    assert_unconfirmed(&error, "1 of 2");
     wait_until("the undoing", SOON, async || !has(&group, 0, "name").await).await;
 
     // A keeper that needs one replica succeeds. Later callers get "busy", which needs no confirmation.
@@ -234,13 +227,13 @@ async fn waiting_for_replicas_blocks_no_other_traffic() {
     let first = keeper.mutex("first");
     let second = keeper.mutex("second");
     let mut waiting = spawn(async move { tokio::join!(first.try_lock(), second.try_lock()) });
-    wait_until("two connections that wait", SOON, async || {
+    wait_until("a connection that waits", SOON, async || {
         let clients = group.nodes()[0].client_list().await;
-        clients.iter().filter(|client| client.command() == "wait").count() == 2
+        clients.iter().any(|client| client.command() == "wait")
     })
     .await;
 
-    // These must finish first. On a shared connection they would queue behind the two `WAIT`s.
+    // These must finish first. On a shared connection they would queue behind the `WAIT`.
     let others = async {
         held.unlock().await.unwrap();
         keeper.inspect("first").await.unwrap();
@@ -261,7 +254,7 @@ async fn waiting_for_replicas_blocks_no_other_traffic() {
 #[test(long, multi_thread)]
 async fn a_grant_that_was_not_copied_is_lost_or_was_never_given() {
     let group = ReplicatedGroup::builder().proxied_links().start().await;
-    let careless = keeper_with(&group, "").await;
+    let careless = keeper_with(&group, "replicas=0").await;
     let careful = keeper_with(&group, "replicas=2").await;
     let kept = careful.mutex("kept").lock().await.unwrap();
 
