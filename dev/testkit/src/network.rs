@@ -16,8 +16,6 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use nix::unistd::Gid;
 
-use crate::RedisServer;
-
 const ADVICE: &str = "this test changes the network, and needs namespaces of its own: run it with .ci/packets";
 
 /// Completed once this process has proved that its namespace is private.
@@ -77,12 +75,12 @@ impl Network {
 
     /// Drops all packets between the servers of one side and those of the other. Clients still reach both.
     ///
-    /// It does not cut the bus of a cluster, which has other ports.
-    pub fn separate(&self, one: &[&RedisServer], other: &[&RedisServer]) {
+    /// Each server is given as its process id and its port. That does not cut the bus of a cluster.
+    pub fn separate(&self, one: &[(u32, u16)], other: &[(u32, u16)]) {
         let mark = NEXT_ID.fetch_add(1, Ordering::Relaxed);
         for (from, to) in [(one, other), (other, one)] {
-            let groups: Vec<_> = from.iter().map(|server| group_of(server.pid()).to_string()).collect();
-            let ports: Vec<_> = to.iter().map(|server| server.address().port().to_string()).collect();
+            let groups: Vec<_> = from.iter().map(|(pid, _)| group_of(*pid).to_string()).collect();
+            let ports: Vec<_> = to.iter().map(|(_, port)| port.to_string()).collect();
             let crosses = format!(
                 "meta skgid {{ {} }} tcp dport {{ {} }}",
                 groups.join(", "),

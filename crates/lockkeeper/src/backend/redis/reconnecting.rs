@@ -145,7 +145,8 @@ impl ReconnectingConnection {
 
     /// Starts an attempt to connect if the pace allows it, unless there is an open connection other than `silent`.
     ///
-    /// A connection that waits for replicas is not silent. A new one would only load the master.
+    /// A connection that waits for replicas is probably alive, and a new one would only load the master. A renewal
+    /// cannot wait to find out.
     ///
     /// Returns when the caller should call again.
     fn start_connecting(self: &Arc<Self>, silent: Option<u64>, urgency: ConnectUrgency) -> Instant {
@@ -156,7 +157,9 @@ impl ReconnectingConnection {
         if current.as_ref().is_some_and(|current| Some(current.id) != silent) {
             return Instant::now();
         }
-        if let Some(blocked_until) = current.as_ref().and_then(|current| current.blocked_until()) {
+        if !matches!(urgency, ConnectUrgency::Renewal { .. })
+            && let Some(blocked_until) = current.as_ref().and_then(|current| current.blocked_until())
+        {
             return blocked_until;
         }
 

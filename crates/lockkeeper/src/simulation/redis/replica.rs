@@ -200,6 +200,6 @@ impl MasterConnection for ModelConnection {
     }
 
     fn warn_of_refusal(&self, error: StepError) {
-        tracing::warn!(?error, "cannot wait for replicas");
+        unreachable!("the model refuses no command: {error:?}");
     }
 }

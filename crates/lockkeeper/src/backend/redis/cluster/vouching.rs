@@ -3,12 +3,41 @@
 //! A failover needs a majority of the masters. Each is asked itself, because a node also learns by gossip when others
 //! have replied, and so believes to be in touch with nodes that it cannot reach.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use redis::Value;
+use tokio::time::Instant;
 
-use crate::backend::redis::confirmation::{IN_TOUCH_WITHIN, Verdict, heard_by};
+use crate::backend::redis::RedisEngine;
+use crate::backend::redis::confirmation::{IN_TOUCH_WITHIN, POLL_INTERVAL, Verdict, heard_by, unless_refused_by};
+use crate::backend::redis::refusal::server_refused;
 use crate::backend::redis::reply::{text, time_reply};
+use crate::base::task::join_all;
+use crate::engine::StepError;
+
+/// Asks all masters how they see each other. Fails if half of them refuse.
+pub(super) async fn views_of(masters: Vec<Arc<RedisEngine>>) -> Result<Vec<NodeView>, StepError> {
+    let replies = join_all(masters.iter().map(|master| view_of(master))).await;
+    unless_refused_by(masters.len().div_ceil(2), replies)
+}
+
+/// Returns `None` if the master has no answer, and an error if it refuses.
+async fn view_of(master: &RedisEngine) -> Option<Result<NodeView, StepError>> {
+    let until = Instant::now() + POLL_INTERVAL;
+    let mut commands = redis::pipe();
+    commands.cmd("CLUSTER").arg("NODES").cmd("TIME");
+
+    let connection = master.connection_for_poll(until).await?;
+    match &connection.request_all(&commands, until).await.ok()?[..] {
+        [Value::ServerError(error), ..] => {
+            let error = server_refused(&master.server.config, error);
+            (!error.is_transient()).then_some(Err(error))
+        }
+        [nodes, time] => NodeView::parse(nodes, time).map(Ok),
+        _ => None,
+    }
+}
 
 /// One line of `CLUSTER NODES`. Its times are on the clock of the node that has replied, and zero stands for none.
 #[derive(Debug)]
@@ -69,7 +98,7 @@ pub(super) struct NodeView {
 
 impl NodeView {
     /// Parses the replies to `CLUSTER NODES` and to a `TIME` that has followed it.
-    pub(super) fn parse(nodes: &Value, time: &Value) -> Option<Self> {
+    fn parse(nodes: &Value, time: &Value) -> Option<Self> {
         Some(Self {
             lines: text(nodes)?.lines().filter_map(NodeLine::parse).collect(),
             now: Duration::from_micros(time_reply(time)?),

@@ -5,10 +5,11 @@
 //!
 //! - [`rule`] decides how many replicas must confirm.
 //! - [`round`] sends one `WAIT` for all steps of a connection that wait, and asks what the rule needs to know.
-//! - [`verdict`] is the result of a poll.
+//! - [`poll`] lets callers share a poll, and [`verdict`] is its result.
 //!
 //! Requests go through a [`MasterConnection`], so the simulation runs this same code.
 
+mod poll;
 mod round;
 mod rule;
 #[cfg(test)]
@@ -18,14 +19,16 @@ mod verdict;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use futures_util::TryFutureExt;
 use futures_util::future::{BoxFuture, join};
 use tokio::time::{Instant, timeout, timeout_at};
 
+pub(crate) use self::poll::{POLL_INTERVAL, SharedPoll, unless_refused_by};
 pub(crate) use self::round::Rounds;
-use self::round::{LatestPoll, next_round, take_census};
+use self::round::{next_round, take_census};
 pub(crate) use self::rule::{Census, Wait};
 use self::rule::{Rule, Writes};
-pub(crate) use self::verdict::{IN_TOUCH_WITHIN, POLL_INTERVAL, Verdict, heard_by};
+pub(crate) use self::verdict::{IN_TOUCH_WITHIN, Verdict, heard_by};
 use super::config::Confirmation;
 use crate::base::clock::Moment;
 use crate::base::lock;
@@ -54,8 +57,8 @@ pub(crate) trait MasterConnection: Send + Sync + 'static {
 /// The state of confirmation on one master, which all connections to it share.
 pub(crate) struct Confirmer {
     rule: Mutex<Rule>,
-    poll: LatestPoll,
-    /// The connection of the latest round, if that has failed. It has a write that some replica lacks.
+    poll: SharedPoll<()>,
+    /// The connection of the latest unconfirmed grant, until a round succeeds. It has a write that some replica lacks.
     lagging: Mutex<Option<Weak<dyn MasterConnection>>>,
 }
 
@@ -63,7 +66,7 @@ impl Confirmer {
     pub(crate) fn new(mode: Confirmation, response_timeout: Duration) -> Self {
         Self {
             rule: Mutex::new(Rule::new(mode, response_timeout / 2)),
-            poll: LatestPoll::default(),
+            poll: SharedPoll::new(),
             lagging: Mutex::default(),
         }
     }
@@ -83,9 +86,10 @@ impl Confirmer {
         lock(&self.rule).note_census(census, asked);
     }
 
-    /// Tries to confirm again, because an operator may have allowed the commands that were refused.
-    pub(crate) fn forget_refusal(&self) {
-        lock(&self.rule).forget_refusal();
+    /// Why writes do not count, if the latest `WAIT` has fallen short.
+    pub(crate) fn shortfall(&self, now: Moment) -> Option<Cause> {
+        let rule = lock(&self.rule);
+        rule.has_shortfall().then(|| rule.unconfirmed(now))
     }
 
     /// Fails if the replicas still lack a write that they have failed to confirm. It writes nothing itself.
@@ -131,8 +135,16 @@ pub(crate) async fn confirmed(
     let rule = &connection.confirmer().rule;
     let sent = connection.now();
 
+    let needs_census = {
+        let mut rule = lock(rule);
+        rule.begin_step(sent);
+        rule.needs_census(sent)
+    };
+
+    let mut unconfirmed = UnconfirmedGrant(None);
+    let request = request.inspect_ok(|answer| unconfirmed.0 = has_written(&answer.reply).then_some(step));
+
     // The census travels right behind the step, so it costs no round trip. If it fails, the round takes another.
-    let needs_census = lock(rule).needs_census(sent);
     let mut answer = if needs_census {
         join(request, take_census(&**connection)).await.0?
     } else {
@@ -143,15 +155,19 @@ pub(crate) async fn confirmed(
         let rule = lock(rule);
         !rule.has_replicas() && !rule.needs_census(sent)
     };
-    if is_settled || !has_written(&answer.reply) {
-        return Ok(answer);
-    }
-
-    let mut unconfirmed = UnconfirmedGrant(Some(step));
-    let Err(cause) = confirm(Arc::clone(connection) as _, until).await else {
+    let outcome = if is_settled || !has_written(&answer.reply) {
+        Ok(())
+    } else {
+        confirm(Arc::clone(connection) as _, until).await
+    };
+    let Err(cause) = outcome else {
         unconfirmed.0 = None;
         return Ok(answer);
     };
+
+    if matches!(step, Step::Acquire(_)) {
+        *lock(&connection.confirmer().lagging) = Some(Arc::downgrade(connection) as _);
+    }
 
     // A renewal that has found its hold gone needs no confirmation.
     let Reply::Renewed(results) = &mut answer.reply else {

@@ -12,9 +12,8 @@ use tokio::sync::SetOnce;
 use tokio::time::timeout;
 
 use super::MasterConnection;
+use super::poll::POLL_INTERVAL;
 use super::rule::{PollNeed, Wait, Writes};
-use super::verdict::POLL_INTERVAL;
-use crate::base::clock::Moment;
 use crate::base::lock;
 use crate::base::task::spawn;
 use crate::engine::{Cause, StepError};
@@ -71,7 +70,9 @@ async fn run_rounds(connection: Arc<dyn MasterConnection>) {
         };
 
         let result = run_round(&connection, writes).await.map_err(|error| error.cause);
-        *lock(&connection.confirmer().lagging) = result.is_err().then(|| Arc::downgrade(&connection));
+        if result.is_ok() {
+            *lock(&connection.confirmer().lagging) = None;
+        }
         let _ = outcome.set(result);
     }
 }
@@ -141,7 +142,7 @@ pub(super) fn take_census(connection: &dyn MasterConnection) -> BoxFuture<'_, Re
 /// Turns a refusal into `None` in the default mode, in which the keeper then works without confirmation.
 fn unless_refused<T>(connection: &dyn MasterConnection, result: Result<T, StepError>) -> Result<Option<T>, StepError> {
     match result {
-        Err(error) if !error.is_transient() && lock(&connection.confirmer().rule).note_refusal() => {
+        Err(error) if lock(&connection.confirmer().rule).note_error(&error, connection.now()) => {
             connection.warn_of_refusal(error);
             Ok(None)
         }
@@ -149,36 +150,21 @@ fn unless_refused<T>(connection: &dyn MasterConnection, result: Result<T, StepEr
     }
 }
 
-/// When the latest poll about a master began, and a cell that is set at its end. All connections share that poll.
-#[derive(Default)]
-pub(super) struct LatestPoll(Mutex<Option<(Moment, Arc<SetOnce<()>>)>>);
-
 /// Waits for a recent poll. It may run on another caller's runtime, which need not be driven, so the wait is bounded.
 async fn poll(connection: &Arc<dyn MasterConnection>) {
     let _ = timeout(2 * POLL_INTERVAL, start_poll(connection).wait()).await;
 }
 
-/// Starts a poll, unless one has begun within the last [`POLL_INTERVAL`].
+/// Starts a poll, unless one has begun within the last [`POLL_INTERVAL`]. The result is set at its end.
 fn start_poll(connection: &Arc<dyn MasterConnection>) -> Arc<SetOnce<()>> {
     let asked = connection.now();
-    let mut latest = lock(&connection.confirmer().poll.0);
-    if let Some((began, ended)) = &*latest
-        && asked.since(*began) < POLL_INTERVAL
-    {
-        return Arc::clone(ended);
-    }
-
-    let ended = Arc::<SetOnce<()>>::default();
-    *latest = Some((asked, Arc::clone(&ended)));
-    drop(latest);
-
     let polling = Arc::clone(connection);
-    let on_end = Arc::clone(&ended);
-    spawn(&connection.rounds().runtime, async move {
+    let poll = async move {
         if let Ok(Some(verdict)) = unless_refused(&*polling, polling.poll_voters().await) {
             lock(&polling.confirmer().rule).note_verdict(verdict, asked);
         }
-        let _ = on_end.set(());
-    });
-    ended
+    };
+
+    let runtime = &connection.rounds().runtime;
+    connection.confirmer().poll.start(asked, runtime, poll).1
 }

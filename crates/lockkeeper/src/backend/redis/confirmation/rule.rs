@@ -14,7 +14,8 @@ use std::time::Duration;
 use super::verdict::Verdict;
 use crate::backend::redis::config::Confirmation;
 use crate::base::clock::Moment;
-use crate::engine::Cause;
+use crate::engine::{Cause, StepError};
+use crate::error::Refusal;
 
 /// How long a census, a verdict or a shortfall describes the present.
 const GOOD_FOR: Duration = Duration::from_secs(2);
@@ -26,6 +27,9 @@ const BRIEF_WAIT: Duration = Duration::from_millis(200);
 ///
 /// It is longer than the renewal period of the default lease, so that a quiet holder pauses only once.
 const EXCUSE_LAPSES_AFTER: Duration = Duration::from_secs(15);
+
+/// How long a keeper works without confirmation after a refusal, before it tries again.
+const REFUSAL_LAPSES_AFTER: Duration = Duration::from_secs(30);
 
 const STRICT: &str = "with replicas=N in the URL, nothing is granted or renewed until the missing ones are back";
 const NOT_VOUCHED_FOR: &str = "a replica is missing, and too few sentinels or masters of the cluster vouch for the \
@@ -90,8 +94,10 @@ pub(super) struct Rule {
     last_write: Moment,
     /// When an excused replica last had its chance to confirm.
     last_chance: Moment,
-    /// Whether a server has refused a command that the default mode needs.
-    is_refused: bool,
+    /// When a server refused a command that the default mode needs. Nothing is confirmed while this is set.
+    refused: Option<Moment>,
+    /// Whether a replica has ever confirmed a write.
+    has_worked: bool,
 }
 
 impl Rule {
@@ -108,17 +114,18 @@ impl Rule {
             verdict: None,
             last_write: Moment::ZERO,
             last_chance: Moment::ZERO,
-            is_refused: false,
+            refused: None,
+            has_worked: false,
         }
     }
 
     pub(super) fn is_automatic(&self) -> bool {
-        self.mode == Confirmation::Automatic && !self.is_refused
+        self.mode == Confirmation::Automatic && self.refused.is_none()
     }
 
     /// Whether writes need a confirmation, as far as is known.
     pub(super) const fn has_replicas(&self) -> bool {
-        self.known > 0 && !self.is_refused
+        self.known > 0 && self.refused.is_none()
     }
 
     pub(super) fn needs_census(&self, now: Moment) -> bool {
@@ -148,15 +155,30 @@ impl Rule {
         self.known = known;
     }
 
-    /// Stops confirming. Returns `false` in the strict mode, in which a refusal is an error instead.
-    pub(super) fn note_refusal(&mut self) -> bool {
-        self.is_refused = self.mode == Confirmation::Automatic;
-        self.is_refused
+    /// Stops confirming for a while if `error` means that a command is not available, and returns whether it does.
+    ///
+    /// In the strict mode, a refusal stays an error. So does an unknown error once confirmation has worked, because a
+    /// proxy may report a failing master in that way.
+    pub(super) fn note_error(&mut self, error: &StepError, now: Moment) -> bool {
+        let is_refusal = match error.cause {
+            _ if self.mode != Confirmation::Automatic => false,
+            Cause::Refused(Refusal::Other, _) => !self.has_worked,
+            _ => !error.is_transient(),
+        };
+        if is_refusal {
+            self.refused = Some(now);
+        }
+        is_refusal
     }
 
-    pub(super) const fn forget_refusal(&mut self) {
-        if self.is_refused {
-            *self = Self::new(self.mode, self.full_wait);
+    /// Forgets an old refusal, because an operator may have allowed the command. Each step begins with this.
+    pub(super) fn begin_step(&mut self, now: Moment) {
+        if self
+            .refused
+            .take_if(|at| now.since(*at) >= REFUSAL_LAPSES_AFTER)
+            .is_some()
+        {
+            self.counted = None;
         }
     }
 
@@ -208,7 +230,7 @@ impl Rule {
 
     /// How many replicas must have a write for it to count.
     pub(super) fn wanted(&self, now: Moment) -> u32 {
-        match (self.is_refused, self.is_vouched_for(now)) {
+        match (self.refused.is_some(), self.is_vouched_for(now)) {
             (true, _) => 0,
             (false, true) => self.required,
             (false, false) => self.known,
@@ -242,6 +264,7 @@ impl Rule {
 
     /// Notes that this many replicas have confirmed a write. They are required from now on.
     pub(super) fn note_confirmed(&mut self, confirmed: u32, now: Moment) {
+        self.has_worked |= confirmed > 0;
         self.required = self.required.max(confirmed).min(self.known);
         if confirmed >= self.wanted(now) {
             self.shortfall = None;
@@ -257,6 +280,10 @@ impl Rule {
             latest: now,
             confirmed,
         });
+    }
+
+    pub(super) const fn has_shortfall(&self) -> bool {
+        self.shortfall.is_some()
     }
 
     /// Why a write does not count yet.

@@ -5,7 +5,8 @@ use std::time::Duration;
 use super::rule::{Census, PollNeed, Rule, Wait, Writes};
 use super::{Confirmation, Verdict};
 use crate::base::clock::Moment;
-use crate::engine::Cause;
+use crate::engine::{Cause, StepError};
+use crate::error::Refusal;
 
 const FULL: Duration = Duration::from_secs(1);
 const BRIEF: Duration = Duration::from_millis(200);
@@ -179,17 +180,33 @@ fn a_fixed_number_is_never_changed() {
         rule.note_census(census(1, 1), at(0));
         rule.note_confirmed(3, at(0));
 
-        assert!(!rule.note_refusal() && !rule.needs_census(at(9_000)));
+        assert!(!rule.note_error(&refused(Refusal::Permission), at(0)) && !rule.needs_census(at(9_000)));
         assert_eq!((rule.wanted(at(0)), rule.poll_need(at(0))), (replicas, PollNeed::None));
     }
 }
 
-#[test]
-fn a_refusal_turns_the_default_off_until_it_is_forgotten() {
-    let mut rule = rule_with(1, 1);
-    assert!(rule.note_refusal());
-    assert!(!rule.has_replicas() && !rule.needs_census(at(9_000)));
+fn refused(refusal: Refusal) -> StepError {
+    StepError::refused(refusal, String::new())
+}
 
-    rule.forget_refusal();
-    assert!(rule.needs_census(at(0)));
+#[test]
+fn a_refusal_turns_the_default_off_for_a_while() {
+    let mut rule = rule_with(1, 1);
+    assert!(rule.note_error(&refused(Refusal::Permission), at(0)));
+    rule.begin_step(at(29_000));
+    assert!(!rule.has_replicas() && !rule.needs_census(at(29_000)));
+
+    rule.begin_step(at(30_000));
+    assert!(rule.has_replicas() && rule.needs_census(at(30_000)));
+}
+
+#[test]
+fn an_unknown_error_is_a_refusal_only_until_a_replica_has_confirmed() {
+    let mut rule = rule_with(1, 1);
+    assert!(rule.clone().note_error(&refused(Refusal::Other), at(0)));
+
+    rule.note_confirmed(1, at(0));
+    assert!(!rule.note_error(&refused(Refusal::Other), at(0)));
+    assert!(!rule.note_error(&refused(Refusal::ReadOnly), at(0)));
+    assert!(rule.note_error(&refused(Refusal::Permission), at(0)));
 }

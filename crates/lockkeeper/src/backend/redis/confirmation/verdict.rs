@@ -2,9 +2,6 @@
 
 use std::time::Duration;
 
-/// The pause between two polls of the voters, and the time that each voter has to reply.
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
-
 /// How long a voter may have been without a reply from the master, and still be in touch with it.
 pub(crate) const IN_TOUCH_WITHIN: Duration = Duration::from_secs(2);
 

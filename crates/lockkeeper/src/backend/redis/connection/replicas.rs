@@ -14,7 +14,7 @@ use crate::base::clock::Moment;
 use crate::base::lease::whole_milliseconds;
 use crate::base::lock;
 use crate::base::timeouts::{MAX_REQUEST_TIMEOUT, NO_REPLY_AFTER};
-use crate::engine::StepError;
+use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
 impl Connection {
@@ -23,11 +23,15 @@ impl Connection {
         lock(&self.blocked_until).filter(|until| *until > Instant::now())
     }
 
+    /// The error for a step that has timed out behind a `WAIT` for replicas that are known to be missing.
+    pub(in crate::backend::redis) fn blockage(&self) -> Option<Cause> {
+        self.blocked_until().and(self.confirmer().shortfall(self.now()))
+    }
+
     /// Notes the reply to the handshake's `ROLE`, which was sent at `sent`.
     pub(super) fn note_first_role(&self, role: &Value, sent: Moment) {
         let Ok(census) = self.census_from(role) else { return };
         let confirmer = self.confirmer();
-        confirmer.forget_refusal();
 
         // In a cluster, a census also needs the node's id, which the handshake has only just brought.
         if self.server.config.of_cluster {

@@ -41,7 +41,8 @@ impl EntryMode for PerCaller {
     fn take_handoff(&mut self, releases: Option<&Channel>, now: Moment) -> Option<Grant> {
         let channel = self.position.as_ref().and(releases)?;
         while let Some(notice) = channel.next_notice() {
-            self.was_handed_off |= matches!(notice, Notice::Granted(..));
+            // If replicas must confirm, a hand-off arrives as a call to retry at once.
+            self.was_handed_off |= matches!(notice, Notice::Granted(..) | Notice::RetryAfter(Duration::ZERO));
             if let Some(grant) = self.queue.update(|state| state.apply_notice(notice, now)) {
                 return Some(grant);
             }

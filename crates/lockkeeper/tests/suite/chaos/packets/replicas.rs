@@ -144,13 +144,20 @@ fn cut(network: &Network, servers: &Servers, side: Side, reach: Reach) {
     outside.retain(|server| inside.iter().all(|other| other.address() != server.address()));
 
     match side {
-        MasterAndSentinel(_) => network.separate(&inside, &outside),
+        MasterAndSentinel(_) => network.separate(&pids_and_ports(&inside), &pids_and_ports(&outside)),
         MasterAlone | MasterOfCluster => network.isolate(servers.master().pid()),
     }
     if matches!(reach, MastersSide) {
         let addresses: Vec<SocketAddr> = outside.into_iter().map(RedisServer::address).collect();
         network.cut_clients(&addresses);
     }
+}
+
+fn pids_and_ports(servers: &[&RedisServer]) -> Vec<(u32, u16)> {
+    servers
+        .iter()
+        .map(|server| (server.pid(), server.address().port()))
+        .collect()
 }
 
 /// The keeper still reaches that sentinel, which soon takes the master for dead.

@@ -1,7 +1,8 @@
 //! Finds out whether the sentinels vouch for a master, so that a missing replica can be excused.
 //!
 //! A failover needs a majority of the sentinels. So half of them prevent it while they hear from the master. A forced
-//! failover needs no majority, and only the sentinel that leads it shows it at first, so that one has a veto.
+//! failover needs no majority, and only the sentinel that leads it shows it at first, so that one has a veto. If
+//! it may be among those that were not asked or are silent, the others' knowledge counts as that much older.
 
 #[cfg(test)]
 mod tests;
@@ -13,14 +14,14 @@ use tokio::time::timeout;
 
 use super::Sentinels;
 use crate::backend::redis::config::RedisConfig;
-use crate::backend::redis::confirmation::{IN_TOUCH_WITHIN, POLL_INTERVAL, Verdict, heard_by};
+use crate::backend::redis::confirmation::{IN_TOUCH_WITHIN, POLL_INTERVAL, Verdict, heard_by, unless_refused_by};
 use crate::backend::redis::reply::{HostAndPort, field, not_understood};
 use crate::base::lock;
 use crate::base::task::join_all;
 use crate::engine::StepError;
 
-/// How long the news of a forced failover may take to reach the other sentinels.
-const NEWS_DELAY: Duration = Duration::from_secs(3);
+/// How long the news of a forced failover may take to reach the other sentinels. It usually takes up to a second.
+const NEWS_DELAY: Duration = Duration::from_secs(2);
 
 impl Sentinels {
     /// Asks all sentinels about `master`. Fails if so many refuse the questions that the others cannot vouch.
@@ -28,19 +29,9 @@ impl Sentinels {
         let (host, port) = master.host_and_port().ok_or_else(not_understood)?;
         let ask = |member| async move { timeout(POLL_INTERVAL, self.view_of(member)).await.ok()? };
 
-        let mut views = Vec::new();
-        let mut refusals = Vec::new();
-        for reply in join_all((0..self.members.len()).map(ask)).await.into_iter().flatten() {
-            match reply {
-                Ok(view) => views.push(view),
-                Err(refusal) => refusals.push(refusal),
-            }
-        }
-
-        match refusals.into_iter().nth(self.group.majority() - 1) {
-            Some(refusal) => Err(refusal),
-            None => Ok(verdict(&(host.to_owned(), port), &views, self.members.len())),
-        }
+        let replies = join_all((0..self.members.len()).map(ask)).await;
+        let views = unless_refused_by(self.group.majority(), replies)?;
+        Ok(verdict(&(host.to_owned(), port), &views, self.members.len()))
     }
 
     /// Asks one sentinel, on the connection of its watch. Returns `None` if it has no answer.
@@ -83,8 +74,7 @@ struct Instance {
     heard: Option<Duration>,
     /// Whether it has reported a working link to its master.
     is_linked: bool,
-    /// For how long it has called itself a master, if it does.
-    master_for: Option<Duration>,
+    calls_itself_master: bool,
 }
 
 impl Instance {
@@ -103,7 +93,7 @@ impl Instance {
             flags: field(entry, "flags")?.to_owned(),
             heard: has_replied.then_some(heard),
             is_linked: field(entry, "master-link-status") == Some("ok"),
-            master_for: age("role-reported-time").filter(|_| field(entry, "role-reported") == Some("master")),
+            calls_itself_master: field(entry, "role-reported") == Some("master"),
         })
     }
 
@@ -150,33 +140,27 @@ impl SentinelView {
         }
     }
 
-    fn replicas_that_are_up<'a>(&'a self, master: &'a HostAndPort) -> impl Iterator<Item = &'a Instance> {
-        let replicas = self.replicas.iter();
-        replicas.filter(move |replica| replica.address != *master && replica.is_up())
-    }
-
     /// A replica that calls itself a master counts too, because it may just have been promoted.
     fn linked(&self, master: &HostAndPort) -> usize {
-        let replicas = self.replicas_that_are_up(master);
+        let replicas = self.replicas.iter();
         replicas
-            .filter(|replica| replica.is_linked || replica.master_for.is_some())
+            .filter(|replica| replica.address != *master && replica.is_up())
+            .filter(|replica| replica.is_linked || replica.calls_itself_master)
             .count()
     }
 
-    /// Like [`heard_from`](Self::heard_from), for a sentinel that no other one in the URL seconds.
-    ///
-    /// It may be cut off together with the master, so it must have heard from enough peers too. And one of those may
-    /// be leading a forced failover, of which this one sees only the result.
-    fn heard_alone_from(&self, master: &HostAndPort) -> Option<Duration> {
-        let mut replicas = self.replicas_that_are_up(master);
-        if replicas.any(|replica| replica.master_for.is_some_and(|time| time < NEWS_DELAY)) {
-            return None;
-        }
+    /// How many sentinels this one knows, including itself.
+    const fn group_size(&self) -> usize {
+        self.peers.len() + 1
+    }
 
-        let half = (self.peers.len() + 1).div_ceil(2);
+    /// Like [`heard_from`](Self::heard_from), but the sentinel must have heard from half of its group too.
+    ///
+    /// Otherwise it may be cut off together with the master.
+    fn heard_with_peers_from(&self, master: &HostAndPort) -> Option<Duration> {
         let peers = self.peers.iter().filter_map(|peer| peer.heard);
-        let by_peers = heard_by(half, peers.chain([Duration::ZERO]))?;
-        Some(self.heard_from(master)?.max(by_peers))
+        let from_peers = heard_by(self.group_size().div_ceil(2), peers.chain([Duration::ZERO]))?;
+        Some(self.heard_from(master)?.max(from_peers))
     }
 }
 
@@ -188,18 +172,21 @@ fn verdict(master: &HostAndPort, views: &[SentinelView], listed: usize) -> Verdi
         return Verdict::AGAINST;
     }
 
-    let half = listed.div_ceil(2);
-    let together = heard_by(half.max(2), views.iter().filter_map(|view| view.heard_from(master)));
-    let alone = views
-        .iter()
-        .filter(|_| half == 1)
-        .filter_map(|view| view.heard_alone_from(master));
-    let heard = alone.chain(together).min();
+    // If the URL lists only some sentinels, half of those may be too few to prevent a failover.
+    let all = views.iter().map(SentinelView::group_size).fold(listed, usize::max);
+    let by_all = views.iter().filter_map(|view| view.heard_from(master));
+    let by_listed = views.iter().filter_map(|view| view.heard_with_peers_from(master));
+    let heard = [
+        heard_by(all.div_ceil(2), by_all),
+        heard_by(listed.div_ceil(2), by_listed),
+    ];
+    let heard = heard.into_iter().flatten().min();
 
+    let news_delay = if views.len() < all { NEWS_DELAY } else { Duration::ZERO };
     let linked = views.iter().map(|view| view.linked(master)).max().unwrap_or(0);
     Verdict {
         is_in_touch: heard.is_some_and(|age| age <= IN_TOUCH_WITHIN),
-        heard,
+        heard: heard.map(|age| age.max(news_delay)),
         linked: linked.try_into().unwrap_or(u32::MAX),
     }
 }

@@ -17,7 +17,6 @@ fn instance(port: u16, flags: &str, changes: &[(&str, &str)]) -> Instance {
         ("last-ping-sent", "0"),
         ("last-ok-ping-reply", "300"),
         ("role-reported", role),
-        ("role-reported-time", "60000"),
         ("master-link-status", "ok"),
     ];
 
@@ -132,14 +131,32 @@ fn a_lone_sentinel_must_have_heard_from_enough_peers() {
 }
 
 #[test]
-fn a_lone_sentinel_does_not_vouch_just_after_a_replica_was_promoted() {
-    for (since, is_in_touch) in [("500", false), ("3000", true)] {
-        let promoted = [("role-reported", "master"), ("role-reported-time", since)];
-        let view = SentinelView {
-            replicas: vec![instance(REPLICA, "slave", &promoted)],
-            ..healthy()
-        };
-        assert_eq!(judge(&[view], 1).is_in_touch, is_in_touch);
+fn two_listed_sentinels_of_five_must_have_heard_from_a_third() {
+    let mut view = healthy();
+    view.peers
+        .extend([13, 14].map(|port| instance(port, "sentinel", &SILENT)));
+    assert!(judge(&[view.clone(), view.clone()], 2).is_in_touch);
+
+    view.peers[1] = instance(12, "sentinel", &SILENT);
+    assert!(!judge(&[view.clone(), view], 2).is_in_touch);
+}
+
+#[test]
+fn sentinels_that_cannot_reach_each_other_vouch_if_they_are_half_of_all() {
+    let mut view = healthy();
+    view.peers = [11, 12].map(|port| instance(port, "sentinel", &SILENT)).to_vec();
+    assert!(judge(&[view.clone(), view], 3).is_in_touch);
+}
+
+#[test]
+fn a_sentinel_that_has_not_replied_may_be_leading_a_forced_failover() {
+    for (replies, listed, heard) in [
+        (3, 3, Duration::from_millis(300)),
+        (2, 3, NEWS_DELAY),
+        (1, 1, NEWS_DELAY),
+    ] {
+        let verdict = judge(&vec![healthy(); replies], listed);
+        assert_eq!((verdict.is_in_touch, verdict.heard), (true, Some(heard)));
     }
 }
 

@@ -16,9 +16,9 @@ enum Demotion {
 
 const DEMOTIONS: [(Demotion, &str); 4] = [
     (Demotion::BeforeWait, ""),
-    (Demotion::BeforeWait, "&replicas=1"),
+    (Demotion::BeforeWait, "?replicas=1"),
     (Demotion::DuringWait, ""),
-    (Demotion::DuringWait, "&replicas=1"),
+    (Demotion::DuringWait, "?replicas=1"),
 ];
 
 async fn start_pair() -> ReplicatedGroup {
@@ -40,7 +40,7 @@ async fn a_call_outlasts_a_demotion_and_is_granted_by_the_next_master((demotion,
     let (old, new) = tokio::join!(start_pair(), start_pair());
     let master = &old.nodes()[0];
     let proxy = Proxy::start(master.address());
-    let url = format!("{}?response-timeout=20s{replicas}", proxy.url());
+    let url = proxy.url() + replicas;
     let keeper = Keeper::connect(&url).await.unwrap();
 
     old.cut_link(1);

@@ -212,7 +212,7 @@ async fn a_user_without_the_confirming_commands_locks_with_one_warning(shape: Sh
     use_locks(&keeper).await;
     replica.thaw();
 
-    // The keeper tries the commands again on its new connections.
+    // Each new connection sends the commands again.
     let () = master.query(cmd("CLIENT").arg(("KILL", "USER", "shop"))).await;
     use_locks(&keeper).await;
     keeper.close().await;

@@ -204,13 +204,15 @@ async fn renewals_after_an_unconfirmed_extension_need_the_replicas_too() {
         reader.extend(long),
         permit.extend(long)
     );
-    for result in <[_; 4]>::from(extended) {
-        assert_unconfirmed(&result.unwrap_err(), "0 of 1");
-    }
+    // The calls retry until the holds are lost.
+    assert!(<[_; 4]>::from(extended).iter().all(Result::is_err));
 
     let losses = async { tokio::join!(mutex.lost(), plain.lost(), reader.lost(), permit.lost()) };
     for reason in <[_; 4]>::from(soon("the losses", losses).await) {
-        assert!(matches!(reason, LossReason::RenewalFailed(_)), "{reason:?}");
+        let LossReason::RenewalFailed(error) = reason else {
+            panic!("{reason:?}")
+        };
+        assert_unconfirmed(&error, "0 of 1");
     }
 }
 
