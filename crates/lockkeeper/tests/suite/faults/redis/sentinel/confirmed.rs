@@ -167,10 +167,13 @@ async fn a_renewal_without_confirmation_does_not_count() {
     // This time the replica stays away.
     group.cut_link(2);
     let error = soon("a refusal", guard.extend(ms(6000))).await.unwrap_err();
-    assert_unconfirmed(&error, "1 of 2");
+    assert!(matches!(error, Error::Lost { .. }), "it retries until then: {error:?}");
 
     let reason = soon("the loss", guard.lost()).await;
-    assert!(matches!(reason, LossReason::RenewalFailed(_)));
+    let LossReason::RenewalFailed(error) = reason else {
+        panic!("{reason:?}")
+    };
+    assert_unconfirmed(&error, "1 of 2");
     assert!(
         has(&group, 0, "name").await,
         "on the master it was renewed all the same"
