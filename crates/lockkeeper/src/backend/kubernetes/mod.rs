@@ -195,7 +195,6 @@ impl Engine for KubernetesEngine {
             // other.
             renewal_group: self.next_renewal_group.fetch_add(1, Ordering::Relaxed),
             server_queue: ServerQueue::None,
-            ..Support::of(target.spec)
         }
     }
 

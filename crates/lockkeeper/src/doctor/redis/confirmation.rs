@@ -50,7 +50,7 @@ fn check_default(facts: &ServerFacts, out: &mut Findings) {
 fn report_obstacle(facts: &ServerFacts, obstacle: &Obstacle, out: &mut Findings) {
     let (cause, remedy) = match obstacle {
         Obstacle::Master(commands) => {
-            let rules = allowing(&confirming_commands(&facts.config));
+            let rules = allowing(confirming_commands(&facts.config));
             let goal = format!(
                 "Grant {rules} to this user. If your provider withholds a command, set replicas=0, and check fencing \
                  tokens where you write."

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use self::Client::{Active, Idle, New};
 use self::Reach::{All, MastersSide};
-use self::Side::{MasterAlone, MasterAndSentinel, MasterOfCluster};
+use self::Side::{MasterAlone, MasterAndSentinel, ShardMaster};
 use crate::faults::redis::replicas::Setting;
 use crate::faults::redis::replicas::callers::Callers;
 use crate::faults::redis::replicas::missing::{Absence, assert_locks_go_on};
@@ -26,7 +26,7 @@ enum Side {
     /// The URL lists so many sentinels, beginning with the one on this side.
     MasterAndSentinel(usize),
     /// One of three.
-    MasterOfCluster,
+    ShardMaster,
 }
 
 /// The servers that the keeper still reaches.
@@ -67,10 +67,10 @@ const RACES: [Cut; 11] = [
     (MasterAndSentinel(3), All, New),
     (MasterAndSentinel(1), MastersSide, Idle),
     (MasterAndSentinel(1), MastersSide, New),
-    (MasterOfCluster, All, Active),
-    (MasterOfCluster, MastersSide, Active),
-    (MasterOfCluster, MastersSide, Idle),
-    (MasterOfCluster, MastersSide, New),
+    (ShardMaster, All, Active),
+    (ShardMaster, MastersSide, Active),
+    (ShardMaster, MastersSide, Idle),
+    (ShardMaster, MastersSide, New),
 ];
 
 #[test(multi_thread, packets = CERTAIN_LOSSES.into_iter().chain(RACES))]
@@ -88,12 +88,12 @@ async fn cut_master_off((side, reach, client): Cut, setting: Setting) {
     let network = Network::private();
     let deployment = match side {
         MasterAlone | MasterAndSentinel(_) => Deployment::Sentinel,
-        MasterOfCluster => Deployment::Cluster(3),
+        ShardMaster => Deployment::Cluster(3),
     };
     let servers = Servers::start(deployment, SilentReplica::IsDropped).await;
     let url = match side {
         MasterAndSentinel(listed) => url_of_sentinels(&servers.sentinels()[..listed]),
-        MasterAlone | MasterOfCluster => servers.url(),
+        MasterAlone | ShardMaster => servers.url(),
     };
 
     let mut callers = Callers::new(&url, setting);
@@ -130,7 +130,7 @@ async fn cut_master_off((side, reach, client): Cut, setting: Setting) {
 
     let new_master = match side {
         MasterAlone | MasterAndSentinel(_) => servers.replica().url(),
-        MasterOfCluster => format!("redis+cluster://{}", servers.replica().address()),
+        ShardMaster => format!("redis+cluster://{}", servers.replica().address()),
     };
     callers.assert_outcome(&new_master).await;
 }
@@ -145,7 +145,7 @@ fn cut(network: &Network, servers: &Servers, side: Side, reach: Reach) {
 
     match side {
         MasterAndSentinel(_) => network.separate(&pids_and_ports(&inside), &pids_and_ports(&outside)),
-        MasterAlone | MasterOfCluster => network.isolate(servers.master().pid()),
+        MasterAlone | ShardMaster => network.isolate(servers.master().pid()),
     }
     if matches!(reach, MastersSide) {
         let addresses: Vec<SocketAddr> = outside.into_iter().map(RedisServer::address).collect();
