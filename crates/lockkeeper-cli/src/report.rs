@@ -6,7 +6,7 @@ use lockkeeper::{Holder, Inspection, Layout, ObjectKind};
 use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 /// The state of a lock or synchronizer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -113,11 +113,23 @@ pub(crate) struct LockReport {
     /// The mark of a job: the latest scheduled time whose run is recorded, as an RFC 3339 time in UTC.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) mark: Option<String>,
+    /// For a job without a mark, the first scheduled time since it was deployed. Only `show` reads it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) first_due: Option<String>,
     /// The last fencing token given out, if it is still known.
     pub(crate) token: Option<u64>,
 }
 
 impl LockReport {
+    /// Adds that the name is a job that has not run yet.
+    pub(crate) fn with_first_due(self, time: Option<SystemTime>) -> Self {
+        Self {
+            kind: self.kind.or(time.map(|_| ObjectKind::Job)),
+            first_due: time.map(in_utc),
+            ..self
+        }
+    }
+
     /// The number of holders. It exceeds the length of `holders` if a semaphore has too many permits to list.
     pub(crate) fn holder_count(&self) -> usize {
         let acquired = self
@@ -139,6 +151,10 @@ fn process_of(holder: &Holder) -> Option<ProcessReport> {
         pid: process.pid,
         program: process.program,
     })
+}
+
+fn in_utc(time: SystemTime) -> String {
+    humantime::format_rfc3339_seconds(time).to_string()
 }
 
 fn milliseconds(span: Duration) -> u64 {
@@ -181,9 +197,8 @@ pub(crate) fn report(found: &Inspection) -> LockReport {
         waiters: waiters.collect(),
         waiters_unknown: may_have_unlisted_standbys(found),
         counts: counts_of(found),
-        mark: found
-            .mark
-            .map(|start| humantime::format_rfc3339_seconds(start).to_string()),
+        mark: found.mark.map(in_utc),
+        first_due: None,
         token: found.token.map(lockkeeper::Token::get),
     }
 }

@@ -50,19 +50,19 @@ pub struct ServeArguments {
     pub stock: u64,
 
     /// How long a buyer waits for the lock
-    #[arg(long, env = "FLASH_SALE_WAIT", value_name = "DURATION", default_value = "10s", value_parser = humantime::parse_duration)]
+    #[arg(long, env = "FLASH_SALE_WAIT", value_name = "DURATION", default_value = "10s", value_parser = lockkeeper::parse_duration)]
     pub wait: Duration,
 
     /// How long a crashed process keeps its lock
-    #[arg(long, env = "FLASH_SALE_LEASE", value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
+    #[arg(long, env = "FLASH_SALE_LEASE", value_name = "DURATION", default_value = "30s", value_parser = lockkeeper::parse_duration)]
     pub lease: Duration,
 
     /// How long a sale may hold the lock, so that a hung database does not block other instances
-    #[arg(long, env = "FLASH_SALE_MAX_HOLD", value_name = "DURATION", default_value = "10s", value_parser = humantime::parse_duration)]
+    #[arg(long, env = "FLASH_SALE_MAX_HOLD", value_name = "DURATION", default_value = "10s", value_parser = lockkeeper::parse_duration)]
     pub max_hold: Duration,
 
     /// Simulated work between reading and writing the stock
-    #[arg(long, env = "FLASH_SALE_THINK", value_name = "DURATION", default_value = "1ms", value_parser = humantime::parse_duration)]
+    #[arg(long, env = "FLASH_SALE_THINK", value_name = "DURATION", default_value = "1ms", value_parser = lockkeeper::parse_duration)]
     pub think: Duration,
 
     /// Limit on concurrent buyers; further requests get status 429
@@ -74,11 +74,11 @@ pub struct ServeArguments {
     pub max_connections: u32,
 
     /// Timeout for a whole request
-    #[arg(long, env = "FLASH_SALE_REQUEST_TIMEOUT", value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
+    #[arg(long, env = "FLASH_SALE_REQUEST_TIMEOUT", value_name = "DURATION", default_value = "30s", value_parser = lockkeeper::parse_duration)]
     pub request_timeout: Duration,
 
     /// How long running requests may continue after shutdown begins
-    #[arg(long, env = "FLASH_SALE_GRACE", value_name = "DURATION", default_value = "5s", value_parser = humantime::parse_duration)]
+    #[arg(long, env = "FLASH_SALE_GRACE", value_name = "DURATION", default_value = "5s", value_parser = lockkeeper::parse_duration)]
     pub grace: Duration,
 
     /// Whether the page may start load runs [default: true if --listen is a loopback address]

@@ -102,7 +102,7 @@ impl Arguments {
                 Long("requests") => arguments.requests = count("--requests", parser.value()?, 10_000_000)?,
                 Long("buyers") => arguments.buyers = count("--buyers", parser.value()?, 100_000)?,
                 Long("processes") => arguments.processes = count("--processes", parser.value()?, 256)?,
-                Long("work") => arguments.work = parser.value()?.parse_with(humantime::parse_duration)?,
+                Long("work") => arguments.work = parser.value()?.parse_with(lockkeeper::parse_duration)?,
                 Long("redis") => arguments.redis = Some(parser.value()?.string()?),
                 Long("password-file") => arguments.password_file = Some(parser.value()?.into()),
                 Long("strategy") => arguments.strategies.push(parser.value()?.parse_with(Strategy::named)?),

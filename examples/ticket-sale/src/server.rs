@@ -68,13 +68,14 @@ impl Server {
 }
 
 fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|text| !text.is_empty())
+    let text = std::env::var(name).ok()?.trim_end_matches(['\r', '\n']).to_owned();
+    (!text.is_empty()).then_some(text)
 }
 
 fn read_password(path: &Path) -> Result<String, SaleError> {
     let unusable = |why: String| SaleError::Usage(format!("cannot read the password file {}: {why}", path.display()));
     let text = std::fs::read_to_string(path).map_err(|error| unusable(error.to_string()))?;
-    match text.lines().next() {
+    match text.trim_start_matches('\u{feff}').lines().next() {
         Some(line) if !line.is_empty() => Ok(line.to_owned()),
         _ => Err(unusable("its first line is empty".to_owned())),
     }

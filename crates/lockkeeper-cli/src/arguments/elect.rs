@@ -1,6 +1,6 @@
 //! The options and the help text of `lockkeeper elect`, which runs a command while this process is the leader.
 
-use super::name::parse_name;
+use super::name::parse_name_to_lock;
 use super::server::ServerArguments;
 use super::work::WorkArguments;
 use clap::Args;
@@ -42,11 +42,11 @@ pub struct ElectArguments {
     pub once: bool,
 
     /// The election's name
-    #[arg(value_name = "NAME", value_parser = parse_name, required_unless_present = "named")]
+    #[arg(value_name = "NAME", value_parser = parse_name_to_lock, required_unless_present = "named")]
     name: Option<String>,
 
     /// Alternative to NAME, for a name that begins with a dash: --name=-x
-    #[arg(long = "name", value_name = "NAME", value_parser = parse_name, conflicts_with = "name")]
+    #[arg(long = "name", value_name = "NAME", value_parser = parse_name_to_lock, conflicts_with = "name")]
     named: Option<String>,
 
     /// The command.

@@ -1,10 +1,10 @@
 //! The options and the help text of `lockkeeper ls` and `lockkeeper watch`, which list locks.
 
-use super::duration::parse_duration;
 use super::name::parse_name;
 use super::server::ServerArguments;
 use crate::foreign::Foreign;
 use clap::Args;
+use lockkeeper::parse_duration;
 use std::time::Duration;
 
 /// Notes for `ls --help`, `watch --help` and the manual.
@@ -98,7 +98,7 @@ pub struct WatchArguments {
 ///
 /// A message for the user.
 pub(super) fn parse_interval(text: &str) -> Result<Duration, String> {
-    let interval = parse_duration(text)?;
+    let interval = parse_duration(text).map_err(|error| error.to_string())?;
     if (Duration::from_millis(50)..=Duration::from_secs(3_600)).contains(&interval) {
         Ok(interval)
     } else {

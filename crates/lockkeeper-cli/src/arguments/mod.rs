@@ -5,7 +5,6 @@
 #[cfg(feature = "console")]
 mod console;
 mod doctor;
-mod duration;
 mod elect;
 mod examples;
 mod help;
@@ -26,7 +25,6 @@ mod work;
 #[cfg(feature = "console")]
 pub use console::{CONSOLE_NOTES, CONSOLE_PASSWORD_VARIABLE, CONSOLE_TOKEN_VARIABLE, ConsoleArguments};
 pub use doctor::DoctorArguments;
-pub use duration::parse_duration;
 pub use elect::{ELECT_NOTES, ElectArguments};
 pub use examples::examples;
 pub(crate) use leaks::{has_password, split_program};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::duration::parse_duration;
+use lockkeeper::parse_duration;
 
 /// When a job is due.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,6 +19,8 @@ pub(super) fn parse_schedule(text: &str) -> Result<Schedule, String> {
         Err(_) if text.contains(['*', '@']) || text.split_whitespace().count() >= 5 => {
             Ok(Schedule::Cron(text.to_owned()))
         }
-        Err(problem) => Err(format!("{problem}; put a cron expression in quotes, as in '0 3 * * *'")),
+        Err(problem) => Err(format!(
+            "{problem}; for a calendar, put a cron expression in quotes, as in '0 3 * * *'"
+        )),
     }
 }

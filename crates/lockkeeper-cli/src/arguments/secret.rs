@@ -12,10 +12,15 @@ impl Secret {
         Self(text)
     }
 
+    /// Removes what an editor or a secret store puts around a line. Returns `None` if nothing is left.
+    pub(super) fn of_line(line: &str) -> Option<Self> {
+        let text = line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
+        (!text.is_empty()).then(|| Self(text.to_owned()))
+    }
+
     /// Reads an environment variable. Returns `None` if it is unset or empty.
     pub(super) fn from_environment(variable: &str) -> Option<Self> {
-        let text = std::env::var(variable).ok();
-        text.filter(|text| !text.is_empty()).map(Self)
+        Self::of_line(&std::env::var(variable).ok()?)
     }
 
     /// The password in plain text. Use it for authentication only.

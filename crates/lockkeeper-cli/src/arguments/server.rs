@@ -163,13 +163,13 @@ pub(super) fn read_password(path: &Path) -> Result<Secret, ServerError> {
     };
 
     let text = std::fs::read_to_string(path).map_err(unusable)?;
-    match text.lines().next() {
-        Some(line) if !line.is_empty() => Ok(Secret::new(line.to_owned())),
-        _ => Err(unusable(std::io::Error::new(
+    let password = text.lines().next().and_then(Secret::of_line);
+    password.ok_or_else(|| {
+        unusable(std::io::Error::new(
             std::io::ErrorKind::InvalidData,
             "its first line is empty",
-        ))),
-    }
+        ))
+    })
 }
 
 /// The result of [`hide_passwords`]: the command line without its `--url` option, and the URL that was removed.
@@ -264,8 +264,10 @@ mod tests {
     fn the_file_gives_its_first_line() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("password");
-        std::fs::write(&path, "canary\nmore\n").expect("written");
-        assert_eq!(read_password(&path).expect("read").reveal(), "canary");
+        for text in ["canary\nmore\n", "\u{feff}canary\r\n", "canary\r"] {
+            std::fs::write(&path, text).expect("written");
+            assert_eq!(read_password(&path).expect("read").reveal(), "canary");
+        }
 
         std::fs::write(&path, "\n").expect("written");
         assert!(read_password(&path).is_err());

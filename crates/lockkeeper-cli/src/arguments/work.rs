@@ -1,9 +1,9 @@
 //! The options that `run` and `elect` share: a command and its lease.
 
-use super::duration::parse_duration;
 use super::split_program;
 use clap::Args;
 use lockkeeper::Lease;
+use lockkeeper::parse_duration;
 use std::ffi::OsString;
 use std::time::Duration;
 

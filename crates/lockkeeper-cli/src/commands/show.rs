@@ -2,7 +2,7 @@
 
 use std::io;
 
-use lockkeeper::{Error, Inspection, Keeper};
+use lockkeeper::{Error, Inspection, Keeper, ObjectKind};
 
 use super::server::{resolve, run_request, with_keeper};
 use super::{exit_for_output, print_error};
@@ -19,18 +19,21 @@ pub(super) fn show(arguments: &ShowArguments) -> Exit {
     };
 
     let found = run_request(with_keeper(&server, async |keeper| {
-        inspect(keeper, &arguments.name, arguments.foreign).await
+        let found = inspect(keeper, &arguments.name, arguments.foreign).await?;
+        // The state is worth showing even if this fails, as on a store without jobs.
+        let first_due = match found.kind {
+            None | Some(ObjectKind::Mutex) if found.mark.is_none() => keeper.job_first_due(&arguments.name).await.ok(),
+            _ => None,
+        };
+        Ok(report(&found).with_first_due(first_due.flatten()))
     }));
     match found {
-        Ok(found) => {
-            let report = report(&found);
-            exit_for_output(write_lock(
-                &mut io::stdout().lock(),
-                &report,
-                arguments.json,
-                Paint::for_output(),
-            ))
-        }
+        Ok(report) => exit_for_output(write_lock(
+            &mut io::stdout().lock(),
+            &report,
+            arguments.json,
+            Paint::for_output(),
+        )),
         Err(exit) => exit,
     }
 }

@@ -14,10 +14,16 @@ pub(super) fn handshake(certificate: &Path, key: &Path) -> Result<Handshake, Con
         path: path.to_owned(),
         problem,
     };
-    let chain = CertificateDer::pem_file_iter(certificate)
-        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
+    let read = |path: &Path| match std::fs::read_to_string(path) {
+        // An editor may have added a byte order mark.
+        Ok(text) => Ok(text.replace('\u{feff}', "").into_bytes()),
+        Err(problem) => Err(unusable(path, problem.to_string())),
+    };
+
+    let chain = CertificateDer::pem_slice_iter(&read(certificate)?)
+        .collect::<Result<Vec<_>, _>>()
         .map_err(|problem| unusable(certificate, problem.to_string()))?;
-    let secret = PrivateKeyDer::from_pem_file(key).map_err(|problem| unusable(key, problem.to_string()))?;
+    let secret = PrivateKeyDer::from_pem_slice(&read(key)?).map_err(|problem| unusable(key, problem.to_string()))?;
 
     #[allow(deprecated, reason = "ring has no post-quantum algorithms, but is quick to build")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());

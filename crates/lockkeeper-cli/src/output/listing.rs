@@ -360,6 +360,7 @@ mod tests {
             waiters_unknown: false,
             counts: BTreeMap::new(),
             mark: None,
+            first_due: None,
             token: Some(7),
         };
         let snapshot = Snapshot {

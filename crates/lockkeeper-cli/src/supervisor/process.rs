@@ -73,7 +73,7 @@ impl Process {
         self.state == 'T'
     }
 
-    fn is_zombie(&self) -> bool {
+    pub(super) fn is_zombie(&self) -> bool {
         matches!(self.state, 'Z' | 'X')
     }
 

@@ -24,7 +24,7 @@ const REDISSON_HELPERS: [&str; 4] = [
     "redisson_unlock_latch:",
 ];
 
-/// Follows the name of a job to form the name of its mark, on the stores with sessions.
+/// Follows the name of a job to form a reserved one (see [`Name::with_mark_suffix`]).
 pub(crate) const MARK_SUFFIX: &str = ":lockkeeper_mark";
 
 /// The advice in the error for an invalid name.
@@ -102,7 +102,7 @@ impl Name {
     /// A user's name must go through [`Prefix::name`] instead.
     pub(crate) fn new(text: &str) -> Result<Self, Error> {
         // The suffix of a mark does not count towards the length, so that a job with the longest name can have a mark.
-        check_name(text.strip_suffix(MARK_SUFFIX).unwrap_or(text))?;
+        check_name(text.trim_end_matches(MARK_SUFFIX))?;
         Ok(Self {
             stored: text.into(),
             prefix_bytes: 0,
@@ -114,6 +114,14 @@ impl Name {
             stored: [prefix, text].concat().into(),
             prefix_bytes: prefix.len(),
         }
+    }
+
+    /// The reserved name that belongs to this job. It has two uses, which do not collide:
+    ///
+    /// - A store with sessions keeps the job's mark under it.
+    /// - On every store, its own mark is the job's *start mark* (`service/start_mark.rs`).
+    pub(crate) fn with_mark_suffix(&self) -> Self {
+        Self::from_parts(self.prefix(), &[self.as_str(), MARK_SUFFIX].concat())
     }
 
     /// The name as its user knows it, without the prefix.

@@ -153,6 +153,12 @@ impl<'a> ServerUrl<'a> {
             ));
         }
 
+        if hosts.contains(char::is_whitespace) {
+            return Err(invalid(
+                "a server address contains a space; separate servers as in host1,host2",
+            ));
+        }
+
         let hosts: Option<_> = hosts.split(',').map(|host| host_and_port(host, default_port)).collect();
         hosts.ok_or_else(|| invalid("a server address has the form host, host:port or [::1]:port"))
     }
@@ -352,8 +358,13 @@ impl UrlParameters {
                     Some(nearest) => format!("did you mean {nearest}?"),
                     None => format!("the known ones are {}", listed.join(", ")),
                 };
+                let escaping = if query.contains('@') {
+                    "in a password, write ? as %3F; otherwise, "
+                } else {
+                    ""
+                };
                 return Err(invalid(format!(
-                    "unknown parameter{}; {advice}",
+                    "unknown parameter{}; {escaping}{advice}",
                     quoted.unwrap_or_default()
                 )));
             };
@@ -409,6 +420,12 @@ fn secret_inside_value(query: &str) -> Option<&'static str> {
 /// Error messages quote the scheme, but in a mistyped URL the part before `://` could contain a password. So this
 /// accepts only a short text with the characters of a scheme, and its own error quotes nothing.
 pub(crate) fn scheme_of(url: &str) -> Result<String, Error> {
+    match url.trim().chars().next() {
+        Some('"' | '\'' | '`' | '“' | '‘' | '„') => return Err(invalid("the URL is in quotes; remove them")),
+        Some('\u{feff}') => return Err(invalid("the URL begins with a byte order mark (BOM); remove it")),
+        _ => {}
+    }
+
     let (scheme, _) = url.trim().split_once("://").unwrap_or_default();
     let has_allowed_bytes = scheme
         .bytes()
@@ -521,6 +538,12 @@ pub(crate) fn invalid(detail: impl std::fmt::Display) -> Error {
 }
 
 pub(crate) fn unknown_scheme(scheme: &str) -> Error {
+    if let Some(protocol @ ("redis" | "rediss")) = scheme.strip_suffix("-sentinel") {
+        return invalid(format!(
+            "this is Lettuce's form; write {scheme}://PASSWORD@host1,host2/0#master as \
+             {protocol}+sentinel://:PASSWORD@host1,host2/master/0"
+        ));
+    }
     invalid(format!(
         "the scheme \"{scheme}\" is not supported here; use redis://, unix://, redis+sentinel://, redis+cluster://, \
          quorum://, postgres://, etcd://, zookeeper://, kubernetes:// or kubernetes+http://, or for TLS rediss://, \

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::report::Severity::{Note, Serious};
 use super::report::{Diagnosis, Findings, Guarantee, Trial, Verdict};
-use crate::backend::kubernetes::api::{ApiClient, RequestOptions};
+use crate::backend::kubernetes::api::{ApiClient, LeasePage, RequestOptions};
 use crate::backend::kubernetes::config::KubernetesConfig;
 use crate::backend::kubernetes::lease::check_name;
 use crate::base::name::Name;
@@ -70,11 +70,10 @@ async fn run_trials(api: &ApiClient, name: &str, timeout: Duration, out: &mut Fi
         read_and_write.await,
     );
     let watch = trial("watch", "started a watch", api.watch(name, options()).await.map(drop));
-    let first_page = "";
     let list = trial(
         "list",
         "listed the Leases",
-        api.list_held(first_page, options()).await.map(drop),
+        api.list_held(LeasePage::default(), options()).await.map(drop),
     );
 
     match election.verdict {

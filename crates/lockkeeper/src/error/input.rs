@@ -16,6 +16,8 @@ pub enum InvalidInput {
     Lease,
     /// The period, cron expression or time zone of a job, or the time at which it is due.
     Schedule,
+    /// The text for [`parse_duration`](crate::parse_duration).
+    Duration,
     /// A layout that the object does not support.
     Layout,
     /// The string that identifies a candidate in an election.
@@ -40,6 +42,7 @@ impl fmt::Display for InvalidInput {
             Self::Prefix => "prefix",
             Self::Lease => "lease",
             Self::Schedule => "schedule",
+            Self::Duration => "duration",
             Self::Layout => "layout",
             Self::Candidate => "candidate",
             Self::Parties => "number of parties",

@@ -37,7 +37,7 @@ impl Keeper {
 
     /// Blocks the calling thread until `future` completes, so that synchronous code can use every object.
     ///
-    /// For locks that a thread can re-enter, use [`Mutex::blocking_lock`](crate::Mutex::blocking_lock). An
+    /// Mutexes and read-write locks also have methods such as [`blocking_lock`](crate::Mutex::blocking_lock). An
     /// [embedded](Self::embedded) keeper that was created inside a runtime needs that runtime to keep running.
     ///
     /// # Errors

@@ -209,6 +209,31 @@ mod tests {
     }
 
     #[test]
+    fn the_error_for_a_common_slip_names_its_cause() {
+        for (url, cause) in [
+            ("\"redis://:canary@host\"", "in quotes"),
+            (" 'postgres://app:canary@host/db'", "in quotes"),
+            ("\u{feff}redis://:canary@host", "byte order mark"),
+            ("redis+cluster://:canary@one, two", "a space"),
+            ("redis+sentinel://:canary@one, two/master?prefix=a:", "a space"),
+            ("quorum://one, two, three", "a space"),
+            ("postgres://app:canary@one, two/db", "a space"),
+            ("zookeeper://one:2181, two:2181/locks", "a space"),
+            ("redis://:can?ary@host", "%3F"),
+            ("redis://:1?ary=x@host", "%3F"),
+            ("postgres://app:canary?@host/db", "%3F"),
+            (
+                "redis-sentinel://canary@one,two/0#master",
+                "redis+sentinel://:PASSWORD@host1,host2/master/0",
+            ),
+            ("rediss-sentinel://one#master", "rediss+sentinel://"),
+        ] {
+            let message = StoreUrl::parse(url).expect_err(url).to_string();
+            assert!(message.contains(cause) && !message.contains("ary"), "{url}: {message}");
+        }
+    }
+
+    #[test]
     fn a_password_parameter_after_the_wrong_separator_is_rejected() {
         for address in [
             "postgres://host/db",

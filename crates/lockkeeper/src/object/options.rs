@@ -33,6 +33,8 @@ pub(crate) struct Options {
     pub(crate) candidate: Option<Arc<str>>,
     /// The total number of permits that a semaphore's handle declares. Each acquire sets it on the server.
     pub(crate) total_permits: Option<u32>,
+    /// Whether the `blocking_` methods let a thread re-enter its hold.
+    pub(crate) is_reentrant_per_thread: bool,
 }
 
 impl Options {
@@ -69,6 +71,7 @@ impl Options {
             wait: self.wait,
             candidate: self.candidate.clone(),
             total_permits: self.total_permits,
+            is_reentrant_per_thread: self.is_reentrant_per_thread,
         }
     }
 

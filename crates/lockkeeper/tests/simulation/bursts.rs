@@ -326,7 +326,9 @@ async fn a_burst_of_reads_keeps_to_the_limit_on_requests_in_flight(reader: Reade
 
     reads.release();
     sleep(ms(100)).await;
-    assert_eq!(client.link.count(&Matcher::requests().containing("row")), BURST);
+    // The loop of a new job also reads and writes its start mark.
+    let each = if matches!(reader, Reader::Repeat) { 3 } else { 1 };
+    assert_eq!(client.link.count(&Matcher::requests().containing("row")), each * BURST);
 }
 
 /// A hold whose renewals are answered every second, so that the server never counts as silent.

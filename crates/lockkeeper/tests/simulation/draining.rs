@@ -193,7 +193,8 @@ async fn terms_end_at_once_and_no_job_starts_but_other_calls_are_served(store: S
 #[test(paused, model = STORES)]
 async fn at_most_once_runs_if_the_keeper_closes_during_the_write_of_its_mark(store: Store) {
     let pair = Pair::on(store);
-    let write = pair.link.on(mark_writes()).nth(1).inject(Fault::LoseReply);
+    // The first write is that of the start mark.
+    let write = pair.link.on(mark_writes()).nth(2).inject(Fault::LoseReply);
 
     pair.repeat(job(&pair.closing).at_most_once());
     write.fired().await;

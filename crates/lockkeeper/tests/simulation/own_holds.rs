@@ -149,3 +149,15 @@ async fn waits_that_no_scope_would_end_are_not_logged() {
     assert_eq!(keeper.stats().waiting, 5);
     assert_eq!(warnings.count(ADVICE), 0);
 }
+
+#[test]
+fn a_thread_that_tries_its_own_lock_is_advised_once() {
+    let warnings = Warnings::collect();
+    let mutex = lockkeeper::Keeper::embedded().mutex("lock");
+    let _guard = mutex.blocking_lock().unwrap();
+
+    for _ in 0..3 {
+        assert!(mutex.blocking_try_lock().unwrap_err().is_busy());
+    }
+    assert_eq!(warnings.count("reentrant_per_thread"), 1);
+}

@@ -24,7 +24,7 @@ const INTEGER_TIME: &str = "(function() local t = redis.call('TIME') return {t[1
 
 /// A Lua function that wraps `redis.call`, so that it fails for a first key that the script has not declared.
 const DECLARED_ONLY: &str = "function(call) return function(command, key, ...)
-    local is_declared = command == 'PUBLISH' or command == 'PUBSUB'
+    local is_declared = command == 'PUBLISH' or command == 'PUBSUB' or command == 'INFO'
     for _, declared in ipairs(KEYS) do is_declared = is_declared or key == declared end
     return call(command, is_declared and key or error('undeclared key ' .. key), ...)
 end end";

@@ -351,3 +351,25 @@ async fn one_machine_runs_the_job_with_fewer_connections_than_machines() {
     server.sql("GRANT CREATE ON DATABASE postgres TO app").await;
     assert_one_run(&server.url().replace("postgres@", "app@"), 8, async {}).await;
 }
+
+#[test(wire, multi_thread)]
+async fn show_confirms_a_deployed_job_that_has_not_run() {
+    let server = RedisServer::start();
+    let keeper = lockkeeper::Keeper::connect(&server.url()).await.unwrap();
+    let job = keeper.job("job").once_per(Duration::from_secs(400 * 24 * 3_600));
+    let repeating = tokio::spawn(job.repeat(async |_| Ok::<_, lockkeeper::Error>(())));
+
+    wait_for("the job", || show(&server, "job")["kind"] == "job");
+    let shown = show(&server, "job");
+    assert!(shown["first_due"].is_string() && shown["mark"].is_null(), "{shown}");
+    assert!(
+        outcome(&run(&server, &["show", "job"]))
+            .printed
+            .contains("none yet; deployed")
+    );
+
+    // That was no run.
+    assert_eq!(outcome(&call(&server, &[], "echo ran")), success("ran\n"));
+    assert!(show(&server, "job")["first_due"].is_null());
+    repeating.abort();
+}

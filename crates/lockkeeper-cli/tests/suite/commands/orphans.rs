@@ -49,7 +49,7 @@ fn only_a_successful_run_leaves_a_daemon() {
         ("elect --once chief", 0, false),
     ] {
         // The command starts the daemon without its output, prints the daemon's id, and exits.
-        let script = format!("({daemon}) >&- 2>&- & echo $!; exit {code}");
+        let script = format!("(trap '' HUP; {daemon}) >&- 2>&- & echo $!; exit {code}");
         let mut command = lockkeeper(&server);
         command.args(words.split(' ')).args(["--shell", "--", &script]);
         let output = command.arg(server.folder()).output().unwrap();

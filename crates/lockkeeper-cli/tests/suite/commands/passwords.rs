@@ -4,7 +4,7 @@ use lockkeeper_testkit::RedisServer;
 use redis::cmd;
 use tempfile::NamedTempFile;
 
-use super::fixture::{Background, code, run, wait_for};
+use super::fixture::{Background, code, lockkeeper, run, wait_for};
 use crate::exit;
 
 /// A server with the user `job`, and the file with its password.
@@ -95,4 +95,18 @@ fn a_wrong_password_at_the_start_and_a_missing_permission_are_errors(subcommand:
     // Now the password is wrong, because only the file has the new one.
     login.change_in_the_file();
     assert_eq!(code(&run(&login.server, &words)), exit::FAILURE);
+}
+
+#[test(wire)]
+fn the_variable_may_end_with_a_newline() {
+    let login = Login::new("~* +@all");
+    let [url, _] = login.options();
+
+    let mut command = lockkeeper(&login.server);
+    let output = command
+        .env("LOCKKEEPER_PASSWORD", "first\r\n")
+        .args(["show", &url, "job"])
+        .output()
+        .unwrap();
+    assert_eq!(code(&output), 0, "{output:?}");
 }

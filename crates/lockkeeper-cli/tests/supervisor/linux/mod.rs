@@ -3,6 +3,7 @@
 //! The supervisor starts helpers by re-executing the current program. So the first argument selects what this binary
 //! runs: a helper, a stand-in for `lockkeeper run`, the leader of a terminal session, or the tests.
 
+mod background;
 mod descendants;
 mod exit;
 mod guardian;

@@ -116,14 +116,6 @@ fn a_loss_during_the_wait_kills_the_service() {
     wait_for("the service's end", || !is_running(service));
 }
 
-#[test]
-fn a_command_that_succeeds_may_leave_a_daemon() {
-    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
-    std::fs::write(launcher.path("service"), SERVICE).expect("written");
-    assert_eq!(launcher.script("sh service & exit 0").wait_for_exit_code(), Some(0));
-    assert!(is_running(launcher.wait_for_processes("ready")[1]));
-}
-
 /// The terminal sends the SIGINT of Ctrl-C to three processes:
 ///
 /// - The script dies of it.

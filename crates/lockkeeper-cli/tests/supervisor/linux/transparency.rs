@@ -5,8 +5,6 @@ use super::launcher::{LONG_LEASE, Launcher, MARGIN_MS, text};
 use super::processes::{children, guardian, is_running, is_zombie, wait_for};
 use super::stand_in::{OWNER, TOKEN};
 use lockkeeper_cli::supervisor::Moment;
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 
@@ -138,18 +136,6 @@ fn a_caller_that_ignores_child_signals_does_no_harm() {
     let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
     let running = launcher.start_through(&["env", "--ignore-signal=CHLD"], &["sh", "-c", "exit 7"]);
     assert_eq!(running.wait_for_exit_code(), Some(7));
-}
-
-#[test]
-fn background_processes_outlive_a_successful_command() {
-    let launcher = Launcher::new(LONG_LEASE, MARGIN_MS);
-    let running = launcher.script("sleep 300 </dev/null >/dev/null 2>&1 & echo $! >left");
-    assert_eq!(running.wait_for_exit_code(), Some(0));
-
-    let left = launcher.wait_for_processes("left")[0];
-    let lives = is_running(left);
-    let _ = kill(Pid::from_raw(left), Signal::SIGKILL);
-    assert!(lives, "the supervisor does not kill the command's background processes");
 }
 
 #[test]

@@ -67,6 +67,11 @@ pub(super) fn to_error(member: &str, status: &Status) -> StepError {
         (_, NO_LEADER | "rpc not supported for learner") => StepError::none(unreachable()),
         (_, LEASE_NOT_FOUND) => StepError::none(refused(Refusal::NotReady, "the next request opens a new session")),
         (_, "too many requests") => StepError::none(refused(Refusal::NotReady, "the cluster is overloaded")),
+        // A compaction came between two pages of a read. The step may have written before that read.
+        (_, "mvcc: required revision has been compacted") => StepError::possible(refused(
+            Refusal::NotReady,
+            "the next read starts at the newest revision",
+        )),
         (_, "user name is empty") => denied("put a user into the URL, and give a password"),
         _ if text.starts_with("authentication failed") => {
             denied("check the user and the password, which may be missing")
@@ -107,4 +112,16 @@ pub(super) fn transport_error(member: &str, error: &(dyn Error + 'static)) -> St
         return StepError::not_sent(detail);
     }
     StepError::possible(Cause::Unreachable(detail))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_compaction_during_a_read_is_transient() {
+        let status = Status::out_of_range("etcdserver: mvcc: required revision has been compacted");
+        assert!(to_error("member", &status).is_transient());
+        assert!(!to_error("member", &Status::out_of_range("another error")).is_transient());
+    }
 }

@@ -34,8 +34,26 @@ pub(super) const TIMEOUTS_PER_LEASE: u32 = 3;
 /// How long each watch lasts. The client asks the server to end the watch after this time, and then starts a new one.
 pub(super) const WATCH_DURATION: Duration = Duration::from_secs(5 * 60);
 
-/// How many Leases one page of a listing has.
-const PAGE_SIZE: usize = 100;
+/// The end of the error for a reply above [`MAX_REPLY_BYTES`].
+pub(super) const REPLY_TOO_LARGE: &str = "the reply is larger than 1 MiB";
+
+/// Where a listing continues.
+#[derive(Clone, Debug)]
+pub(crate) struct LeasePage {
+    /// The server's token for the page. It is empty for the first one.
+    token: String,
+    /// How many Leases to ask for. It falls for the rest of the listing if they do not fit into one reply.
+    size: usize,
+}
+
+impl Default for LeasePage {
+    fn default() -> Self {
+        Self {
+            token: String::new(),
+            size: 100,
+        }
+    }
+}
 
 /// The pause after the status 429, in seconds, if the reply has no `Retry-After`.
 const DEFAULT_RETRY_AFTER_SECS: u64 = 1;
@@ -238,16 +256,24 @@ impl ApiClient {
 
     /// Reads one page of the namespace's Leases, and returns the names of those that have a holder.
     ///
-    /// `position` is the server's token for that page, and is empty for the first page. The second result is the
-    /// `position` of the next page, or `None` after the last one.
+    /// The second result is the next page, or `None` after the last one. If this one is too large, there are no names,
+    /// and the next page is a smaller one at the same place.
     pub(crate) async fn list_held(
         &self,
-        position: &str,
+        LeasePage { token, size }: LeasePage,
         options: RequestOptions,
-    ) -> Result<(Vec<String>, Option<String>), StepError> {
-        let position = utf8_percent_encode(position, NON_ALPHANUMERIC);
-        let query = format!("?limit={PAGE_SIZE}&continue={position}");
-        let reply = self.send(ApiRequest::Get(self.path(&query)), options).await?;
+    ) -> Result<(Vec<String>, Option<LeasePage>), StepError> {
+        let query = format!(
+            "?limit={size}&continue={}",
+            utf8_percent_encode(&token, NON_ALPHANUMERIC)
+        );
+        let reply = match self.send(ApiRequest::Get(self.path(&query)), options).await {
+            Err(error) if size > 1 && is_too_large(&error) => {
+                let size = size.div_ceil(4);
+                return Ok((Vec::new(), Some(LeasePage { token, size })));
+            }
+            reply => reply?,
+        };
         let page = reply.json();
         if reply.status != 200 || page["kind"] != "LeaseList" {
             return Err(self.error(&reply, Effect::None));
@@ -257,7 +283,8 @@ impl ApiClient {
         let held = leases.filter(|lease| holder_of(lease).is_some());
         let names = held.filter_map(|lease| lease["metadata"]["name"].as_str());
         let next = page["metadata"]["continue"].as_str().filter(|next| !next.is_empty());
-        Ok((names.map(str::to_owned).collect(), next.map(str::to_owned)))
+        let next = next.map(str::to_owned).map(|token| LeasePage { token, size });
+        Ok((names.map(str::to_owned).collect(), next))
     }
 
     fn path(&self, rest: &str) -> String {
@@ -397,4 +424,8 @@ impl ApiClient {
             ),
         }
     }
+}
+
+fn is_too_large(error: &StepError) -> bool {
+    matches!(&error.cause, Cause::Unreachable(text) if text.ends_with(REPLY_TOO_LARGE))
 }

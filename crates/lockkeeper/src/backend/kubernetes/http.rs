@@ -11,7 +11,7 @@ use std::{fmt, io, slice};
 
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
-use http_body_util::{BodyExt, Limited};
+use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::Request;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, RETRY_AFTER, USER_AGENT};
@@ -19,7 +19,7 @@ use hyper_util::rt::TokioIo;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-use super::api::MAX_REPLY_BYTES;
+use super::api::{MAX_REPLY_BYTES, REPLY_TOO_LARGE};
 use super::config::KubernetesConfig;
 use super::transport::{ApiReply, ApiRequest, ApiTraffic, ApiTransport};
 use crate::base::task;
@@ -120,10 +120,13 @@ impl HttpTransport {
             reply.chunks = Some(chunks.map(Vec::from).boxed());
         } else {
             let body = Limited::new(body, MAX_REPLY_BYTES).collect().await;
-            reply.body = body
-                .map_err(|error| unreachable(&self.config, &error))?
-                .to_bytes()
-                .into();
+            reply.body = match body {
+                Ok(body) => body.to_bytes().into(),
+                Err(error) if error.is::<LengthLimitError>() => {
+                    return Err(unreachable(&self.config, &REPLY_TOO_LARGE));
+                }
+                Err(error) => return Err(unreachable(&self.config, &error)),
+            };
             if connection.ready().await.is_ok() {
                 self.idle.put(connection);
             }

@@ -173,9 +173,9 @@ impl Engine for KubernetesEngine {
 
     fn list<'a>(&'a self, cursor: Cursor, _: &'a Pattern, timeout: Duration) -> Listing<'a> {
         let client = Arc::clone(&self.client);
-        let position = cursor.position::<String>();
+        let page = cursor.position();
         request_on(&self.keeper, async move {
-            let (names, next) = client.api.list_held(&position, RequestOptions::within(timeout)).await?;
+            let (names, next) = client.api.list_held(page, RequestOptions::within(timeout)).await?;
             Ok((names, next.map(Cursor::at)))
         })
     }

@@ -75,6 +75,7 @@ pub(crate) fn operations(spec: &ObjectSpec) -> Vec<Action> {
             Action::RaiseMark {
                 start_ms: 7_000,
                 ttl_ms: LEASE,
+                must_expire: false,
             },
             Action::ReadMark(Freshness::Current),
         ],

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use futures_util::future::try_join;
 
-use super::mark::{mark_in, mark_name};
+use super::mark::mark_in;
 use super::record::{self, RecordFields};
 use super::snapshot::{Entry, Role, Snapshot};
 use super::store::{NameAccess, NameChange, NewEntry, Session};
@@ -29,7 +29,7 @@ impl SessionEngine {
         let access = self.access().await?;
 
         // The name may be that of a job, whose mark is stored under a separate name.
-        let (snapshot, marks) = try_join(access.inspect(name), access.inspect(&mark_name(name))).await?;
+        let (snapshot, marks) = try_join(access.inspect(name), access.inspect(&name.with_mark_suffix())).await?;
         let found = if record::has_expired(&snapshot, access.unix_time()) {
             Inspection::default()
         } else {

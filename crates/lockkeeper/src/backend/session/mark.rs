@@ -18,13 +18,13 @@ use tokio::time::timeout;
 use super::SessionEngine;
 use super::snapshot::{Entry, Role, Snapshot};
 use super::store::NameChange;
-use crate::base::name::{MARK_SUFFIX, Name};
+use crate::base::name::Name;
 use crate::base::timeouts::NO_REPLY_AFTER;
 use crate::engine::{Action, Freshness, Operation, Outcome, StepError};
 
 impl SessionEngine {
     pub(super) async fn operate_on_mark(&self, step: &Operation) -> Result<Outcome, StepError> {
-        let name = mark_name(&step.target.name);
+        let name = step.target.name.with_mark_suffix();
         Ok(match step.action {
             Action::ReadMark(Freshness::MayLag) => Outcome::Mark(mark_in(&self.access().await?.read(&name).await?)),
             Action::ReadMark(Freshness::Current) => {
@@ -38,7 +38,7 @@ impl SessionEngine {
                 };
                 Outcome::Mark(mark_in(&self.any_session().await?.commit_one(read).await?))
             }
-            Action::RaiseMark { start_ms, ttl_ms } => {
+            Action::RaiseMark { start_ms, ttl_ms, .. } => {
                 self.raise_mark(&name, start_ms, Duration::from_millis(ttl_ms)).await?;
                 Outcome::Number(0)
             }
@@ -76,18 +76,13 @@ impl SessionEngine {
     /// Removes the mark of a job. Returns whether there was one.
     pub(super) async fn clear_mark(&self, job: &Name) -> Result<bool, StepError> {
         let access = self.access().await?;
-        let snapshot = access.read(&mark_name(job)).await?;
+        let snapshot = access.read(&job.with_mark_suffix()).await?;
         let entries: Vec<_> = snapshot.with_role(Role::Mark).cloned().collect();
         Ok(mark_in(&snapshot).is_some() && access.remove(&entries).await? > 0)
     }
 }
 
-/// The name under which the mark of a job lies.
-pub(super) fn mark_name(job: &Name) -> Name {
-    Name::new(&[job.as_str(), MARK_SUFFIX].concat()).expect("the suffix keeps a name valid")
-}
-
-/// The highest unexpired mark in the snapshot of a `mark_name`.
+/// The highest unexpired mark in the snapshot of a name with `MARK_SUFFIX`.
 pub(super) fn mark_in(snapshot: &Snapshot) -> Option<i64> {
     let live = snapshot.with_role(Role::Mark).filter(|entry| !entry.has_expired());
     live.map(|entry: &Entry| entry.position).max()

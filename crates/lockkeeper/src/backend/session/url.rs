@@ -1,5 +1,7 @@
 //! Parses the URLs of etcd and ZooKeeper into a `SessionConfig`. PostgreSQL has its own parser, in `postgres/config/`.
 
+use std::net::IpAddr;
+
 #[cfg(feature = "zookeeper")]
 use super::config::CuratorElection;
 use super::config::SessionConfig;
@@ -69,6 +71,13 @@ impl SessionConfig {
 
 /// Decodes and validates the URL's path, the *root* below which all names are stored. It may be empty.
 fn parse_root(root: &str) -> Result<String, Error> {
+    if continues_with_members(root) {
+        return Err(invalid(
+            "the path contains further servers; write it once, as in host1,host2/path, and a real comma as %2C. \
+             Change all clients alike, because another path has other locks",
+        ));
+    }
+
     let root = decode(root.strip_suffix('/').unwrap_or(root))?;
     if root.split('/').skip(1).all(path::is_valid_part) {
         return Ok(root);
@@ -76,6 +85,22 @@ fn parse_root(root: &str) -> Result<String, Error> {
     Err(invalid(
         "a part of the path is empty, is . or .., or has a control character",
     ))
+}
+
+/// Whether a path is clearly the rest of a list in which each member has one, as in `a/locks,b/locks`.
+fn continues_with_members(path: &str) -> bool {
+    let Some((first_path, others)) = path.split_once(',') else {
+        return false;
+    };
+    let first_path = first_path.trim_matches('/');
+
+    others.split(',').any(|other| {
+        let (member, path) = other.split_once('/').unwrap_or((other, ""));
+        let has_port = member
+            .rsplit_once(':')
+            .is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+        has_port || member.trim().parse::<IpAddr>().is_ok() || path.trim_matches('/') == first_path
+    })
 }
 
 #[cfg(all(test, feature = "etcd", feature = "zookeeper", feature = "tls-no-provider"))]
@@ -105,6 +130,13 @@ mod tests {
     }
 
     #[test]
+    fn a_path_may_have_a_comma() {
+        for (url, root) in [("etcd://a/eu,us/locks", "/eu,us/locks"), ("etcd://a/x%2Cb/x", "/x,b/x")] {
+            assert_eq!(SessionConfig::from_url(url, &UrlSyntax::ETCD).unwrap().root, root);
+        }
+    }
+
+    #[test]
     fn invalid_urls_are_rejected_without_being_quoted() {
         for (url, advice) in [
             ("etcd://", "server address"),
@@ -112,7 +144,12 @@ mod tests {
             ("etcd://a,,b", "server address"),
             ("etcd://u:hunter2", "server address"),
             ("etcd://u:1/hunter2@a", "%2F"),
-            ("etcd://u:p?hunter2@a", "unknown parameter"),
+            ("etcd://u:p?hunter2@a", "%3F"),
+            ("etcd://a/hunter2,b/hunter2", "host1,host2/path"),
+            ("etcd://a/hunter2/, b/hunter2", "host1,host2/path"),
+            ("etcd://a:2379/hunter2,b:2379", "host1,host2/path"),
+            ("etcd://10.0.0.1/hunter2,10.0.0.2", "host1,host2/path"),
+            ("etcd://a/,b/", "host1,host2/path"),
             ("etcd://u:hunter2%ff@a", "UTF-8"),
             ("etcd://:hunter2@a", "needs a user"),
             ("etcd://a//hunter2", "path"),

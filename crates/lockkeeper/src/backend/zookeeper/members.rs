@@ -41,6 +41,7 @@ pub(crate) struct ZooKeeperEnsemble {
     pub(super) config: SessionConfig,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) round_trips: Arc<AtomicU64>,
+    pub(super) open_root_warning: std::sync::Once,
     /// The address of the last connection. The next search tries it last, because it has probably just failed.
     previous: Mutex<Option<HostAddress>>,
     /// How long the last search for a member took. After a slow search, the next one gets a longer timeout, and so do
@@ -70,6 +71,7 @@ impl ZooKeeperEnsemble {
             config: config.clone(),
             clock,
             round_trips: Arc::default(),
+            open_root_warning: std::sync::Once::new(),
             previous: Mutex::default(),
             pace: ReplyPace::new(),
             progress: Arc::default(),

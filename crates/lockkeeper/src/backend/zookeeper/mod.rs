@@ -11,6 +11,7 @@
 //! - `node.rs` describes the names of the nodes.
 //! - `members.rs` finds a member, `connection.rs` runs requests on it, and `liveness.rs` has the rule for the proof.
 
+mod acl;
 mod connection;
 mod containers;
 mod error;
@@ -69,24 +70,28 @@ impl ZooKeeperEnsemble {
     ///
     /// Returns `None` if the path does not exist, and `false` if this client cannot connect or may not read the ACL.
     pub(crate) async fn is_root_open(&self) -> Option<bool> {
-        use zookeeper_client::Permission;
-
         let Ok((connection, _)) = self.open_session(crate::base::lease::DEFAULT_LEASE).await else {
             return Some(false);
         };
-        let root = tree::or_slash(&self.config.root);
+        let root = node::or_slash(&self.config.root);
         let found = connection
             .run(async |client| error::if_present(client.get_acl(root).await))
             .await;
         drop(connection.end_session().await);
 
         let Ok(found) = found else { return Some(false) };
-        let (acl, _) = found?;
-        let of_everybody = acl.iter().filter(|entry| entry.scheme() == "world");
-        Some(
-            of_everybody
-                .map(|entry| entry.permission())
-                .any(|granted| granted != Permission::READ && granted != Permission::NONE),
-        )
+        found.map(|(acl, _)| acl::is_open(&acl))
+    }
+
+    /// Whether everybody could change the nodes that this client creates. It is read in a session of its own.
+    pub(crate) async fn creates_open_nodes(&self) -> bool {
+        let Ok((connection, _)) = self.open_session(crate::base::lease::DEFAULT_LEASE).await else {
+            return false;
+        };
+        let acl = connection
+            .run(async |client| acl::of_new_nodes(&client, self).await)
+            .await;
+        drop(connection.end_session().await);
+        acl.is_ok_and(|acl| acl::is_open(&acl))
     }
 }

@@ -166,6 +166,11 @@ fn parse_own(head: &str) -> Option<(Owner, Role)> {
     Some((owner, role))
 }
 
+/// Turns the empty root path into `/`, as ZooKeeper spells it.
+pub(super) const fn or_slash(path: &str) -> &str {
+    if path.is_empty() { "/" } else { path }
+}
+
 #[cfg(test)]
 mod tests {
     use super::CuratorElection::{LeaderLatch, LeaderSelector};

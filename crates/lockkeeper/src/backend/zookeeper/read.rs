@@ -33,8 +33,9 @@ use zookeeper_client::{Client, CreateMode, Error as DriverError, MultiReadResult
 use super::connection::empty_write;
 use super::error::{DriverResult, if_present};
 use super::mirror::ChildMirror;
+use super::node::or_slash;
 use super::node::{APPLICANTS, LAST_NUMBER, PERMITS, RECORD};
-use super::tree::{NodeTree, or_slash};
+use super::tree::NodeTree;
 use crate::backend::session::path::unescape;
 use crate::backend::session::snapshot::{Entry, ObjectRecord, Role, Snapshot, TokenBlock, excerpt};
 use crate::base::clock::unix_time;

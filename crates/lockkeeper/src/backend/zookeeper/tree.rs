@@ -13,10 +13,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use tokio::time::Instant;
-use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, CreateOptions, Permission};
+use zookeeper_client::{Acl, Acls, Client, CreateMode, CreateOptions};
 
+use super::acl;
 use super::connection::ClosedFlag;
-use super::error::{DriverResult, if_present};
+use super::error::DriverResult;
 use super::members::ZooKeeperEnsemble;
 use super::mirror::ChildMirrors;
 use super::node::{self, serial_of};
@@ -54,34 +55,16 @@ pub(super) struct NodeTree {
 }
 
 impl NodeTree {
-    /// Creates the tree, and reads the root's ACL. New nodes get a copy of it, because ZooKeeper does not inherit ACLs.
-    ///
-    /// If the root does not exist yet, new nodes belong to the logged-in user. Without a login, they are open to all.
+    /// Creates the tree, and reads the ACL for new nodes.
     pub(super) async fn open(client: &Client, ensemble: &ZooKeeperEnsemble, closed: ClosedFlag) -> DriverResult<Self> {
         let config = &ensemble.config;
-        let found = if_present(client.get_acl(or_slash(&config.root)).await)?;
-        let has_login = config.options.login.user.is_some() || config.options.credentials.is_some();
-        let own = if has_login { AuthId::authed() } else { AuthId::anyone() };
-        let mut acl = found.map(|(acl, _)| acl).unwrap_or_default();
-
-        // New nodes get an ACL entry with all rights for this client in two cases:
-        // - The root does not exist, so there is no ACL to copy.
-        // - The copy may lock this user out. To a user without the ADMIN permission, the server shows `x` in place of
-        //   each password hash, and a copy of such an ACL entry matches no user.
-        let has_hidden_hash = acl
-            .iter()
-            .any(|entry| entry.scheme() == "digest" && entry.id().ends_with(":x"));
-        if acl.is_empty() || (has_login && has_hidden_hash) {
-            acl.push(Acl::new(Permission::ALL, own));
-        }
-
         Ok(Self {
             root: config.root.clone(),
             election: config.election,
             size: SessionSize::default(),
             mirrors: ChildMirrors::new(closed),
             emptied: Mutex::default(),
-            acl,
+            acl: acl::of_new_nodes(client, ensemble).await?,
             known_paths: Mutex::default(),
             serial_prefix: format!("{:x}.", client.session_id().0),
             next_serial: AtomicU64::new(0),
@@ -147,9 +130,4 @@ impl NodeTree {
             known.insert(path.to_owned());
         }
     }
-}
-
-/// Turns the empty root path into `/`, as ZooKeeper spells it.
-pub(super) const fn or_slash(path: &str) -> &str {
-    if path.is_empty() { "/" } else { path }
 }

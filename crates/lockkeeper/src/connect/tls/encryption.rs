@@ -200,8 +200,10 @@ fn system_roots() -> Vec<CertificateDer<'static>> {
     rustls_native_certs::load_native_certs().certs
 }
 
+/// Reads a PEM file without its byte order marks. A bundle can have one before each certificate.
 fn read(file: &Path) -> Result<Vec<u8>, Error> {
-    std::fs::read(file).map_err(|error| unusable(file, &error.to_string()))
+    let bytes = std::fs::read(file).map_err(|error| unusable(file, &error.to_string()))?;
+    Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', "").into_bytes())
 }
 
 fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {

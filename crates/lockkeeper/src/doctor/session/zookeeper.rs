@@ -59,9 +59,15 @@ pub(super) async fn admits_strangers(config: &SessionConfig, member: usize) -> b
         return false;
     };
 
-    // A keeper creates a missing path for its own user, or for everybody if it has none.
-    let has_user = config.options.login.user.is_some() || config.options.credentials.is_some();
-    stranger.is_root_open().await.unwrap_or(!has_user)
+    if let Some(is_open) = stranger.is_root_open().await {
+        return is_open;
+    }
+
+    // The path is missing, so a keeper will create it.
+    match ZooKeeperEnsemble::new(&only_member(config, member), Arc::new(SystemClock)) {
+        Ok(own) => own.creates_open_nodes().await,
+        Err(_) => false,
+    }
 }
 
 fn only_member(config: &SessionConfig, member: usize) -> SessionConfig {

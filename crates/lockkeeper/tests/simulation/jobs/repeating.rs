@@ -112,6 +112,83 @@ async fn a_new_replica_finishes_what_the_old_ones_have_left(store: Store) {
 }
 
 #[test(paused, model = STORES)]
+async fn an_interrupted_first_run_is_repeated(store: Store) {
+    let service = Service::on(store);
+
+    // The second round changes the schedule, so the mark of the first is none of its times.
+    for (expression, due) in [(EVERY_FIVE_MINUTES, "09:05"), ("*/4 * * * *", "09:08")] {
+        let first = service.deploy(expression);
+        assert_eq!(service.starts_within(70).await, due);
+        stop(first).await;
+
+        // The lock is free, and no run of this schedule has left a mark.
+        sleep(secs(40)).await;
+        let second = service.deploy(expression);
+        assert_eq!(service.starts_within(65).await, due);
+        stop(second).await;
+
+        let third = service.deploy(expression);
+        assert_eq!(service.starts_within(5).await, "");
+        stop(third).await;
+    }
+}
+
+#[test(paused, model = STORES)]
+async fn the_first_sight_of_a_job_is_recorded_and_is_no_run(store: Store) {
+    let service = Service::on(store);
+    for _ in 0..2 {
+        let restarted = service.deploy(EVERY_FIVE_MINUTES);
+        assert_eq!(service.starts_within(5).await, "");
+        stop(restarted).await;
+    }
+
+    let Replica { keeper, job, .. } = service.replica(EVERY_FIVE_MINUTES);
+    let first_due = keeper.job_first_due("job").await.unwrap();
+    assert_eq!(first_due, Some(utc("2027-01-10 09:05:00")));
+    assert_eq!(keeper.inspect("job").await.unwrap().mark, None);
+    assert!(keeper.scan("*").unwrap().next().await.unwrap().is_none());
+    assert!(runs(&job).await.unwrap());
+
+    assert!(keeper.clear_mark("job").await.unwrap());
+    assert_eq!(keeper.job_first_due("job").await.unwrap(), None);
+}
+
+#[test(paused, model = STORES)]
+async fn a_corrected_schedule_replaces_the_first_time_and_the_first_run_removes_it(store: Store) {
+    let service = Service::on(store);
+    let operator = service.replica(EVERY_FIVE_MINUTES).keeper;
+
+    // The first time falls and rises, and no correction starts a run.
+    for (expression, first_due) in [
+        ("30 * * * *", "09:30"),
+        ("3,6 * * * *", "09:06"),
+        ("7 * * * *", "09:07"),
+    ] {
+        let deployed = service.deploy(expression);
+        assert_eq!(service.starts_within(5).await, "");
+        let expected = utc(&format!("2027-01-10 {first_due}:00"));
+        assert_eq!(operator.job_first_due("job").await.unwrap(), Some(expected));
+        stop(deployed).await;
+    }
+
+    let _running = service.deploy("7 * * * *");
+    assert_eq!(service.starts_within(300).await, "09:07");
+    assert_eq!(operator.job_first_due("job").await.unwrap(), None);
+}
+
+#[test(paused, model = STORES)]
+async fn a_first_time_that_passes_without_a_replica_is_caught_up(store: Store) {
+    let service = Service::on(store);
+    let first = service.deploy(EVERY_FIVE_MINUTES);
+    assert_eq!(service.starts_within(5).await, "");
+    stop(first).await;
+
+    sleep(secs(120)).await;
+    let _second = service.deploy(EVERY_FIVE_MINUTES);
+    assert_eq!(service.starts_within(5).await, "09:05");
+}
+
+#[test(paused, model = STORES)]
 async fn a_time_is_tried_through_outages_until_the_next_arrives(store: Store) {
     let service = Service::on(store);
     let warnings = Warnings::collect();

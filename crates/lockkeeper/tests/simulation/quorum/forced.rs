@@ -270,8 +270,10 @@ async fn only_a_plain_keeper_and_the_cli_release_another_programs_string(nodes: 
 #[test(paused, model = LAYOUTS)]
 async fn force_unlock_spares_a_hash_that_looks_like_a_read_write_lock(of_keeper: Layout) {
     for fields in [
-        &[("mode", "read"), ("page", "42")],
+        &[("mode", "read"), ("page", "42")][..],
         &[("mode", "write"), ("offset", "4096")],
+        &[("mode", "read")],
+        &[("mode", "write")],
     ] {
         for ttl in [None, Some(TTL)] {
             let value = Value::Hash(fields);

@@ -25,7 +25,7 @@ pub(crate) enum Guard {
     Write(RwLockWriteGuard),
     Permits(SemaphorePermit),
     Set(MultiLockGuard, Vec<Share>),
-    Counted(CountingSemaphore, u32),
+    Counted(Box<CountingSemaphore>, u32),
 }
 
 /// Gives a handle the timeout of a turn, and calls the method that waits or the one that tries.
@@ -150,7 +150,7 @@ impl Guard {
             Object::CountingSemaphore => {
                 let semaphore = with_polling!(keeper.counting_semaphore(name), turn);
                 call!(semaphore.clone(), turn, acquire_many, try_acquire_many, permits)
-                    .map(|()| Self::Counted(semaphore, permits))
+                    .map(|()| Self::Counted(Box::new(semaphore), permits))
             }
             Object::MultiMutex | Object::AllOf => {
                 let (set, shares) = if object == Object::AllOf {

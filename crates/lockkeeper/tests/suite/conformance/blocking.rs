@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
 use lockkeeper::{Error, Keeper, Mutex, Unlocked};
+use lockkeeper_testkit::assert_invalid;
 use tokio::runtime::Runtime;
 
 use super::capability::Capability;
@@ -71,8 +72,27 @@ fn locks_and_excludes(pair: &Pair) {
 }
 
 #[test(on = STORES.shared_layer())]
+fn a_thread_does_not_reenter_unless_both_calls_ask(pair: &Pair) {
+    let (plain, elsewhere) = pair.two("again");
+    let reentrant = plain.clone().reentrant_per_thread();
+
+    // Under rayon, the inner calls could be those of another job.
+    for (outer, inner) in [(&plain, &plain), (&plain, &reentrant), (&reentrant, &plain)] {
+        let guard = outer.blocking_lock().unwrap();
+        assert!(
+            matches!(inner.blocking_try_lock(), Err(Error::Busy { .. })),
+            "two holders"
+        );
+        assert_invalid(inner.blocking_lock(), "reentrant_per_thread");
+        assert_eq!(guard.unlock().unwrap(), Unlocked::Freed);
+    }
+    assert_free(&elsewhere);
+}
+
+#[test(on = STORES.shared_layer())]
 fn a_thread_reenters(pair: &Pair) {
     let (first, second) = pair.two("again");
+    let first = first.reentrant_per_thread();
     let outer = first.blocking_lock().unwrap();
     let inner = first.blocking_lock().unwrap();
     let innermost = first.blocking_try_lock().unwrap();
@@ -121,6 +141,7 @@ fn threads_lose_no_update(pair: &Pair) {
 #[test(on = STORES.shared_layer())]
 fn a_movable_guard_ends_in_another_thread(pair: &Pair) {
     let (first, second) = pair.two("moved");
+    let first = first.reentrant_per_thread();
     let guard = first.blocking_lock().unwrap().into_async();
     assert!(
         matches!(first.blocking_try_lock(), Err(Error::Busy { .. })),

@@ -68,7 +68,11 @@ async fn the_lock_is_busy_for_all_and_outlasts_close_unless_it_has_a_session(sto
 
 #[test(on = STORES)]
 fn a_thread_cannot_reenter_a_lock_that_it_left_to_expire(pair: &Pair) {
-    let mutex = pair.store.mutex(&pair.first, "lock").lease(FIXED);
+    let mutex = pair
+        .store
+        .mutex(&pair.first, "lock")
+        .lease(FIXED)
+        .reentrant_per_thread();
     let outer = mutex.blocking_lock().unwrap();
     let inner = mutex.blocking_lock().unwrap();
 

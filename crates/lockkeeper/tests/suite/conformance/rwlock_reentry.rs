@@ -149,8 +149,33 @@ fn threads_read_together_and_write_alone(pair: &Pair) {
 }
 
 #[test(on = STORES.shared_layer())]
-fn a_thread_reenters(pair: &Pair) {
+fn by_default_a_thread_reenters_only_a_read_lock(pair: &Pair) {
     let lock = pair.first.rwlock("again");
+    let reader = lock.blocking_read().unwrap();
+    assert_eq!(lock.blocking_read().unwrap().owner(), reader.owner());
+    assert!(is_busy(&lock.blocking_try_write()));
+    assert_invalid(lock.blocking_write(), "try_upgrade");
+
+    let assert_excluded = || {
+        assert!(is_busy(&lock.blocking_try_read()), "two holders");
+        assert!(is_busy(&lock.blocking_try_write()), "two holders");
+        assert_invalid(lock.blocking_read(), "reentrant_per_thread");
+        assert_invalid(lock.blocking_write(), "reentrant_per_thread");
+        assert!(is_busy(&lock.clone().reentrant_per_thread().blocking_try_write()));
+    };
+    let upgraded = reader.try_upgrade().unwrap();
+    assert_excluded();
+    upgraded.unlock().unwrap();
+
+    let writer = lock.blocking_write().unwrap();
+    assert_excluded();
+    let reader = writer.downgrade().unwrap();
+    assert_eq!(lock.blocking_read().unwrap().owner(), reader.owner());
+}
+
+#[test(on = STORES.shared_layer())]
+fn a_thread_reenters(pair: &Pair) {
+    let lock = pair.first.rwlock("again").reentrant_per_thread();
     let other = pair.second.rwlock("again");
     let writer = lock.blocking_write().unwrap();
     let reading = lock.blocking_read().unwrap();
@@ -186,7 +211,7 @@ fn a_thread_reenters(pair: &Pair) {
 
 #[test(on = STORES.shared_layer())]
 fn a_thread_converts(pair: &Pair) {
-    let lock = pair.first.rwlock("convert");
+    let lock = pair.first.rwlock("convert").reentrant_per_thread();
     let other = pair.second.rwlock("convert");
 
     let reader = lock.blocking_read().unwrap();

@@ -59,6 +59,29 @@ async fn a_role_for_one_name_suffices(may_watch: bool) {
 }
 
 #[test(stores)]
+async fn leases_with_large_annotations_are_listed() {
+    let cluster = KubernetesCluster::shared().await;
+    let namespace = cluster.fresh_namespace();
+    let names: Vec<_> = (0..8).map(|number| format!("large-{number}")).collect();
+    for name in &names {
+        let lease = json!({
+            "metadata": {"name": name, "annotations": {"note": "x".repeat(200_000)}},
+            "spec": {"holderIdentity": "other", "leaseDurationSeconds": 3600},
+        });
+        cluster.request_lease("PUT", &namespace, name, &lease);
+    }
+
+    let keeper = Keeper::connect(&cluster.url(&namespace)).await.unwrap();
+    let mut scan = keeper.scan("*").unwrap();
+    let mut listed = Vec::new();
+    while let Some(found) = scan.next().await.unwrap() {
+        listed.push(found.name);
+    }
+    listed.sort();
+    assert_eq!(listed, names);
+}
+
+#[test(stores)]
 async fn a_wrong_token_namespace_or_certificate_is_reported_as_such() {
     let cluster = KubernetesCluster::shared().await;
     assert_refused(

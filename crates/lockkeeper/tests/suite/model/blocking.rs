@@ -67,3 +67,16 @@ fn a_fixed_lease_ends(layout: Layout) {
     assert_lost!(guard.unlock(), LossReason::DeadlinePassed);
     assert_eq!(second.block_on(next.unlock()).unwrap(), Unlocked::Freed);
 }
+
+#[test]
+fn a_threads_own_hold_fails_a_call_for_any_kind_and_reports_its_loss() {
+    let (clock, keeper, _) = two_processes();
+    let _guard = keeper.mutex("a").lease(Lease::fixed(SPAN)).blocking_lock().unwrap();
+    assert!(matches!(
+        keeper.fair_mutex("a").blocking_lock(),
+        Err(Error::Invalid { .. })
+    ));
+
+    clock.blocking_advance(SPAN).unwrap();
+    assert!(keeper.mutex("a").blocking_try_lock().unwrap_err().is_lost());
+}

@@ -19,7 +19,8 @@ impl Steps for JobSteps {
         let key = step.target.mark_key();
         Ok(match step.action {
             Action::ReadMark(_) => Outcome::Mark(read_mark(store, &key)?),
-            Action::RaiseMark { start_ms, ttl_ms } => {
+            // This engine has no memory limit, so each mark gets its TTL.
+            Action::RaiseMark { start_ms, ttl_ms, .. } => {
                 if read_mark(store, &key)? <= Some(start_ms) {
                     store.put_text(&key, &start_ms.to_string(), ttl_ms);
                 }

@@ -30,7 +30,11 @@ impl Calls for JobSteps {
         let keys = [step.target.key(), &step.target.mark_key()];
         Ok(match step.action {
             Action::ReadMark(_) => READ_MARK.call(&keys, &[]),
-            Action::RaiseMark { start_ms, ttl_ms } => RAISE_MARK.call(&keys, &[&window, &start_ms, &ttl_ms]),
+            Action::RaiseMark {
+                start_ms,
+                ttl_ms,
+                must_expire,
+            } => RAISE_MARK.call(&keys, &[&window, &start_ms, &ttl_ms, &u64::from(must_expire)]),
             _ => return Err(StepError::not_offered(&step.target)),
         })
     }

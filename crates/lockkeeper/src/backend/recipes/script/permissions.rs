@@ -17,8 +17,8 @@ const CHECK: &str = include_str!("permissions.lua");
 /// is not created: `XX` writes only to an existing key, and `'no value'` and `'no number'` make the command fail as
 /// malformed. `RPUSH` is the one exception.
 ///
-/// `PUBLISH` and `PUBSUB` are the only commands of the scripts that are left out, because the scripts also work without
-/// them. Waiters then only poll.
+/// `PUBLISH`, `PUBSUB` and `INFO` are the only commands of the scripts that are left out, because the scripts also work
+/// without them. Waiters then only poll, and a job's mark always has a TTL.
 const TRIES: [(&str, &str); 10] = [
     // A server that is out of memory refuses the commands of the next four rows. But once a script has run any other
     // write, such as `DEL`, the server allows it everything. A `DEL` in the check would thus let an acquire write to a

@@ -168,6 +168,32 @@ async fn a_server_that_is_down_is_reported_at_once_and_used_again() {
     .await;
 }
 
+/// Without a TTL, the mark from a wrong clock would stop the job until somebody clears it.
+#[test(wire)]
+async fn a_mark_far_ahead_expires_even_if_it_can_then_be_evicted() {
+    let redis = EngineOnRedis::new().await;
+    redis.ask::<()>(&["CONFIG", "SET", "maxmemory", "64mb"]).await;
+    redis
+        .ask::<()>(&["CONFIG", "SET", "maxmemory-policy", "volatile-lru"])
+        .await;
+    let job = Arc::new(Target::new(&JOB, Name::new("job").unwrap()));
+
+    let in_2286 = 10_000_000_000_000;
+    for (start_ms, expires) in [(1, false), (in_2286, true), (2, true)] {
+        let raise = Action::RaiseMark {
+            start_ms,
+            ttl_ms: 600_000,
+            must_expire: false,
+        };
+        redis.perform(Operation::new(&job, raise, &owner())).await.unwrap();
+        assert_eq!(
+            redis.ask::<i64>(&["PTTL", &job.mark_key()]).await > 0,
+            expires,
+            "{start_ms}"
+        );
+    }
+}
+
 /// `WAIT` confirms only the writes of its own connection, so a retry must write too. The TTL shows that it has.
 #[test(wire)]
 async fn an_equal_mark_is_written_again() {
@@ -175,7 +201,15 @@ async fn an_equal_mark_is_written_again() {
     let job = Arc::new(Target::new(&JOB, Name::new("job").unwrap()));
 
     for ttl_ms in [600_000, 6_000_000] {
-        let raise = Operation::new(&job, Action::RaiseMark { start_ms: 1, ttl_ms }, &owner());
+        let raise = Operation::new(
+            &job,
+            Action::RaiseMark {
+                start_ms: 1,
+                ttl_ms,
+                must_expire: true,
+            },
+            &owner(),
+        );
         redis.perform(raise).await.unwrap();
     }
 

@@ -150,7 +150,17 @@ fn a_check_works_on_a_server_that_refuses_writes() {
 fn every_write_of_a_mark_changes_the_data() {
     let engine = ClockedEngine::on(Side::Redis);
     let job = named(&JOB, "job");
-    let raise = |start_ms, ttl_ms| Operation::new(&job, Action::RaiseMark { start_ms, ttl_ms }, &engine.owner());
+    let raise = |start_ms, ttl_ms| {
+        Operation::new(
+            &job,
+            Action::RaiseMark {
+                start_ms,
+                ttl_ms,
+                must_expire: false,
+            },
+            &engine.owner(),
+        )
+    };
     assert_writes(&engine, &raise(7_000, EXTENDED_LEASE));
     let stored = engine.dump();
 

@@ -172,6 +172,7 @@ impl Moves {
             _ => Action::RaiseMark {
                 start_ms: self.random.i64(0..6) * 1_000_000_000_000,
                 ttl_ms: self.lease() * 10,
+                must_expire: self.random.bool(),
             },
         };
 

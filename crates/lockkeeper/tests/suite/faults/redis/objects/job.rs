@@ -1,6 +1,8 @@
 //! Tests how Redis stores the mark of a job, including other data under its key, and replicas that must confirm it.
 
-use lockkeeper::{Error, Keeper, Layout, ObjectKind};
+use std::time::{Duration, SystemTime};
+
+use lockkeeper::{Error, Job, Keeper, Layout, ObjectKind};
 use lockkeeper_testkit::{RedisServer, ReplicatedGroup, wait_until};
 use redis::cmd;
 
@@ -20,6 +22,63 @@ async fn the_mark_is_a_time_that_lasts_three_periods() {
     let three_hours = 3 * 3_600;
     let seconds: u64 = redis.ask(cmd("TTL").arg(MARK)).await;
     assert!((10_000..=three_hours).contains(&seconds), "{seconds}");
+}
+
+/// A job whose period no test is likely to cross.
+fn yearly(keeper: &Keeper, name: &str) -> Job {
+    keeper.job(name).once_per(Duration::from_secs(400 * 24 * 3_600))
+}
+
+async fn set_eviction(server: &RedisServer, limit: &str, policy: &str) {
+    for setting in [("maxmemory", limit), ("maxmemory-policy", policy)] {
+        let () = server.query(cmd("CONFIG").arg("SET").arg(setting)).await;
+    }
+}
+
+async fn has_ttl(server: &RedisServer) -> bool {
+    let ttl: i64 = server.query(cmd("TTL").arg(MARK)).await;
+    assert_ne!(ttl, -2, "there is a mark");
+    ttl > 0
+}
+
+#[test(multi_thread, wire)]
+async fn a_full_cache_does_not_evict_a_mark() {
+    let server = RedisServer::start();
+    set_eviction(&server, "8mb", "volatile-lru").await;
+    let job = yearly(&Keeper::connect(&server.url()).await.unwrap(), "job");
+    assert!(runs(&job).await.unwrap());
+
+    // Entries without a TTL displace all that have one.
+    let mut connection = server.connection().await;
+    let mut is_full = false;
+    for number in 0..200 {
+        let entry = cmd("SET").arg(number).arg(vec![0_u8; 100_000]).take();
+        is_full |= entry.exec_async(&mut connection).await.is_err();
+    }
+    assert!(is_full);
+
+    set_eviction(&server, "64mb", "volatile-lru").await;
+    assert!(!runs(&job).await.unwrap(), "it has run twice");
+}
+
+#[test(multi_thread, wire)]
+async fn a_mark_keeps_its_ttl_unless_that_gets_it_evicted() {
+    let server = RedisServer::start();
+    let keeper = Keeper::connect(&server.url()).await.unwrap();
+    let job = yearly(&keeper, "job");
+
+    for (limit, policy, job, expires) in [
+        ("64mb", "volatile-ttl", job.clone(), false),
+        ("0", "volatile-lru", job.clone(), true),
+        ("64mb", "allkeys-lru", job.clone(), true),
+        ("64mb", "noeviction", job.clone(), true),
+        ("64mb", "volatile-lru", job.due(SystemTime::now()), true),
+    ] {
+        set_eviction(&server, limit, policy).await;
+        assert!(runs(&job).await.unwrap());
+        assert_eq!(has_ttl(&server).await, expires, "{limit} {policy}");
+        keeper.clear_mark("job").await.unwrap();
+    }
 }
 
 #[test(multi_thread, wire)]
@@ -75,4 +134,23 @@ async fn a_success_counts_only_once_the_replicas_have_the_mark() {
     assert_eq!(ran.unwrap(), Some(()));
     assert!(has(&group, 1, MARK).await);
     assert!(has(&group, 2, MARK).await);
+}
+
+#[test(multi_thread, stores)]
+async fn a_user_with_only_the_jobs_own_keys_repeats_it_and_clears_its_mark() {
+    let rules = "on >secret ~job ~*{job}* ~lockkeeper_clock:* ~lockkeeper_process:* &* +@all";
+    let server = RedisServer::builder().user("narrow", rules).start();
+    let keeper = Keeper::connect(&format!("redis://narrow:secret@{}", server.address()))
+        .await
+        .unwrap();
+
+    let job = keeper.job("job").once_per(Duration::from_secs(1));
+    let repeating = crate::fixture::spawn(job.repeat(async |_| Ok::<_, Error>(())));
+    wait_until("a run", SOON, async || {
+        keeper.inspect("job").await.unwrap().mark.is_some()
+    })
+    .await;
+    repeating.abort();
+
+    assert!(keeper.clear_mark("job").await.unwrap());
 }

@@ -287,3 +287,25 @@ async fn a_collision_of_two_inserts_of_one_session_is_retried() {
     let was_retried = "SELECT last_value > 1 FROM lockkeeper.inserts";
     assert_eq!(namespace.sql(was_retried).await, ["t"]);
 }
+
+/// A trigger raises the code, because `transaction_timeout` needs PostgreSQL 17.
+#[test(stores = ["25P03", "25P04"], multi_thread)]
+async fn a_transaction_that_the_server_times_out_is_retried(code: &str) {
+    let namespace = namespace().await;
+    let keeper = quiet(&namespace.url()).await;
+    let _first = lock(&keeper, "a").await;
+
+    let time_out_once = format!(
+        "CREATE SEQUENCE lockkeeper.inserts;
+        CREATE FUNCTION lockkeeper.time_out() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            IF nextval('lockkeeper.inserts') = 1 THEN RAISE SQLSTATE '{code}'; END IF;
+            RETURN NULL;
+        END $$;
+        CREATE TRIGGER time_out BEFORE INSERT ON lockkeeper.entry EXECUTE FUNCTION lockkeeper.time_out()"
+    );
+    namespace.sql(&time_out_once).await;
+
+    let _second = lock(&keeper, "b").await;
+    let was_retried = "SELECT last_value > 1 FROM lockkeeper.inserts";
+    assert_eq!(namespace.sql(was_retried).await, ["t"]);
+}

@@ -7,6 +7,7 @@ use zookeeper_client::{Acl, Acls, AuthId, CreateMode, Error as DriverError, Perm
 use super::{connect, eager_namespace};
 use crate::fixture::maintenance::Procedure;
 use crate::fixture::remedies::{assert_cured, finding, remote};
+use crate::fixture::warnings::ServerWarnings;
 use crate::fixture::{RelayedNamespace, hourly, runs};
 
 fn url_with(namespace: &RelayedNamespace, login: &str) -> String {
@@ -107,6 +108,50 @@ async fn new_nodes_get_the_acl_of_the_root() {
     let _guard = shop.mutex("a").lock().await.unwrap();
     assert_forbidden(&reader.force_unlock("a").await.unwrap_err());
     assert!(office.force_unlock("a").await.unwrap());
+}
+
+/// Creates the namespace's root with rights for loopback clients. Returns the URL of a path two levels below it.
+async fn below_closed_parent(granted: Permission) -> (RelayedNamespace, zookeeper_client::Client, String) {
+    let (namespace, client) = eager_namespace().await;
+    let acl = [Acl::new(granted, AuthId::new("ip", "127.0.0.0/8"))];
+    let options = CreateMode::Persistent.with_acls(Acls::new(&acl));
+    let (parent, _) = namespace.root.rsplit_once('/').unwrap();
+    let open = CreateMode::Persistent.with_acls(Acls::anyone_all());
+    client.mkdir(parent, &open).await.unwrap();
+    client.create(&namespace.root, b"", &options).await.unwrap();
+
+    let url = (namespace.url()).replace(&namespace.root, &namespace.path("team/locks"));
+    (namespace, client, url)
+}
+
+#[test(stores)]
+async fn without_a_login_a_new_root_gets_the_acl_of_its_ancestor() {
+    let (namespace, client, url) = below_closed_parent(Permission::ALL).await;
+    let keeper = connect(&url).await;
+    let guard = keeper.mutex("a").lock().await.unwrap();
+
+    let (closed, _) = client.get_acl(&namespace.root).await.unwrap();
+    for path in ["team", "team/locks", "team/locks/a"] {
+        assert_eq!(client.get_acl(&namespace.path(path)).await.unwrap().0, closed, "{path}");
+    }
+    guard.unlock().await.unwrap();
+}
+
+#[test(stores)]
+async fn an_ancestors_acl_that_would_lock_the_keeper_out_causes_a_warning() {
+    for granted in [Permission::CREATE | Permission::READ, Permission::CREATE] {
+        let (namespace, _, url) = below_closed_parent(granted).await;
+        let warnings = ServerWarnings::about([namespace.path("team/locks")]);
+
+        let keeper = connect(&url).await;
+        keeper.mutex("a").lock().await.unwrap().unlock().await.unwrap();
+
+        let lines = warnings.lines();
+        assert!(
+            matches!(&lines[..], [line] if line.contains("open to everybody")),
+            "{lines:?}"
+        );
+    }
 }
 
 #[test(stores)]

@@ -1,0 +1,72 @@
+//! A job's *start mark*: the first scheduled time that it owes a run since a loop has first seen its schedule.
+//!
+//! A loop that starts catches up if it finds an older mark. Before the first successful run there is none, so the start
+//! mark shows that a run is missing. It never counts as a run itself.
+//!
+//! It is stored as the mark of a reserved name, so every store has it, and it expires as a mark does.
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use super::attempt::WaitTimeout;
+use super::job::JobCall;
+use super::operation::{ask_once, operate_in_turn};
+use crate::base::schedule::Schedule;
+use crate::engine::{Action, ForceRelease, Freshness, JOB, Operation, Outcome, Target};
+use crate::error::Error;
+
+impl JobCall {
+    /// Whether a loop has seen this schedule before the call's time. If none has seen it yet, this records it.
+    ///
+    /// `mark` is the job's mark, which is missing or belongs to another schedule.
+    pub(crate) async fn was_deployed_in_time(
+        &self,
+        schedule: &Schedule,
+        mark: Option<SystemTime>,
+    ) -> Result<bool, Error> {
+        let read = self.on_start_mark(Action::ReadMark(Freshness::MayLag), "reading the start mark of");
+        let next = self.gap.end;
+
+        match read.await?.mark() {
+            // It comes from another schedule or a wrong clock, and a write could not lower it.
+            Some(start) if start > next => self.clear_start_mark().await?,
+            Some(start) if schedule.includes(start) && Some(start) > mark => return Ok(start < next),
+            _ => {}
+        }
+
+        self.on_start_mark(self.raising_to(next), "writing the start mark of")
+            .await?;
+        Ok(false)
+    }
+
+    /// Makes one attempt to delete the start mark.
+    pub(crate) async fn clear_start_mark(&self) -> Result<(), Error> {
+        let step = ForceRelease(self.start_mark());
+        ask_once(
+            self.core(),
+            step,
+            "clearing the start mark of",
+            &self.mark.name,
+            JOB.kind,
+        )
+        .await?;
+        Ok(())
+    }
+
+    fn start_mark(&self) -> Arc<Target> {
+        self.core()
+            .adapted(Target::new(&JOB, self.mark.name.with_mark_suffix()))
+    }
+
+    /// Performs the action, and retries as a call without a wait timeout does.
+    async fn on_start_mark(&self, action: Action, doing: &'static str) -> Result<Outcome, Error> {
+        let core = self.core();
+        let step = Operation::new(&self.start_mark(), action, &core.owners.next());
+        let retry_deadline = core.settings.retry_deadline(WaitTimeout::Unlimited, core.now());
+
+        match operate_in_turn(core, step, retry_deadline).await {
+            Ok(answer) => Ok(answer.reply),
+            Err(failures) => Err(failures.error_at(core.now()).into_error(doing, &self.mark)),
+        }
+    }
+}
