@@ -3,6 +3,7 @@
 //! A response says what the client can do. Internal details go only to the log.
 
 use crate::sale::SaleError;
+use crate::stock::StockError;
 use axum::extract::rejection::{JsonRejection, QueryRejection};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -28,9 +29,11 @@ pub(crate) enum Kind {
     Unsupported,
     NotFound,
     NotReady,
+    OtherStrategy,
     RunInProgress,
     RunsOff,
     SoldOut,
+    StockReset,
     Stopping,
     TimedOut,
     TooLarge,
@@ -74,9 +77,15 @@ impl Kind {
             ),
             Self::NotFound => (Is::NOT_FOUND, "not-found", "Not found"),
             Self::NotReady => (Is::SERVICE_UNAVAILABLE, "not-ready", "The service is not ready"),
+            Self::OtherStrategy => (
+                Is::UNPROCESSABLE_ENTITY,
+                "other-strategy",
+                "The stock is sold under another strategy",
+            ),
             Self::RunInProgress => (Is::CONFLICT, "run-in-progress", "A run is in progress"),
             Self::RunsOff => (Is::FORBIDDEN, "runs-off", "Runs are switched off"),
             Self::SoldOut => (Is::CONFLICT, "sold-out", "Sold out"),
+            Self::StockReset => (Is::CONFLICT, "stock-reset", "The stock was reset during the purchase"),
             Self::Stopping => (Is::SERVICE_UNAVAILABLE, "stopping", "The service is shutting down"),
             Self::TimedOut => (Is::SERVICE_UNAVAILABLE, "timed-out", "The request timed out"),
             Self::TooLarge => (Is::PAYLOAD_TOO_LARGE, "too-large", "The body is too large"),
@@ -94,7 +103,12 @@ impl Kind {
     /// The `Retry-After` value in seconds, if a retry may help.
     const fn retry_after(self) -> Option<u16> {
         match self {
-            Self::Contended | Self::FencedOff | Self::TooManyWaiters | Self::LockTimeout | Self::LockLost => Some(1),
+            Self::Contended
+            | Self::FencedOff
+            | Self::TooManyWaiters
+            | Self::LockTimeout
+            | Self::LockLost
+            | Self::StockReset => Some(1),
             Self::Database | Self::LockServer | Self::NotReady | Self::Stopping | Self::TimedOut => Some(5),
             _ => None,
         }
@@ -172,6 +186,11 @@ impl From<SaleError> for Problem {
         match error {
             SaleError::Crowded => Self::new(Kind::TooManyWaiters, "the shop is full; come back in a moment"),
             SaleError::Lock(error) => error.into(),
+            SaleError::Stock(StockError::Reset) => Self::new(Kind::StockReset, "nothing was sold; try again"),
+            SaleError::Stock(StockError::OtherStrategy(strategy)) => Self::new(
+                Kind::OtherStrategy,
+                format!("nothing was sold; use strategy={strategy}, or reset the stock with PUT /api/v1/stock"),
+            ),
             SaleError::Stock(error) => {
                 tracing::warn!(%error, "database request failed");
                 Self::new(

@@ -247,7 +247,7 @@ async fn connect(url: Option<&str>) -> Result<Keeper, lockkeeper::Error> {
 
     let mut builder = Keeper::builder();
     if let Ok(password) = std::env::var(PASSWORD) {
-        builder = builder.password(password);
+        builder = builder.password(password.trim_end_matches(['\r', '\n']));
     }
     builder.connect(url).await
 }

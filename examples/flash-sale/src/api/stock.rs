@@ -36,7 +36,7 @@ pub(crate) async fn show(From(state): From<State>) -> Result<Json<Books>, Proble
     Ok(Json(books))
 }
 
-/// Resets the stock and deletes earlier sales.
+/// Resets the stock and deletes earlier sales. The next sale decides the strategy for the new stock.
 #[utoipa::path(
     put,
     path = "/api/v1/stock",
@@ -69,6 +69,6 @@ pub(crate) async fn put(
         ));
     }
 
-    state.shop.restock(left).await?;
+    state.shop.restock(left, None).await?;
     show(From(state)).await
 }

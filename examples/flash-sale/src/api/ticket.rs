@@ -42,8 +42,8 @@ pub(crate) struct TicketSold {
     responses(
         (status = 200, description = "A ticket was sold", body = TicketSold),
         (status = 400, description = "There is no such strategy", body = ProblemBody, content_type = PROBLEM_JSON),
-        (status = 409, description = "Sold out, or the lock stayed busy: see `type`", body = ProblemBody, content_type = PROBLEM_JSON),
-        (status = 422, description = "The deployment does not support that strategy", body = ProblemBody, content_type = PROBLEM_JSON),
+        (status = 409, description = "Sold out, the lock stayed busy, or the stock was reset: see `type`", body = ProblemBody, content_type = PROBLEM_JSON),
+        (status = 422, description = "The stock has another strategy, or the deployment does not support this one: see `type`", body = ProblemBody, content_type = PROBLEM_JSON),
         (status = 429, description = "Too many buyers are waiting: see Retry-After", body = ProblemBody, content_type = PROBLEM_JSON),
         (status = 503, description = "No ticket, and not sold out: see `type` and Retry-After", body = ProblemBody, content_type = PROBLEM_JSON),
     )

@@ -214,7 +214,7 @@ impl Inner {
         order: &RunOrder,
         stop: &CancellationToken,
     ) -> Result<(), SaleError> {
-        self.shop.restock(order.stock).await?;
+        self.shop.restock(order.stock, Some(strategy)).await?;
 
         let load = Load {
             targets: vec![self.address],

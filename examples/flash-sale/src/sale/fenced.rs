@@ -38,7 +38,9 @@ async fn buy_in_transaction(purchase: &Purchase, token: Token) -> Result<Outcome
     }
 
     purchase.think().await;
-    transaction.commit(purchase.sale(Some(token)), snapshot).await?;
+    transaction
+        .commit(purchase.sale(snapshot, Some(token)), snapshot)
+        .await?;
     Ok(purchase.asked.receipt(snapshot.left - 1, Some(token), waited))
 }
 
@@ -51,7 +53,7 @@ async fn buy_with_column(purchase: &Purchase, token: Token) -> Result<Outcome, S
     }
 
     purchase.think().await;
-    if purchase.record(Some(token), Condition::NotFencedOff).await? {
+    if purchase.record(snapshot, Some(token), Condition::NotFencedOff).await? {
         return Ok(purchase.asked.receipt(snapshot.left - 1, Some(token), waited));
     }
 

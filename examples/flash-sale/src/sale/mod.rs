@@ -60,6 +60,7 @@ pub(crate) struct Shop {
 /// A purchase in progress.
 struct Purchase {
     shop: Shop,
+    strategy: Strategy,
     event: Arc<str>,
     buyer: Arc<str>,
     asked: RequestTime,
@@ -95,9 +96,9 @@ impl Shop {
         }
     }
 
-    /// Resets the stock.
-    pub(crate) async fn restock(&self, tickets: u64) -> Result<(), SaleError> {
-        Ok(self.stock.put(TICKET, tickets).await?)
+    /// Resets the stock, which only `strategy` may then sell. Without one, the first sale decides.
+    pub(crate) async fn restock(&self, tickets: u64, strategy: Option<Strategy>) -> Result<(), SaleError> {
+        Ok(self.stock.put(TICKET, tickets, strategy.map(Strategy::name)).await?)
     }
 
     /// Initialises the stock if it does not exist.
@@ -109,6 +110,8 @@ impl Shop {
         let place = self.room.enter(strategy, buyer).map_err(|_full| SaleError::Crowded)?;
         Ok(Purchase {
             shop: self.clone(),
+            // Coupons are always sold under a mutex.
+            strategy: strategy.unwrap_or(Strategy::Mutex),
             event: event.into(),
             buyer: buyer.into(),
             asked: RequestTime::now(),
@@ -146,16 +149,18 @@ impl Purchase {
         tokio::time::sleep(self.shop.rules.think).await;
     }
 
-    fn sale(&self, token: Option<Token>) -> Sale<'_> {
+    fn sale(&self, seen: Snapshot, token: Option<Token>) -> Sale<'_> {
         Sale {
             event: &self.event,
             buyer: &self.buyer,
             token: token.map_or(0, i64::from),
+            strategy: self.strategy.name(),
+            resets: seen.resets,
         }
     }
 
-    async fn record(&self, token: Option<Token>, condition: Condition) -> Result<bool, SaleError> {
-        Ok(self.shop.stock.record(self.sale(token), condition).await?)
+    async fn record(&self, seen: Snapshot, token: Option<Token>, condition: Condition) -> Result<bool, SaleError> {
+        Ok(self.shop.stock.record(self.sale(seen, token), condition).await?)
     }
 
     /// Buys under an exclusive lock with this token.
@@ -173,7 +178,7 @@ impl Purchase {
         }
 
         self.think().await;
-        self.record(token, Condition::Overwrite(snapshot)).await?;
+        self.record(snapshot, token, Condition::Overwrite(snapshot)).await?;
         Ok(self.asked.receipt(snapshot.left - 1, token, waited))
     }
 }

@@ -17,7 +17,7 @@ pub(super) async fn sell(purchase: Purchase) -> Result<Outcome, SaleError> {
         }
 
         purchase.think().await;
-        if purchase.record(None, Condition::Unchanged(snapshot)).await? {
+        if purchase.record(snapshot, None, Condition::Unchanged(snapshot)).await? {
             return Ok(purchase.asked.receipt(snapshot.left - 1, None, waited));
         }
         if purchase.asked.elapsed() >= purchase.wait() {

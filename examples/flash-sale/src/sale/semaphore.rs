@@ -29,7 +29,7 @@ async fn buy(purchase: &Purchase) -> Result<Outcome, SaleError> {
     }
 
     purchase.think().await;
-    if purchase.record(None, Condition::SomeLeft).await? {
+    if purchase.record(snapshot, None, Condition::SomeLeft).await? {
         return Ok(purchase.asked.receipt(snapshot.left - 1, None, waited));
     }
     Ok(Outcome::SoldOut)

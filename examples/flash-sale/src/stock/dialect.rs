@@ -2,6 +2,12 @@
 
 use super::StockError;
 
+/// The columns of `ticket_stock` that are added to the table if it lacks them, each with its definition.
+pub(super) const ADDED_COLUMNS: [(&str, &str); 2] = [
+    ("resets", "bigint not null default 0"),
+    ("strategy", "varchar(16) not null default ''"),
+];
+
 /// A kind of database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {

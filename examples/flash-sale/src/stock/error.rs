@@ -16,6 +16,12 @@ pub enum StockError {
     /// The event was never put up for sale.
     #[error("nothing is for sale under \"{0}\"")]
     NotForSale(String),
+    /// The stock was reset after the buyer had read it.
+    #[error("the stock was reset during the purchase")]
+    Reset,
+    /// The stock belongs to the strategy with this name.
+    #[error("this stock is sold under the strategy {0}")]
+    OtherStrategy(String),
 }
 
 impl StockError {

@@ -2,6 +2,9 @@
 //!
 //! A sale updates the stock and inserts its row in one transaction, so the stock never falls without a recorded sale.
 //! The strategies differ in the condition on the update.
+//!
+//! Each strategy has its own lock, and a reset takes none. So the row names the one strategy that sells this stock, and
+//! counts the resets. Between the buyers of one stock, only the strategy prevents overselling.
 
 mod books;
 mod dialect;
@@ -14,6 +17,7 @@ pub use dialect::Dialect;
 pub use error::StockError;
 pub use fenced::FencedTransaction;
 
+use dialect::ADDED_COLUMNS;
 use lockkeeper::postgres::DEFAULT_SCHEMA;
 use row::{read, record};
 use sqlx::any::AnyPoolOptions;
@@ -48,6 +52,8 @@ pub struct Snapshot {
     pub left: u64,
     /// Rises with every write.
     pub version: i64,
+    /// How often the stock has been reset.
+    pub resets: i64,
 }
 
 /// A sale to be written.
@@ -59,6 +65,10 @@ pub struct Sale<'a> {
     pub buyer: &'a str,
     /// The buyer's fencing token, or 0 if there is none.
     pub token: i64,
+    /// The name of the buyer's strategy.
+    pub strategy: &'a str,
+    /// The [`resets`](Snapshot::resets) of the stock that the buyer has read.
+    pub resets: i64,
 }
 
 /// The condition under which a sale is written.
@@ -127,25 +137,22 @@ impl Stock {
 
     /// Sets the stock to `left` and deletes earlier sales. Keeps the fence, so that stale tokens are still rejected.
     ///
+    /// Only `strategy` may sell the new stock. Without one, the first sale decides.
+    ///
     /// # Errors
     /// If the database fails.
-    pub async fn put(&self, event: &str, left: u64) -> Result<(), StockError> {
+    pub async fn put(&self, event: &str, left: u64, strategy: Option<&str>) -> Result<(), StockError> {
+        self.put_if_new(event, left).await?;
+
         let left = stored(left);
         let mut writing = self.0.writing.begin().await?;
-
-        sqlx::query(
-            &self.adapt("update ticket_stock set stock = $1, remaining = $2, version = version + 1 where event = $3"),
-        )
-        .bind(left)
-        .bind(left)
-        .bind(event.to_owned())
-        .execute(&mut *writing)
-        .await?;
-
-        sqlx::query(self.0.dialect.insert_new())
+        let reset = "update ticket_stock set stock = $1, remaining = $2, strategy = $3, \
+                     version = version + 1, resets = resets + 1 where event = $4";
+        sqlx::query(&self.adapt(reset))
+            .bind(left)
+            .bind(left)
+            .bind(strategy.unwrap_or_default().to_owned())
             .bind(event.to_owned())
-            .bind(left)
-            .bind(left)
             .execute(&mut *writing)
             .await?;
 
@@ -193,7 +200,8 @@ impl Stock {
     /// Writes a sale if the condition holds. Returns whether it did.
     ///
     /// # Errors
-    /// If the database fails. If the connection broke during the commit, the sale may be recorded anyway.
+    /// - [`StockError::Reset`] or [`StockError::OtherStrategy`] if the sale does not belong to the current stock.
+    /// - If the database fails. If the connection broke during the commit, the sale may be recorded anyway.
     ///
     /// # Cancel safety
     /// Nothing is written, unless the commit was already on its way.
@@ -311,6 +319,9 @@ async fn make_tables(dialect: Dialect, pool: &AnyPool) -> Result<(), StockError>
     for table in dialect.tables() {
         pool.execute(table.as_str()).await?;
     }
+    for (column, definition) in ADDED_COLUMNS {
+        add_column(pool, column, definition).await?;
+    }
 
     if dialect == Dialect::Postgres {
         // This creates `lockkeeper.fence`, which is also needed if the locks are on another server.
@@ -318,6 +329,22 @@ async fn make_tables(dialect: Dialect, pool: &AnyPool) -> Result<(), StockError>
         pool.execute(schema.as_str()).await?;
     }
     Ok(())
+}
+
+/// Adds a column to `ticket_stock` unless it is there. Only PostgreSQL and MariaDB have `if not exists` for that.
+async fn add_column(pool: &AnyPool, column: &str, definition: &str) -> Result<(), StockError> {
+    let probe = format!("select {column} from ticket_stock where 1 = 0");
+    let exists = async || pool.execute(probe.as_str()).await.is_ok();
+    if exists().await {
+        return Ok(());
+    }
+
+    let addition = format!("alter table ticket_stock add column {column} {definition}");
+    match pool.execute(addition.as_str()).await {
+        // Another instance may have added it meanwhile.
+        Err(error) if !exists().await => Err(error.into()),
+        _ => Ok(()),
+    }
 }
 
 fn stored(number: u64) -> i64 {

@@ -13,7 +13,7 @@ pub(super) async fn read(
     connection: &mut AnyConnection,
     event: &str,
 ) -> Result<Option<Snapshot>, StockError> {
-    let statement = dialect.adapt("select remaining, version from ticket_stock where event = $1");
+    let statement = dialect.adapt("select remaining, version, resets from ticket_stock where event = $1");
     let row = sqlx::query(&statement)
         .bind(event.to_owned())
         .fetch_optional(connection)
@@ -22,7 +22,32 @@ pub(super) async fn read(
     Ok(Some(Snapshot {
         left: loaded(row.try_get(0)?),
         version: row.try_get(1)?,
+        resets: row.try_get(2)?,
     }))
+}
+
+/// Checks that the sale belongs to the current stock, which stays so until the transaction ends.
+///
+/// A stock without a strategy gets that of the sale.
+async fn claim(dialect: Dialect, writing: &mut AnyConnection, sale: Sale<'_>) -> Result<(), StockError> {
+    let statement = "update ticket_stock set strategy = $1 where event = $2 and resets = $3 and strategy in ('', $4)";
+    let claimed = sqlx::query(&dialect.adapt(statement))
+        .bind(sale.strategy.to_owned())
+        .bind(sale.event.to_owned())
+        .bind(sale.resets)
+        .bind(sale.strategy.to_owned())
+        .execute(&mut *writing)
+        .await?;
+    if claimed.rows_affected() > 0 {
+        return Ok(());
+    }
+
+    let statement = dialect.adapt("select strategy from ticket_stock where event = $1 and resets = $2");
+    let query = sqlx::query_scalar(&statement)
+        .bind(sale.event.to_owned())
+        .bind(sale.resets);
+    let strategy = query.fetch_optional(writing).await?;
+    Err(strategy.map_or(StockError::Reset, StockError::OtherStrategy))
 }
 
 /// Writes a sale and commits if the condition holds. Returns whether it did.
@@ -32,6 +57,8 @@ pub(super) async fn record(
     sale: Sale<'_>,
     condition: Condition,
 ) -> Result<bool, StockError> {
+    claim(dialect, &mut writing, sale).await?;
+
     let (statement, numbers) = match condition {
         Condition::Overwrite(seen) => (
             "update ticket_stock set remaining = $1, version = version + 1 where event = $2",

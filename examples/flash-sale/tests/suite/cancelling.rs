@@ -1,6 +1,6 @@
 //! A client that disconnects cancels its wait and leaves nothing on the server. A sale under way is completed.
 
-use crate::fixture::{SOON, on_redis, start};
+use crate::fixture::{SOON, on_redis, restock, start};
 use flash_sale::sale::TICKET;
 use lockkeeper::Keeper;
 use lockkeeper_testkit::{RedisServer, wait_until};
@@ -97,8 +97,8 @@ async fn nothing_is_left_of_buyers_who_go_away() {
 async fn a_sale_that_holds_the_lock_survives_a_disconnect() {
     let service = start(|arguments| arguments.think = Duration::from_millis(300)).await;
 
-    // The stock is not reset, so each strategy adds one sale to the books.
-    for (expected_sales, strategy) in (1..).zip(["mutex", "fenced", "read-write", "semaphore"]) {
+    for strategy in ["mutex", "fenced", "read-write", "semaphore"] {
+        restock(service.address(), 10).await;
         let buyer = start_buyer(service.address(), strategy).await;
         wait_until("the buyer holds the lock", SOON, async || {
             let name = format!("lock:ticket:{strategy}");
@@ -117,7 +117,7 @@ async fn a_sale_that_holds_the_lock_survives_a_disconnect() {
         drop(buyer);
         wait_until("the sale has finished", SOON, async || service.buyers() == 0).await;
         let books = service.stock().books(TICKET).await.expect("the books");
-        assert_eq!(books.sold, expected_sales, "{strategy}");
+        assert_eq!(books.sold, 1, "{strategy}");
         assert!(books.add_up());
     }
 

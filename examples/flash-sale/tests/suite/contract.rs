@@ -21,7 +21,7 @@ async fn responses_report_sales_and_remaining_stock() {
     assert_eq!(ticket["strategy"], "mutex");
     assert_eq!(ticket["left"], 1);
 
-    let second = buy(at, "fenced").await.json();
+    let second = buy(at, "mutex").await.json();
     assert!(second["token"].as_u64() > Some(0), "{second}");
     assert!(second["waited_us"].is_u64(), "{second}");
 

@@ -1,8 +1,8 @@
 //! Tests the stock on each database. A test starts its own server, and is skipped if that is not installed.
 
-use crate::fixture::SOON;
+use crate::fixture::{SOON, sale_of_current};
 use flash_sale::sale::TICKET;
-use flash_sale::stock::{Condition, Dialect, Sale, Stock};
+use flash_sale::stock::{Condition, Dialect, Sale, Stock, StockError};
 #[cfg(feature = "tls")]
 use lockkeeper_testkit::Authority;
 use lockkeeper_testkit::{Identity, PostgresServer, free_address, wait_until};
@@ -57,12 +57,10 @@ async fn assert_sells(stock: Stock, dialect: Dialect) {
     assert_eq!(seen.left, 5);
     assert_eq!(stock.read("nothing").await.expect("an answer"), None);
 
-    let sale = |token| Sale {
-        event: TICKET,
-        buyer: "Ælfric",
-        token,
+    let record = async |token, condition| {
+        let sale = sale_of_current(&stock, token).await;
+        stock.record(sale, condition).await.expect("an answer")
     };
-    let record = async |token, condition| stock.record(sale(token), condition).await.expect("an answer");
 
     // The first sale has a token as large as a real one. A holder with a lower token is then fenced off.
     let high = 1_796_275_421_548_002;
@@ -70,7 +68,8 @@ async fn assert_sells(stock: Stock, dialect: Dialect) {
         let begin = async |token| stock.begin_fenced("lock", token, Duration::MAX).await;
         let mut transaction = begin(high).await.expect("the first holder");
         assert_eq!(transaction.read(TICKET).await.expect("for sale"), seen);
-        transaction.commit(sale(high), seen).await.expect("sold");
+        let sale = sale_of_current(&stock, high).await;
+        transaction.commit(sale, seen).await.expect("sold");
         assert!(begin(high - 1).await.expect_err("late").is_fenced_off());
     } else {
         assert!(record(high, Condition::NotFencedOff).await);
@@ -95,24 +94,34 @@ async fn assert_sells(stock: Stock, dialect: Dialect) {
     assert_eq!(books.lost_updates, 1);
 
     // A new stock of one ticket allows one sale.
-    stock.put(TICKET, 1).await.expect("for sale");
+    let late = sale_of_current(&stock, 0).await;
+    stock.put(TICKET, 1, None).await.expect("for sale");
+    let refused = stock.record(late, Condition::Overwrite(seen)).await;
+    assert!(matches!(refused, Err(StockError::Reset)), "{refused:?}");
     assert!(record(0, Condition::SomeLeft).await);
     assert!(!record(0, Condition::SomeLeft).await);
     let books = stock.books(TICKET).await.expect("the books");
     assert!(books.add_up());
     assert_eq!(books.sold, 1);
 
+    // That sale has decided the strategy.
+    let stranger = Sale {
+        strategy: "fair",
+        ..sale_of_current(&stock, 0).await
+    };
+    let refused = stock.record(stranger, Condition::Overwrite(seen)).await;
+    assert!(
+        matches!(&refused, Err(StockError::OtherStrategy(strategy)) if strategy == "mutex"),
+        "{refused:?}"
+    );
+
     // Of many concurrent buyers, only one gets the last ticket.
-    stock.put(TICKET, 1).await.expect("for sale");
+    stock.put(TICKET, 1, None).await.expect("for sale");
     let mut buyers = tokio::task::JoinSet::new();
     for _ in 0..20 {
         let stock = stock.clone();
         buyers.spawn(async move {
-            let sale = Sale {
-                event: TICKET,
-                buyer: "b",
-                token: 0,
-            };
+            let sale = sale_of_current(&stock, 0).await;
             stock.record(sale, Condition::SomeLeft).await.expect("an answer")
         });
     }
@@ -134,6 +143,23 @@ async fn sqlite() {
     for bad in ["sqlite::memory:", "sqlite:a?mode=memory", "redis://h", "nonsense"] {
         Stock::open(Some(bad)).await.expect_err(bad);
     }
+}
+
+#[test(stores)]
+async fn a_table_without_the_added_columns_keeps_its_stock() {
+    let server = PostgresServer::start().await;
+    let table = "CREATE TABLE ticket_stock (
+            event varchar(64) primary key, stock bigint not null, remaining bigint not null,
+            version bigint not null default 0
+        );
+        INSERT INTO ticket_stock VALUES ('ticket', 5, 3, 2)";
+    server.sql(table).await;
+
+    let stock = opened(&server.url()).await;
+    let sale = sale_of_current(&stock, 0).await;
+    assert!(stock.record(sale, Condition::SomeLeft).await.expect("an answer"));
+    let books = stock.books(TICKET).await.expect("the books");
+    assert_eq!((books.stock, books.left), (5, 2));
 }
 
 #[test(long)]

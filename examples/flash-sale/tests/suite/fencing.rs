@@ -2,9 +2,9 @@
 //!
 //! The last test checks the conditions of a write directly on the database.
 
-use crate::fixture::{Answer, SOON, ask, buy, metrics_of, start_process};
+use crate::fixture::{Answer, SOON, ask, buy, metrics_of, sale_of_current, start_process};
 use flash_sale::sale::TICKET;
-use flash_sale::stock::{Condition, Sale, Stock, sqlite_url};
+use flash_sale::stock::{Condition, Stock, sqlite_url};
 use lockkeeper::Keeper;
 use lockkeeper_testkit::{PostgresServer, RedisServer, wait_until};
 
@@ -151,15 +151,11 @@ async fn resume_in_a_transaction(server: &PostgresServer, locks: &str, loss: Los
 #[test(stores)]
 async fn a_write_is_taken_under_its_condition_only() {
     let stock = Stock::open(None).await.expect("a stock");
-    stock.put(TICKET, 3).await.expect("for sale");
+    stock.put(TICKET, 3, None).await.expect("for sale");
     let seen = stock.read(TICKET).await.expect("an answer").expect("for sale");
 
     let record = async |token, condition| {
-        let sale = Sale {
-            event: TICKET,
-            buyer: "a",
-            token,
-        };
+        let sale = sale_of_current(&stock, token).await;
         stock.record(sale, condition).await.expect("an answer")
     };
 
@@ -179,6 +175,6 @@ async fn a_write_is_taken_under_its_condition_only() {
     assert!(stock.books(TICKET).await.expect("the books").add_up());
 
     // Resetting the stock keeps the fence.
-    stock.put(TICKET, 3).await.expect("for sale");
+    stock.put(TICKET, 3, None).await.expect("for sale");
     assert!(!record(6, Condition::NotFencedOff).await);
 }

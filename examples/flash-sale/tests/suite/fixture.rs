@@ -2,7 +2,9 @@
 
 use flash_sale::arguments::{ServeArguments, StoreArguments};
 use flash_sale::load::Client;
+use flash_sale::sale::TICKET;
 use flash_sale::service::{LISTENS, Service};
+use flash_sale::stock::{Sale, Stock};
 use lockkeeper_testkit::{Process, wait_until};
 use serde_json::Value;
 use std::net::SocketAddr;
@@ -91,6 +93,18 @@ pub(crate) async fn restock(address: SocketAddr, left: u64) {
     let stock = serde_json::json!({ "left": left });
     let answer = ask(address, "PUT", "/api/v1/stock", Some(&stock)).await;
     assert_eq!(answer.status, 200, "{answer:?}");
+}
+
+/// A sale by a buyer who has just read the stock.
+pub(crate) async fn sale_of_current(stock: &Stock, token: i64) -> Sale<'static> {
+    let seen = stock.read(TICKET).await.expect("an answer").expect("for sale");
+    Sale {
+        event: TICKET,
+        buyer: "Ælfric",
+        token,
+        strategy: "mutex",
+        resets: seen.resets,
+    }
 }
 
 /// Orders a run: a load that the service sends to itself, with one sale, or *lap*, for each strategy of the order.

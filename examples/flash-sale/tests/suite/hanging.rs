@@ -1,6 +1,6 @@
 //! The database hangs while a buyer holds the lock.
 
-use crate::fixture::{SOON, ask, buy, on_redis, start};
+use crate::fixture::{SOON, ask, buy, on_redis, restock, start};
 use flash_sale::service::Service;
 use flash_sale::stock::sqlite_url;
 use lockkeeper_testkit::{RedisServer, wait_until};
@@ -32,6 +32,8 @@ async fn a_hung_sale_releases_the_lock() {
     .await;
 
     for strategy in ["mutex", "fenced", "read-write", "semaphore"] {
+        restock(service.address(), 10).await;
+
         // The sale hangs in the database until `max_hold` ends its hold.
         let writer = block_writes(&database).await;
         buy(service.address(), strategy).await.assert_problem(503, "lock-lost");
@@ -43,11 +45,12 @@ async fn a_hung_sale_releases_the_lock() {
             if answer.status == 200 { Ok(()) } else { Err(answer) }
         })
         .await;
+
+        let stock = ask(service.address(), "GET", "/api/v1/stock", None).await.json();
+        assert_eq!(stock["oversold"], 0, "{stock}");
+        assert_eq!(stock["lost_updates"], 0, "{stock}");
     }
 
-    let stock = ask(service.address(), "GET", "/api/v1/stock", None).await.json();
-    assert_eq!(stock["oversold"], 0, "{stock}");
-    assert_eq!(stock["lost_updates"], 0, "{stock}");
     service.stop().await;
 }
 

@@ -12,6 +12,7 @@ mod deployments;
 mod fencing;
 mod fixture;
 mod hanging;
+mod mixing;
 mod sales;
 mod stopping;
 
