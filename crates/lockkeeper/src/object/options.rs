@@ -15,6 +15,7 @@ use crate::engine::{Action, Layout, ObjectSpec, Outcome, mutex_in};
 use crate::error::{Error, InvalidInput};
 use crate::keeper::Keeper;
 use crate::service::attempt::{HoldSpec, Request, WaitTimeout};
+use crate::service::meters::Label;
 use crate::service::operation::operate;
 use crate::service::wait_queue::WaitQueue;
 use crate::service::waiting::Polling;
@@ -29,6 +30,7 @@ pub(crate) struct Options {
     pub(crate) margin: Option<Duration>,
     pub(crate) max_hold: Option<Duration>,
     pub(crate) polling: Option<Polling>,
+    pub(crate) label: Label,
     /// The string that identifies the candidate of an election to observers, such as its host name.
     pub(crate) candidate: Option<Arc<str>>,
     /// The total number of permits that a semaphore's handle declares. Each acquire sets it on the server.
@@ -68,6 +70,7 @@ impl Options {
             margin: set.margin.or(self.margin),
             max_hold: set.max_hold.or(self.max_hold),
             polling: set.polling.or(self.polling),
+            label: set.label.or(self.label),
             wait: self.wait,
             candidate: self.candidate.clone(),
             total_permits: self.total_permits,
@@ -86,6 +89,7 @@ impl Options {
                 permits: 1,
                 total_permits: self.total_permits,
                 is_for_job: false,
+                label: self.label,
             },
             polling: self.polling,
             attempt_limit: self.polling.and_then(|polling| polling.limit()),
@@ -95,9 +99,26 @@ impl Options {
     }
 }
 
-/// Defines the lease setters for a type with an `options` field.
+/// Defines `label` for a type with an `options` field.
+macro_rules! label_option {
+    () => {
+        /// Adds a label to this handle's counters and histograms, such as `"orders"`, to tell kinds of work apart in
+        /// the [metrics](crate::guide::monitoring#metrics).
+        ///
+        /// Each label adds its own series. A mutex is handed off locally only between callers with the same label.
+        pub const fn label(mut self, label: &'static str) -> Self {
+            self.options.label = Some(label);
+            self
+        }
+    };
+}
+pub(crate) use label_option;
+
+/// Defines the lease setters and `label` for a type with an `options` field.
 macro_rules! lease_options {
     () => {
+        $crate::object::options::label_option!();
+
         /// Sets the lease, overriding the [keeper's default](crate::KeeperBuilder::default_lease).
         ///
         /// If neither is set, the lease is 30 seconds, renewed every 10 seconds.

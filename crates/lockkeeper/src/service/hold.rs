@@ -62,12 +62,16 @@ pub(crate) struct Hold {
     /// The hold is not renewed during that time. If that future were never polled again, renewals would keep the lock
     /// forever for a caller that does not use it.
     pub(super) is_picked_up: AtomicBool,
+    /// Whether any caller has ever received a guard. Until then no work relies on the hold, so its end is no loss.
+    pub(super) has_been_used: AtomicBool,
     /// True while a read hold is being upgraded.
     ///
     /// The upgrade replaces the read hold on the server. A renewal may then find it gone, which is not a loss.
     pub(super) is_converting: AtomicBool,
     /// Whether the keeper has logged a caller's long wait behind this hold (`wait_queue/own_hold.rs`).
     pub(super) has_warned_of_waiter: AtomicBool,
+    /// Whether the keeper has logged this hold as the start of a leader's term.
+    is_term: AtomicBool,
     /// When the next renewal is due. The renewal schedule is sorted by this time, and uses it to find the hold.
     pub(super) renewal_due: AtomicMoment,
     pub(super) renewals: RenewalStatus,
@@ -110,8 +114,10 @@ impl Hold {
             max_deadline: max_deadline.map(AtomicMoment::new),
             is_provisional,
             is_picked_up: AtomicBool::new(true),
+            has_been_used: AtomicBool::new(false),
             is_converting: AtomicBool::new(false),
             has_warned_of_waiter: AtomicBool::new(false),
+            is_term: AtomicBool::new(false),
             renewal_due: AtomicMoment::default(),
             renewals: RenewalStatus::default(),
             meters,
@@ -254,23 +260,71 @@ impl Hold {
 
     /// Marks the hold as lost, unless it has already ended.
     pub(crate) fn lose(&self, reason: LossReason) {
-        if self.end.set(reason.clone()).is_err() {
+        if self.end_as(&reason) && reason != LossReason::Resigned {
+            self.report_loss(&reason);
+        }
+    }
+
+    /// Ends a hold that a conversion may have replaced. The server has then lost nothing, so no loss is counted.
+    pub(super) fn give_up(&self) {
+        self.end_as(&LossReason::GoneOnServer);
+    }
+
+    /// Returns false if the hold had already ended.
+    fn end_as(&self, reason: &LossReason) -> bool {
+        let is_first = self.end.set(reason.clone()).is_ok();
+        if is_first {
+            self.changed.notify_waiters();
+            self.lost.notify_waiters();
+            self.log_end_of_term(reason);
+        }
+        is_first
+    }
+
+    /// Counts a loss that only the release has found, by a reply that arrives at `now`.
+    ///
+    /// After the deadline that is no loss, because the lease may have expired after the work had ended.
+    pub(super) fn note_absence(&self, now: Moment) {
+        use LossReason::{KeeperClosed, Released, Resigned};
+
+        let was_relied_on = matches!(self.end.get(), Some(Released | Resigned | KeeperClosed));
+        if was_relied_on && self.target().spec.is_leased() && now < self.deadline() {
+            self.report_loss(&LossReason::GoneOnServer);
+        }
+    }
+
+    #[cold]
+    fn report_loss(&self, reason: &LossReason) {
+        if !self.has_been_used.load(Ordering::Acquire) {
             return;
         }
-        self.changed.notify_waiters();
-        self.lost.notify_waiters();
 
-        if reason == LossReason::Resigned {
-            return;
-        }
-
-        self.meters.count(Counted::Lost(reason.as_str()));
+        self.meters.count(Counted::Lost(reason.as_str()), self.spec().label);
         let (name, owner) = (&self.target().name, self.owner());
-        if reason == LossReason::KeeperClosed {
+        if *reason == LossReason::KeeperClosed {
             tracing::info!(%name, %owner, "ending a hold, because the keeper is closing");
         } else {
             tracing::warn!(%name, %owner, reason = reason.as_str(), detail = %reason, "lock lost");
         }
+    }
+
+    /// Logs that a candidate has got this hold as its term.
+    pub(super) fn log_start_of_term(&self, term: u64) {
+        self.is_term.store(true, Ordering::Relaxed);
+        let name = &self.target().name;
+        tracing::info!(%name, term, "became the leader");
+    }
+
+    fn log_end_of_term(&self, reason: &LossReason) {
+        if self.is_term.load(Ordering::Relaxed) {
+            let name = &self.target().name;
+            tracing::info!(%name, reason = reason.as_str(), "no longer the leader");
+        }
+    }
+
+    /// Whether the hold still has the short lease of a remote hand-off.
+    pub(super) fn awaits_first_renewal(&self) -> bool {
+        self.is_provisional && self.deadline.get() <= self.grant.since.plus(self.grant.trusted)
     }
 
     /// Tells the holder to stop. A hold whose deadline has passed by `now` is lost for that reason instead.
@@ -286,7 +340,11 @@ impl Hold {
             return Err(reason);
         }
 
-        match self.end.get_or_init(|| LossReason::Released) {
+        let release = || {
+            self.log_end_of_term(&LossReason::Released);
+            LossReason::Released
+        };
+        match self.end.get_or_init(release) {
             LossReason::Released => {
                 self.changed.notify_waiters();
                 Ok(())

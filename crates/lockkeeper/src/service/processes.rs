@@ -22,10 +22,7 @@ use crate::base::random::{HashMap, HashSet};
 use crate::base::task;
 use crate::base::task::join_all;
 use crate::base::timeouts::NO_REPLY_AFTER;
-use crate::engine::{Holder, KnownProcess, ProcessList, ProcessRequest};
-
-/// How often the process record is written again. That also restores it after a data loss.
-const PROCESS_RECORD_INTERVAL: Duration = Duration::from_secs(60);
+use crate::engine::{Holder, KnownProcess, PROCESS_RECORD_INTERVAL, ProcessList, ProcessRequest, SessionAges};
 
 /// The pause after a transient failure to write the process record.
 const PROCESS_RECORD_RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -59,6 +56,8 @@ pub(crate) struct ProcessRecordTask {
     changed: Notify,
     /// Whether the task has started, so that the server may have a process record that `leave_server` must remove.
     exists: AtomicBool,
+    /// Whether `leave_server` has begun to end the engine's sessions.
+    has_closed_engine: AtomicBool,
 }
 
 impl ProcessRecordTask {
@@ -79,6 +78,7 @@ impl ProcessRecordTask {
 /// Recent replies about other processes.
 #[derive(Debug, Default)]
 pub(super) struct ProcessCache {
+    session_ages: Option<Arc<SessionAges>>,
     expires: Option<Moment>,
     /// `None` for a process without a readable process record.
     process_records: HashMap<ProcessId, Option<KnownProcess>>,
@@ -137,7 +137,11 @@ impl Core {
         // An engine with sessions closes them, which also deletes the process record. Any other engine returns `None`,
         // and needs a request to remove it.
         if let Some(closed) = self.engine.close() {
-            return Some(closed);
+            let task = Arc::clone(&self.process_record_task);
+            return Some(Box::pin(async move {
+                task.has_closed_engine.store(true, Ordering::Release);
+                closed.await;
+            }));
         }
         if !has_process_record {
             return None;
@@ -149,6 +153,10 @@ impl Core {
         Some(Box::pin(async move {
             drop(engine.processes(request, NO_REPLY_AFTER).await);
         }))
+    }
+
+    pub(crate) fn has_closed_engine(&self) -> bool {
+        self.process_record_task.has_closed_engine.load(Ordering::Acquire)
     }
 
     /// Fills in the `process` of holders or waiters from at most [`MAX_PROCESS_RECORD_READS`] process records.
@@ -176,6 +184,15 @@ impl Core {
             return;
         }
 
+        // A store with sessions lists no connections, but may know when each session was last renewed.
+        if holders.iter().any(|holder| holder.session.is_some()) {
+            let ages = self.session_ages().await;
+            for holder in holders {
+                holder.since_renewal = holder.session.as_ref().and_then(|session| ages.get(session).copied());
+            }
+            return;
+        }
+
         holders.retain(|holder| {
             holder
                 .process
@@ -197,6 +214,15 @@ impl Core {
         }
     }
 
+    /// Reads the ages of all sessions, through the cache.
+    async fn session_ages(&self) -> Arc<SessionAges> {
+        if let Some(cached) = &self.process_cache().session_ages {
+            return Arc::clone(cached);
+        }
+        let ages = self.ask_processes(ProcessRequest::ListConnected).await.session_ages;
+        Arc::clone(self.process_cache().session_ages.insert(Arc::new(ages)))
+    }
+
     /// Finds out whether each of these processes is connected to the server.
     ///
     /// Returns each one's description with its field `connected` set, or `None` if that could not be determined.
@@ -212,7 +238,8 @@ impl Core {
 
         let check = |id| {
             let listed = list.processes.get(&id);
-            let known = listed.or(absent.get(&id)).filter(|known| known.is_listable)?;
+            let known = listed.or(absent.get(&id).filter(|known| !list.may_reconnect(known)));
+            let known = known.filter(|known| known.is_listable)?;
             Some(Process {
                 connected: Some(listed.is_some()),
                 ..known.process.clone()

@@ -280,7 +280,10 @@ impl Renewal {
         for (hold, reply) in batch.iter().zip(answer.reply) {
             match reply {
                 Ok(Renewed::Held) => {
-                    hold.meters.time(Timed::RenewalSlack, hold.deadline().since(now));
+                    // The short lease of a hand-off says nothing about the health of renewals.
+                    if !hold.awaits_first_renewal() {
+                        (hold.meters).time(Timed::RenewalSlack, hold.deadline().since(now), hold.spec().label);
+                    }
                     // The deadline of a fixed lease stays.
                     let trusted = hold.is_renewed().then(|| hold.spec().terms.trusted());
                     hold.confirm(answer.sent, trusted.unwrap_or_default(), now);

@@ -14,6 +14,7 @@ mod holder_lookups;
 mod jobs;
 mod kubernetes;
 mod leaders;
+mod losses;
 mod network;
 mod own_holds;
 mod pauses;

@@ -33,8 +33,8 @@ use crate::base::pattern::Pattern;
 use crate::base::process::Process;
 use crate::base::{Locked, lock};
 use crate::engine::{
-    Answer, Cursor, Engine, ForceRelease, IDEMPOTENCY_TTL_MS, InFlightRequests, Listing, Operation, Outcome,
-    ProcessFuture, ProcessList, ProcessRequest, Reply, SignalChange, SignalTable, Step, StepError, StepFuture,
+    Answer, Cursor, Engine, ForceRelease, IDEMPOTENCY_TTL_MS, InFlightRequests, KnownProcess, Listing, Operation,
+    Outcome, ProcessFuture, ProcessList, ProcessRequest, Reply, SignalChange, SignalTable, Step, StepError, StepFuture,
     StepOrigin, Subscription, Target, Topic, TypedStep,
 };
 
@@ -307,7 +307,7 @@ impl Engine for EmbeddedEngine {
         // reply is always empty here, so the process must not be listable.
         let is_listable = false;
         let list = match request {
-            ProcessRequest::Read(id) => ProcessList::of(id, process, is_listable),
+            ProcessRequest::Read(id) => ProcessList::of(id, KnownProcess::new(process, is_listable)),
             ProcessRequest::Write(_) | ProcessRequest::ListConnected => ProcessList::default(),
         };
         Box::pin(async move { Ok(list) })

@@ -21,11 +21,11 @@ use tokio_postgres::types::{FromSql, Type};
 
 use super::connection::PostgresConnection;
 use super::error::malformed_reply;
-use super::rows::{EntryRow, SnapshotRow, StoredRecordRow};
+use super::rows::{EntryRow, SnapshotRow, StoredRecordRow, session_label};
 use super::schema::SchemaFacts;
 use crate::base::lease::whole_milliseconds;
 use crate::base::random::HashMap;
-use crate::engine::{Cause, StepError};
+use crate::engine::{Cause, SessionAges, StepError};
 use crate::error::Refusal;
 
 /// The state of every name at one instant, by name. The names are percent-encoded, as they are in the tables.
@@ -34,7 +34,11 @@ use crate::error::Refusal;
 /// from the table `counter`, which is not copied.
 pub(super) type TableCopy = BTreeMap<String, SnapshotRow>;
 
-static SESSION: [(&str, Type); 2] = [("id", Type::INT8), ("expires_at", Type::TIMESTAMPTZ)];
+static SESSION: [(&str, Type); 3] = [
+    ("id", Type::INT8),
+    ("timeout", Type::INTERVAL),
+    ("expires_at", Type::TIMESTAMPTZ),
+];
 
 static RECORD: [(&str, Type); 3] = [("name", Type::TEXT), ("version", Type::INT8), ("text", Type::TEXT)];
 
@@ -70,26 +74,7 @@ pub(super) async fn copy_tables(connection: &PostgresConnection) -> Result<Table
         return Ok(names);
     }
 
-    // The client library sends `COPY` as a prepared statement. That crashes the process of the pooler Pgpool-II 4.3
-    // that serves this connection, so fail before sending it.
-    if connection.is_pgpool().await? {
-        let detail = format!("{}: {PGPOOL_ADVICE}", connection.server);
-        return Err(StepError::refused(Refusal::Unsupported, detail));
-    }
-
-    connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
-
-    // The settings guard against three things:
-    //
-    // - A row policy could hide a holder's row, and its lock would look free. `row_security = off` makes the copy fail
-    //   in that case. It does not bypass the policy.
-    // - A frozen client could leave the transaction open. The idle timeout ends it.
-    // - A locked table could block the copy. `lock_timeout` ends that wait.
-    //
-    // The query returns the server's time in microseconds, from which the remaining times and ages are computed.
-    let start = "SET LOCAL row_security = off; SET LOCAL idle_in_transaction_session_timeout = '10s'; \
-        SET LOCAL lock_timeout = '1500ms'; SELECT (date_part('epoch', now()) * 1000000)::int8";
-    let now = UNIX_EPOCH + Duration::from_micros(connection.query(start).await?);
+    let now = begin_copy(connection).await?;
     let ms = |from, to: SystemTime| whole_milliseconds(to.duration_since(from).unwrap_or_default());
 
     let mut ends = HashMap::<i64, SystemTime>::default();
@@ -127,6 +112,61 @@ pub(super) async fn copy_tables(connection: &PostgresConnection) -> Result<Table
 
     connection.execute("ROLLBACK").await?;
     Ok(names)
+}
+
+/// Reads the time since the last heartbeat of each live session. The procedures report only the time that is left.
+///
+/// After an error, the connection must not be used again.
+pub(super) async fn copy_session_ages(connection: &PostgresConnection) -> Result<SessionAges, StepError> {
+    let now = begin_copy(connection).await?;
+    let mut ages = SessionAges::default();
+    for row in CopiedRow::all(connection, "session", &SESSION).await? {
+        let (end, Interval(timeout)) = (row.get::<SystemTime>("expires_at")?, row.get("timeout")?);
+        if let Ok(left) = end.duration_since(now) {
+            ages.insert(session_label(row.get("id")?), timeout.saturating_sub(left));
+        }
+    }
+
+    connection.execute("ROLLBACK").await?;
+    Ok(ages)
+}
+
+/// Begins the transaction of a copy, and returns the server's time.
+async fn begin_copy(connection: &PostgresConnection) -> Result<SystemTime, StepError> {
+    // The client library sends `COPY` as a prepared statement. That crashes the process of the pooler Pgpool-II 4.3
+    // that serves this connection, so fail before sending it.
+    if connection.is_pgpool().await? {
+        let detail = format!("{}: {PGPOOL_ADVICE}", connection.server);
+        return Err(StepError::refused(Refusal::Unsupported, detail));
+    }
+
+    connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
+
+    // The settings guard against three things:
+    //
+    // - A row policy could hide a holder's row, and its lock would look free. `row_security = off` makes the copy fail
+    //   in that case. It does not bypass the policy.
+    // - A frozen client could leave the transaction open. The idle timeout ends it.
+    // - A locked table could block the copy. `lock_timeout` ends that wait.
+    //
+    // The query returns the server's time in microseconds, from which the remaining times and ages are computed.
+    let start = "SET LOCAL row_security = off; SET LOCAL idle_in_transaction_session_timeout = '10s'; \
+        SET LOCAL lock_timeout = '1500ms'; SELECT (date_part('epoch', now()) * 1000000)::int8";
+    Ok(UNIX_EPOCH + Duration::from_micros(connection.query(start).await?))
+}
+
+/// A session's timeout. Keepers store it without days or months, so only its first field counts: the microseconds.
+struct Interval(Duration);
+
+impl FromSql<'_> for Interval {
+    fn from_sql(_: &Type, raw: &[u8]) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
+        let microseconds = raw.first_chunk().ok_or("the interval is too short")?;
+        Ok(Self(Duration::from_micros(u64::from_be_bytes(*microseconds))))
+    }
+
+    fn accepts(kind: &Type) -> bool {
+        *kind == Type::INTERVAL
+    }
 }
 
 type Columns = &'static [(&'static str, Type)];

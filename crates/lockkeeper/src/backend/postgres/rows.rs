@@ -122,7 +122,7 @@ impl EntryRow {
             position: self.position,
             token: (self.token.zip(self.tokens)).map(|(first, size)| TokenBlock { first, size }),
             text: self.text.as_deref().map(unescape),
-            session: self.ms_left.map(|_| format!("session {}", self.session)),
+            session: self.ms_left.map(|_| session_label(self.session)),
             time_left: self.ms_left.map(Duration::from_millis),
             // The schema does not store when a waiting reader of a read-write lock gets the lock. The age of its entry
             // would include the wait, so it is not reported.
@@ -173,6 +173,11 @@ impl SnapshotRow {
             }),
         }
     }
+}
+
+/// How an inspection names a session.
+pub(super) fn session_label(id: i64) -> String {
+    format!("session {id}")
 }
 
 /// Whether the entry's session has run out of time, or does not exist any more.

@@ -39,7 +39,7 @@ use crate::base::lease::whole_milliseconds;
 use crate::base::lock;
 use crate::base::name::Name;
 use crate::base::random::HashSet;
-use crate::engine::{Cursor, Freshness, Page, SessionProof, StepError};
+use crate::engine::{Cursor, Freshness, Page, SessionAges, SessionProof, StepError};
 
 /// How often one commit may remove overdue or restored entries and read again.
 ///
@@ -340,6 +340,10 @@ impl NameAccess for PostgresSession {
 
     fn list<'a>(&'a self, prefix: &'a str, cursor: Cursor) -> SessionFuture<'a, Page> {
         self.database.list(prefix, cursor)
+    }
+
+    fn session_ages(&self) -> SessionFuture<'_, SessionAges> {
+        self.database.session_ages()
     }
 
     fn remove<'a>(&'a self, entries: &'a [Entry]) -> SessionFuture<'a, usize> {

@@ -5,24 +5,30 @@
 //! have the same text as their name, so `CLIENT LIST` shows whether the process is still connected.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use redis::cmd;
 use tokio::time::Instant;
 
+use super::connection::Connection;
 use super::naming::{connection_name, parse_name};
 use super::reconnecting::ReconnectingConnection;
-use super::reply::{any_text, field, not_understood};
+use super::reply::{any_text, field, info_field, not_understood};
+use crate::base::clock::Moment;
 use crate::base::lease::whole_milliseconds;
 use crate::base::process::ProcessId;
-use crate::engine::{KnownProcess, ProcessList, ProcessRequest, StepError};
+use crate::engine::{KnownProcess, PROCESS_RECORD_INTERVAL, ProcessList, ProcessRequest, StepError};
 
-/// The last word of a process record whose keeper could name its connection. The whole text is
-/// `<connection name> named`, or `... unnamed`.
+/// The second word of a process record whose keeper could name its connection. The whole text is
+/// `<connection name> named <server time in seconds>`, or the same with `unnamed`.
 ///
 /// The server may refuse `CLIENT SETNAME`. The process then cannot be recognised in `CLIENT LIST`, so its absence from
 /// that list does not mean that it has disconnected.
 const NAMED: &str = "named";
+
+/// The allowance for a write of the process record that has to connect first.
+const RECONNECTING_TIME: Duration = Duration::from_secs(10);
 
 /// How much of a process record is read. Another client may have written data of any size under that key.
 const MAX_PROCESS_RECORD_BYTES: usize = 512;
@@ -47,7 +53,7 @@ pub(super) fn perform(
         match request {
             ProcessRequest::Write(ttl) => {
                 let naming = if connection.is_named { NAMED } else { "unnamed" };
-                let process_record = format!("{} {naming}", connection_name(config));
+                let process_record = format!("{} {naming} {}", connection_name(config), server_seconds(&connection));
                 let arguments = (
                     process_record_key(config.process),
                     process_record,
@@ -65,7 +71,11 @@ pub(super) fn perform(
                 Ok(match words.next().and_then(parse_name) {
                     Some((id, process)) => {
                         let is_listable = words.next() == Some(NAMED);
-                        ProcessList::of(id, process, is_listable)
+                        let known = KnownProcess {
+                            written_at: words.next().and_then(|word| word.parse().ok()),
+                            ..KnownProcess::new(process, is_listable)
+                        };
+                        ProcessList::of(id, known)
                     }
                     None => ProcessList::default(),
                 })
@@ -79,10 +89,26 @@ pub(super) fn perform(
 
                 let reply = connection.request(cmd("CLIENT").arg("LIST"), until).await?;
                 let clients: String = redis::from_redis_value(reply).map_err(|_| not_understood())?;
-                Ok(parse_clients(&clients, config.process))
+                Ok(ProcessList {
+                    recent_start: recent_start(&connection, until).await,
+                    ..parse_clients(&clients, config.process)
+                })
             }
         }
     })
+}
+
+fn server_seconds(connection: &Connection) -> u64 {
+    connection.offset.server_time(Moment::of(&*connection.server.clock)) / 1_000_000
+}
+
+/// When the server has started, unless every keeper has had the time to connect again, or the server does not say.
+async fn recent_start(connection: &Connection, until: Instant) -> Option<u64> {
+    // Read first, so that a second which begins during the request cannot make the start seem later than it was.
+    let now = server_seconds(connection);
+    let info = connection.request(cmd("INFO").arg("server"), until).await.ok()?;
+    let uptime: u64 = info_field(&info, "uptime_in_seconds")?.parse().ok()?;
+    (uptime < (PROCESS_RECORD_INTERVAL + RECONNECTING_TIME).as_secs()).then(|| now.saturating_sub(uptime))
 }
 
 /// Finds the keepers in the reply to `CLIENT LIST`.
@@ -91,11 +117,7 @@ fn parse_clients(clients: &str, own_id: ProcessId) -> ProcessList {
     for line in clients.lines() {
         let name = line.split(' ').find_map(|field| field.strip_prefix("name="));
         if let Some((id, process)) = name.and_then(parse_name) {
-            let known = KnownProcess {
-                process,
-                is_listable: true,
-            };
-            list.processes.insert(id, known);
+            list.processes.insert(id, KnownProcess::new(process, true));
         }
     }
 

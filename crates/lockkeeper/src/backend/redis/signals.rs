@@ -26,6 +26,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::connection::Connection;
+use super::refusal::server_refused;
 use super::reply::text;
 use super::server::Server;
 use crate::backend::recipes::message::Message;
@@ -277,7 +278,12 @@ impl Subscriber {
         });
         refused.retry_at = now + refused.backoff.next();
 
-        if !std::mem::replace(&mut self.has_warned, true) {
+        // A redirect, or a server that is still loading, is no reason to use up the only warning.
+        let is_passing = matches!(
+            server_refused(&self.server.config, error).cause,
+            Cause::Refused(Refusal::Slot | Refusal::NotReady, _)
+        );
+        if !is_passing && !std::mem::replace(&mut self.has_warned, true) {
             let error = format!("{} {}", error.code(), error.details().unwrap_or_default());
             tracing::warn!(
                 server = %self.server.config.server(), %error,

@@ -22,7 +22,7 @@ use crate::base::name::Name;
 use crate::base::owner::{Owner, OwnerSource};
 use crate::base::process::{Process, ProcessId};
 use crate::base::token::Token;
-use crate::engine::{Busy, Holder, Inspection, Occupied, ProcessList, StepError, Target};
+use crate::engine::{Busy, Holder, Inspection, KnownProcess, Occupied, ProcessList, StepError, Target};
 
 impl SessionEngine {
     pub(super) async fn inspect(self: &Arc<Self>, name: &Name) -> Result<Inspection, StepError> {
@@ -167,7 +167,7 @@ pub(super) async fn read_process(access: &dyn NameAccess, id: ProcessId) -> Resu
 
     // On Redis, the server's list of connections can show if a process is still there. These stores give none.
     let is_listable = false;
-    Ok(ProcessList::of(id, process, is_listable))
+    Ok(ProcessList::of(id, KnownProcess::new(process, is_listable)))
 }
 
 fn parse_process(entry: &Entry) -> Option<Process> {

@@ -410,16 +410,20 @@ impl Engine for SessionEngine {
     }
 
     fn processes(&self, request: ProcessRequest, timeout: Duration) -> ProcessFuture<'_> {
-        // There are three kinds of `ProcessRequest`, and only `Read` goes to the store. The other two get an empty list
-        // at once:
-        //
-        // - `Write` asks to store this keeper's process record. There is nothing to do, because each session stores it
-        //   by itself.
-        // - `ListConnected` asks for all connected processes, which this engine cannot list.
-        let ProcessRequest::Read(id) = request else {
-            return Box::pin(async { Ok(ProcessList::default()) });
+        let list = match request {
+            // Each session stores the process record by itself.
+            ProcessRequest::Write(_) => return Box::pin(async { Ok(ProcessList::default()) }),
+            ProcessRequest::Read(id) => {
+                self.start(async move |engine| inspect::read_process(&*engine.access().await?, id).await)
+            }
+            // These stores cannot list their connections.
+            ProcessRequest::ListConnected => self.start(async move |engine| {
+                Ok(ProcessList {
+                    session_ages: engine.access().await?.session_ages().await?,
+                    ..ProcessList::default()
+                })
+            }),
         };
-        let list = self.start(async move |engine| inspect::read_process(&*engine.access().await?, id).await);
         self.within(timeout, list)
     }
 

@@ -24,7 +24,7 @@ use crate::base::clock::{Moment, unix_time};
 use crate::base::lease::DEFAULT_LEASE;
 use crate::base::name::Name;
 use crate::base::owner::Owner;
-use crate::engine::{Cursor, Freshness, Page, SessionProof, StepError};
+use crate::engine::{Cursor, Freshness, Page, SessionAges, SessionProof, StepError};
 
 /// The most entries that one transaction adds or removes. By default etcd allows 128 operations, including the reads.
 pub(in crate::backend) const MAX_ENTRIES_PER_COMMIT: usize = 100;
@@ -101,6 +101,11 @@ pub(crate) trait NameAccess: fmt::Debug + Send + Sync + 'static {
 
     /// Removes entries of any session. Returns how many of them existed.
     fn remove<'a>(&'a self, entries: &'a [Entry]) -> SessionFuture<'a, usize>;
+
+    /// Reads how long ago each session was renewed, if the store says so.
+    fn session_ages(&self) -> SessionFuture<'_, SessionAges> {
+        Box::pin(async { Ok(SessionAges::default()) })
+    }
 
     /// The wall clock by which this client expires records. The simulation replaces it.
     fn unix_time(&self) -> Duration {

@@ -10,7 +10,7 @@ use crate::base::lease::Lease;
 use crate::engine::{Action, COUNTING_SEMAPHORE, IDEMPOTENCY_TTL_MS};
 use crate::error::{BusyCause, Error};
 use crate::keeper::Keeper;
-use crate::object::options::{Options, QueueRef, name_method};
+use crate::object::options::{Options, QueueRef, label_option, name_method};
 use crate::service::attempt::Request;
 use crate::service::waiting::Polling;
 
@@ -89,6 +89,8 @@ impl CountingSemaphore {
         self.options.wait = Some(wait);
         self
     }
+
+    label_option!();
 
     /// Waits by polling instead of pub/sub.
     pub const fn polling(mut self, polling: Polling) -> Self {

@@ -18,6 +18,7 @@ pub(crate) fn request(wait_timeout: WaitTimeout) -> Request {
         permits: 1,
         total_permits: None,
         is_for_job: false,
+        label: None,
     };
     Request {
         spec,

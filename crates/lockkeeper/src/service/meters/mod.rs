@@ -10,6 +10,9 @@ use std::time::Duration;
 pub(crate) use self::loops::{JobMeters, LeaderMeter, RunResult};
 use crate::error::{Error, LossReason};
 
+/// What a handle adds to its counters and histograms, as their label `label`.
+pub(crate) type Label = Option<&'static str>;
+
 /// An event that the keeper counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Counted {
@@ -62,17 +65,18 @@ impl Meters {
     }
 
     #[cfg_attr(not(feature = "metrics-0_25"), expect(unused_variables))]
-    pub(super) fn time(&self, what: Timed, duration: Duration) {
+    pub(super) fn time(&self, what: Timed, duration: Duration, label: Label) {
         #[cfg(feature = "metrics-0_25")]
-        self.recorder.handles(&self.totals).histogram(what).record(duration);
+        (self.recorder.handles(&self.totals)).with_label(label, |handles| handles.histogram(what).record(duration));
     }
 
-    pub(super) fn count(&self, event: Counted) {
+    #[cfg_attr(not(feature = "metrics-0_25"), expect(unused_variables))]
+    pub(super) fn count(&self, event: Counted, label: Label) {
         if let Some(index) = Counted::all().position(|known| known == event) {
             // The order matters. If `handles` finds a new recorder, it copies the totals to it. Had the total risen
             // first, that recorder would get this event twice: with the copy, and with the increment.
             #[cfg(feature = "metrics-0_25")]
-            self.recorder.handles(&self.totals).counters[index].increment(1);
+            (self.recorder.handles(&self.totals)).with_label(label, |handles| handles.counters[index].increment(1));
             self.totals[index].fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -81,14 +85,14 @@ impl Meters {
     ///
     /// `waited` goes into the histogram of waits only if the call got a guard, timed out or ran out of attempts. A try
     /// that found the lock busy and a call that failed are only counted.
-    pub(super) fn count_call(&self, error: Option<&Error>, waited: Duration) {
+    pub(super) fn count_call(&self, error: Option<&Error>, waited: Duration, label: Label) {
         match error {
-            None => self.count(Counted::Acquired),
-            Some(Error::TimedOut { .. } | Error::AttemptsExhausted { .. }) => self.count(Counted::TimedOut),
-            Some(Error::Busy { .. }) => return self.count(Counted::Busy),
-            Some(_) => return self.count(Counted::Failed),
+            None => self.count(Counted::Acquired, label),
+            Some(Error::TimedOut { .. } | Error::AttemptsExhausted { .. }) => self.count(Counted::TimedOut, label),
+            Some(Error::Busy { .. }) => return self.count(Counted::Busy, label),
+            Some(_) => return self.count(Counted::Failed, label),
         }
-        self.time(Timed::Wait, waited);
+        self.time(Timed::Wait, waited, label);
     }
 
     /// How often each event has happened.

@@ -3,12 +3,13 @@
 //!
 //! A test compares the table in `guide/monitoring.md` with this file.
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{OnceLock, PoisonError, RwLock};
 
 use metrics::{Counter, Histogram, Recorder, counter, histogram, with_recorder};
 
-use super::{Counted, Timed};
+use super::{Counted, Label, Timed};
+use crate::base::random::HashMap;
 
 /// The counters and histograms of one recorder.
 ///
@@ -20,6 +21,8 @@ pub(super) struct MetricHandles {
     wait: Histogram,
     hold: Histogram,
     renewal_slack: Histogram,
+    /// The handles of each label, from its first event on. Empty in those handles themselves.
+    labelled: RwLock<HashMap<&'static str, Self>>,
 }
 
 impl MetricHandles {
@@ -31,23 +34,39 @@ impl MetricHandles {
         }
     }
 
+    /// Calls `record` with these handles, or with those of a label.
+    pub(super) fn with_label(&self, label: Label, record: impl FnOnce(&Self)) {
+        let Some(text) = label else { return record(self) };
+        if let Some(handles) = self.labelled.read().unwrap_or_else(PoisonError::into_inner).get(text) {
+            return record(handles);
+        }
+
+        let mut labelled = self.labelled.write().unwrap_or_else(PoisonError::into_inner);
+        record(labelled.entry(text).or_insert_with(|| Self::register(label)));
+    }
+
     /// Registers the metrics with the recorder that is currently installed.
-    fn register() -> Self {
+    fn register(label: Label) -> Self {
+        let labels = || Vec::from_iter(label.map(|text| metrics::Label::new("label", text)));
+        let labels_with = |key, value| [vec![metrics::Label::new(key, value)], labels()].concat();
         let counters = Counted::all().map(|event| match event {
-            Counted::Acquired => counter!("lockkeeper_acquired_total"),
-            Counted::Busy => counter!("lockkeeper_busy_total"),
-            Counted::TimedOut => counter!("lockkeeper_timed_out_total"),
-            Counted::Failed => counter!("lockkeeper_failed_total"),
-            Counted::LocalHandoff => counter!("lockkeeper_local_handoffs_total"),
-            Counted::Revocation => counter!("lockkeeper_revocations_total"),
-            Counted::Lost(reason) => counter!("lockkeeper_lost_total", "reason" => reason),
+            Counted::Acquired => counter!("lockkeeper_acquired_total", labels()),
+            Counted::Busy => counter!("lockkeeper_busy_total", labels()),
+            Counted::TimedOut => counter!("lockkeeper_timed_out_total", labels()),
+            Counted::Failed => counter!("lockkeeper_failed_total", labels()),
+            Counted::LocalHandoff => counter!("lockkeeper_local_handoffs_total", labels()),
+            Counted::Revocation => counter!("lockkeeper_revocations_total", labels()),
+            Counted::Lost(reason) => {
+                counter!("lockkeeper_lost_total", labels_with("reason", reason))
+            }
         });
 
         Self {
             counters: counters.collect(),
-            wait: histogram!("lockkeeper_wait_seconds"),
-            hold: histogram!("lockkeeper_hold_seconds"),
-            renewal_slack: histogram!("lockkeeper_renewal_slack_seconds"),
+            wait: histogram!("lockkeeper_wait_seconds", labels()),
+            hold: histogram!("lockkeeper_hold_seconds", labels()),
+            renewal_slack: histogram!("lockkeeper_renewal_slack_seconds", labels()),
+            labelled: RwLock::default(),
         }
     }
 }
@@ -71,7 +90,7 @@ impl CurrentRecorder {
         // done. An installed recorder is never replaced, so `handles` keeps returning `first`.
         let placeholder = with_recorder(|recorder| (size_of_val(recorder) == 0).then(|| address_of(recorder)));
         Self {
-            first: MetricHandles::register(),
+            first: MetricHandles::register(None),
             placeholder,
             later: OnceLock::new(),
         }
@@ -89,7 +108,7 @@ impl CurrentRecorder {
         }
 
         self.later.get_or_init(|| {
-            let later = MetricHandles::register();
+            let later = MetricHandles::register(None);
             for (counter, total) in later.counters.iter().zip(totals) {
                 counter.increment(total.load(Ordering::Relaxed));
             }

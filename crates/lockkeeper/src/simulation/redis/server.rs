@@ -210,12 +210,8 @@ impl ModelServer {
                 ProcessRequest::ListConnected => !client.link.is_crashed() && !client.failovers.is_closed(),
             };
             if is_listed {
-                let process = client.process();
-                let known = KnownProcess {
-                    process,
-                    is_listable: true,
-                };
-                list.processes.insert(client.id, known);
+                list.processes
+                    .insert(client.id, KnownProcess::new(client.process(), true));
             }
         }
 

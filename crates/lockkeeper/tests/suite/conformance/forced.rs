@@ -37,6 +37,16 @@ async fn one_permit_is_released_by_its_id(store: StoreUnderTest) {
 }
 
 #[test(on = STORES)]
+async fn a_short_hold_that_is_freed_counts_as_lost(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
+    let guard = keeper.mutex("short").lock().await.unwrap();
+    assert!(store.keeper().await.force_unlock("short").await.unwrap());
+
+    assert_lost!(guard.unlock().await, LossReason::GoneOnServer);
+    assert_eq!(keeper.stats().lost, 1);
+}
+
+#[test(on = STORES)]
 async fn all_permits_are_released(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let operator = store.keeper().await;

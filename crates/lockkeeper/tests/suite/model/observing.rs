@@ -60,6 +60,34 @@ fn metrics_count_what_happened() {
     assert_exported(&exporter, &samples);
 }
 
+#[test(paused)]
+async fn a_handles_label_is_on_its_counters_and_histograms() {
+    let exporter = PrometheusBuilder::new().build_recorder();
+    let _installed = metrics::set_default_local_recorder(&exporter);
+    let keeper = Keeper::embedded();
+
+    let orders = keeper.mutex("order:1").label("orders");
+    let guard = orders.lock().await.unwrap();
+    assert!(orders.try_lock().await.is_err());
+    keeper.force_unlock("order:1").await.unwrap();
+    assert!(guard.unlock().await.is_err());
+
+    drop(keeper.multi_lock(["a", "b"]).label("exports").lock().await.unwrap());
+    drop(keeper.mutex("plain").lock().await.unwrap());
+
+    let samples = [
+        "lockkeeper_acquired_total 1",
+        "lockkeeper_acquired_total{label=\"orders\"} 1",
+        "lockkeeper_acquired_total{label=\"exports\"} 2",
+        "lockkeeper_busy_total{label=\"orders\"} 1",
+        "lockkeeper_lost_total{reason=\"gone\",label=\"orders\"} 1",
+        "lockkeeper_lost_total{reason=\"gone\",label=\"exports\"} 0",
+        "lockkeeper_hold_seconds_count{label=\"orders\"} 1",
+        "lockkeeper_wait_seconds_count{label=\"exports\"} 2",
+    ];
+    assert_exported(&exporter, &samples);
+}
+
 #[test]
 fn only_the_reasons_that_can_be_counted_are_registered() {
     let exporter = PrometheusBuilder::new().build_recorder();

@@ -12,15 +12,16 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::PostgresDatabase;
-use crate::backend::postgres::copy::is_pgpool_refusal;
-use crate::backend::postgres::error::MUST_COPY;
+use crate::backend::postgres::copy::{copy_session_ages, is_pgpool_refusal};
+use crate::backend::postgres::error::{MUST_COPY, within};
 use crate::backend::postgres::rows::{escape, is_overdue, unescape};
 use crate::backend::postgres::transaction::TransactRequest;
 use crate::backend::session::snapshot::{Entry, Snapshot};
 use crate::backend::session::store::{NameAccess, SessionFuture, WatchEvent};
 use crate::base::lock;
 use crate::base::name::Name;
-use crate::engine::{Cursor, Freshness, Page, StepError};
+use crate::base::timeouts::MAX_REQUEST_TIMEOUT;
+use crate::engine::{Cursor, Freshness, Page, SessionAges, StepError};
 
 pub(crate) const ROWS_PER_PAGE: usize = 1_000;
 
@@ -137,6 +138,19 @@ impl NameAccess for PostgresDatabase {
             return sleep(COPY_INTERVAL).map(|()| Ok(WatchEvent::Changed)).boxed();
         }
         self.watch(seen, Vec::new())
+    }
+
+    fn session_ages(&self) -> SessionFuture<'_, SessionAges> {
+        Box::pin(async move {
+            let (pooled, _checkout) = self.pool.take().await?;
+            let connection = &pooled.connection;
+            let ages = within(MAX_REQUEST_TIMEOUT, &connection.server, copy_session_ages(connection)).await;
+            // That refusal comes before the transaction, so the connection is still usable.
+            if ages.as_ref().err().is_none_or(is_pgpool_refusal) {
+                self.pool.put(pooled);
+            }
+            ages
+        })
     }
 
     fn list<'a>(&'a self, prefix: &'a str, cursor: Cursor) -> SessionFuture<'a, Page> {

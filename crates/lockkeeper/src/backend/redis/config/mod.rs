@@ -170,6 +170,16 @@ impl RedisConfig {
         self
     }
 
+    /// The configuration of a stranger, who has no credentials for the server or its sentinels.
+    pub(crate) fn anonymous(&self) -> Self {
+        let mut stranger = self.clone();
+        stranger.options = self.options.anonymous();
+        if let Some(sentinels) = &mut stranger.sentinels {
+            sentinels.login = Login::default();
+        }
+        stranger
+    }
+
     pub(super) fn with_login(&self, login: &Login) -> Self {
         let mut config = self.clone();
         config.options.login = login.clone();

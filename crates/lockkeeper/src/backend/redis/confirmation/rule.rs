@@ -33,7 +33,8 @@ const REFUSAL_LAPSES_AFTER: Duration = Duration::from_secs(30);
 
 const STRICT: &str = "with replicas=N in the URL, nothing is granted or renewed until the missing ones are back";
 const NOT_VOUCHED_FOR: &str = "a replica is missing, and too few sentinels or masters of the cluster vouch for the \
-    master, so nothing is granted or renewed; with replicas=0 in the URL, locks go on but a failover can lose them";
+    master, as during a failover, so nothing is granted or renewed; with replicas=0 in the URL, locks go on but a \
+    failover can lose them";
 const NOT_EXCUSED_YET: &str = "a slow or missing replica is excused only after a pause; with replicas=0 in the URL, \
     there is no pause but a failover can lose locks";
 

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use futures_util::StreamExt;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 use lockkeeper::{Error, HoldState, Polling, TryUpgradeError};
 use tokio::time::sleep;
 
@@ -62,7 +64,7 @@ async fn waiters_outlast_the_outage_with_one_doomed_grant_each() {
 
 #[test(paused)]
 async fn waiters_behind_a_real_holder_are_served_in_order() {
-    for is_fair in [false, true] {
+    for (is_fair, resets_connections) in [(false, false), (false, true), (true, false), (true, true)] {
         let redis = replicated();
         let mutex = || {
             let client = client(&redis, STRICT);
@@ -79,16 +81,24 @@ async fn waiters_behind_a_real_holder_are_served_in_order() {
         for _ in 0..3 {
             waiting.push(locking(&mutex()));
             sleep(OUTAGE / 3).await;
-            redis.server().restart_with_data();
+            if resets_connections {
+                redis.server().restart_with_data();
+            }
         }
         redis.server().connect_replica();
         sleep(secs(1)).await;
         held.unlock().await.unwrap();
 
-        for waiter in waiting {
-            let (guard, _) = soon("the next in order", waiter).await.unwrap().unwrap();
-            guard.unlock().await.unwrap();
+        let mut order = Vec::new();
+        let mut waiting =
+            FuturesUnordered::from_iter(waiting.into_iter().zip(0..).map(async |(call, at)| (call.await, at)));
+        while let Some((served, position)) = soon("the next waiter", waiting.next()).await {
+            order.push(position);
+            served.unwrap().unwrap().0.unlock().await.unwrap();
         }
+
+        // The waiters of an ordinary mutex queue anew in the order in which they reconnect.
+        assert!(order.is_sorted() || (resets_connections && !is_fair), "{order:?}");
     }
 }
 

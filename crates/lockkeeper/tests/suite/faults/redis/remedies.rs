@@ -196,6 +196,24 @@ async fn a_remote_master_is_tried_behind_a_local_sentinel() {
 }
 
 #[test(stores, multi_thread)]
+async fn a_remote_sentinel_that_admits_strangers_is_reported_until_it_has_a_password() {
+    RedisFeature::SentinelUsers.require();
+    let group = ReplicatedGroup::builder().replicas(0).sentinels(1).start().await;
+    assert_eq!(finding(&group.url(), "open-sentinels").await, None);
+
+    // The sentinel accepts any password until it has one.
+    let url = format!("{}?sentinel-login=default:hunter2", remote(&group.url()));
+    let found = finding(&url, "open-sentinels").await.unwrap().found;
+    assert!(
+        found.contains(&group.sentinels()[0].address().port().to_string()),
+        "{found}"
+    );
+
+    run(&group.sentinels()[0].url(), &["ACL SETUSER default >hunter2"]).await;
+    assert_eq!(finding(&url, "open-sentinels").await, None);
+}
+
+#[test(stores, multi_thread)]
 async fn for_a_restricted_user() {
     let server = RedisServer::builder()
         .user("app", "on >hunter2 ~* &* +@all -config -info")
