@@ -10,6 +10,7 @@
 
 #[doc(hidden)]
 pub mod arguments;
+mod choice;
 mod commands;
 #[cfg(feature = "console")]
 mod console;

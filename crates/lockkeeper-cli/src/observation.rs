@@ -82,6 +82,8 @@ pub(crate) struct Observation {
     next_scan: Instant,
     /// The names that are inspected between two scans. `None` stands for all known names.
     focus: Option<BTreeSet<String>>,
+    /// Whether the last poll has failed. The server may have lost its data meanwhile.
+    has_failed: bool,
 }
 
 impl Observation {
@@ -107,6 +109,7 @@ impl Observation {
             snapshot: Arc::default(),
             next_scan: Instant::now(),
             focus: None,
+            has_failed: false,
         })
     }
 
@@ -122,12 +125,14 @@ impl Observation {
     /// Those of [`lockkeeper::Scan::next`]. The previous snapshot is kept.
     pub(crate) async fn poll(&mut self) -> Result<&Arc<Snapshot>, Error> {
         let begun = Instant::now();
+        let had_failed = std::mem::replace(&mut self.has_failed, true);
         if begun >= self.next_scan {
             self.rescan().await?;
             self.next_scan = Instant::now() + pause_after_scan(begun.elapsed(), self.every);
         } else {
-            self.refresh().await?;
+            self.refresh(had_failed).await?;
         }
+        self.has_failed = false;
         Ok(&self.snapshot)
     }
 
@@ -159,10 +164,21 @@ impl Observation {
         Ok(())
     }
 
-    async fn refresh(&mut self) -> Result<(), Error> {
-        let is_in_focus = |name: &&String| self.focus.as_ref().is_none_or(|focus| focus.contains(*name));
-        let names: Vec<_> = self.snapshot.locks.keys().filter(is_in_focus).cloned().collect();
-        let fresh = self.inspect(&names).await?;
+    /// Inspects the names in focus. If the others are in doubt, it inspects all known names.
+    async fn refresh(&mut self, had_failed: bool) -> Result<(), Error> {
+        let is_in_focus = |name: &String| had_failed || self.focus.as_ref().is_none_or(|focus| focus.contains(name));
+        let (mut names, mut others): (Vec<_>, Vec<_>) = self.snapshot.locks.keys().cloned().partition(is_in_focus);
+        // A poll without a request would succeed while the server is down.
+        if names.is_empty() {
+            names.extend(others.pop());
+        }
+        let mut fresh = self.inspect(&names).await?;
+
+        // If most have vanished, as in a flush, the others would take their places on a page without being read again.
+        if fresh.len() * 2 < names.len() {
+            fresh.extend(self.inspect(&others).await?);
+            names.extend(others);
+        }
 
         let locks = &mut Arc::make_mut(&mut self.snapshot).locks;
         for name in &names {
@@ -220,6 +236,7 @@ fn without_times(lock: &LockReport) -> LockReport {
     for holder in &mut lock.holders {
         holder.ttl_ms = holder.ttl_ms.map(|_| 0);
         holder.held_ms = None;
+        holder.renewed_ms = None;
         holder.description.clear();
     }
     for left in lock.waiters.iter_mut().map(|waiter| &mut waiter.ttl_ms) {
@@ -316,6 +333,59 @@ mod tests {
             panic!("{changes:?}")
         };
         assert_eq!(removed.name, "o:released");
+    }
+
+    #[tokio::test]
+    async fn all_names_are_read_again_if_those_in_focus_have_vanished_or_a_poll_has_failed() {
+        for has_failed in [false, true] {
+            let keeper = Keeper::embedded();
+            let shown = keeper.mutex("shown").lock().await.expect("it is free");
+            let other = keeper.mutex("other").lock().await.expect("it is free");
+            let mut observation =
+                Observation::new(keeper.clone(), "*", 10, Foreign::default(), Duration::from_secs(3_600))
+                    .expect("a pattern");
+            observation.focus_on(["shown".to_owned()].into());
+            observation.poll().await.expect("a snapshot");
+
+            other.unlock().await.expect("held");
+            assert!(
+                observation
+                    .poll()
+                    .await
+                    .expect("a snapshot")
+                    .locks
+                    .contains_key("other")
+            );
+
+            if has_failed {
+                keeper.set_embedded_reachable(false).expect("embedded");
+                observation.poll().await.expect_err("unreachable");
+                keeper.set_embedded_reachable(true).expect("embedded");
+            } else {
+                shown.unlock().await.expect("held");
+            }
+            assert!(
+                !observation
+                    .poll()
+                    .await
+                    .expect("a snapshot")
+                    .locks
+                    .contains_key("other")
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn an_outage_is_noticed_while_no_name_is_in_focus() {
+        let keeper = Keeper::embedded();
+        let _held = keeper.mutex("hidden").lock().await.expect("it is free");
+        let mut observation = Observation::new(keeper.clone(), "*", 10, Foreign::default(), Duration::from_secs(3_600))
+            .expect("a pattern");
+        observation.focus_on([].into());
+        observation.poll().await.expect("a snapshot");
+
+        keeper.set_embedded_reachable(false).expect("embedded");
+        observation.poll().await.expect_err("unreachable");
     }
 
     #[tokio::test]

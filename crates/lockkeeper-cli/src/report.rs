@@ -48,6 +48,9 @@ pub(crate) struct HolderReport {
     /// The session, or on etcd the lease, with which the hold ends.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) session: Option<String>,
+    /// Milliseconds since that session was renewed, if the store reports it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) renewed_ms: Option<u64>,
     /// The address that a holder of another library has stored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) address: Option<IpAddr>,
@@ -228,6 +231,7 @@ fn holder_report(found: &Inspection, mut holder: Holder, is_foreign: bool) -> Ho
         ttl_ms: holder.time_left.map(milliseconds),
         owner_hash,
         held_ms: holder.held_for.map(milliseconds),
+        renewed_ms: holder.since_renewal.map(milliseconds),
         connected,
         expired,
         description,

@@ -182,6 +182,18 @@ impl Browser {
         reply(selector, field.send_keys(text)).await;
     }
 
+    /// Presses these keys one after another, wherever the focus is. WebDriver has characters for keys such as Tab.
+    ///
+    /// # Panics
+    ///
+    /// If the driver reports an error.
+    pub async fn press(&self, keys: &str) {
+        for key in keys.chars() {
+            let focused = reply("the focus", self.client.active_element()).await;
+            reply(keys, focused.send_keys(key.encode_utf8(&mut [0; 4]))).await;
+        }
+    }
+
     /// Returns the visible text of the first matching element, or an empty string.
     pub async fn text(&self, selector: &str) -> String {
         let script = format!("return document.querySelector({})?.innerText ?? ''", json!(selector));

@@ -36,8 +36,16 @@ pub struct UnlockArguments {
     #[arg(long, required_unless_present = "mark")]
     pub force: bool,
 
+    /// Free only this reader or permit, by the id that show and ls print in brackets
+    #[arg(long, value_name = "ID")]
+    pub holder: Option<String>,
+
+    /// Free all readers or permits, if there are several
+    #[arg(long, conflicts_with = "holder")]
+    pub all: bool,
+
     /// Only clear a job's mark (its latest recorded run), which --force never does; a running job keeps its lock
-    #[arg(long, conflicts_with_all = ["force", "reason"])]
+    #[arg(long, conflicts_with_all = ["force", "reason", "holder", "all"])]
     pub mark: bool,
 
     /// The reason, which is included in the output

@@ -30,6 +30,7 @@ pub use examples::examples;
 pub(crate) use leaks::{has_password, split_program};
 pub use listing::{FilterArguments, LISTING_NOTES, ListArguments, WatchArguments};
 pub use lock::{ShowArguments, UnlockArguments};
+pub(crate) use name::slip_in_name;
 pub use run::{Kind, Layout, RUN_NOTES, RunArguments};
 pub use schedule::Schedule;
 pub use schema::{SCHEMA_NOTES, SchemaArguments};

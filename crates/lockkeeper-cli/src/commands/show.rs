@@ -6,7 +6,7 @@ use lockkeeper::{Error, Inspection, Keeper, ObjectKind};
 
 use super::server::{resolve, run_request, with_keeper};
 use super::{exit_for_output, print_error};
-use crate::arguments::ShowArguments;
+use crate::arguments::{ShowArguments, slip_in_name};
 use crate::exit::Exit;
 use crate::foreign::Foreign;
 use crate::output::{Paint, write_lock};
@@ -28,12 +28,20 @@ pub(super) fn show(arguments: &ShowArguments) -> Exit {
         Ok(report(&found).with_first_due(first_due.flatten()))
     }));
     match found {
-        Ok(report) => exit_for_output(write_lock(
-            &mut io::stdout().lock(),
-            &report,
-            arguments.json,
-            Paint::for_output(),
-        )),
+        Ok(report) => {
+            if report.kind.is_none() && report.name.contains(['*', '?']) {
+                print_error("show takes one exact name; to list the locks that match a pattern, use lockkeeper ls");
+            }
+            if let Some(slip) = slip_in_name(&report.name).filter(|_| report.kind.is_none()) {
+                print_error(format_args!("the name begins or ends with {slip}"));
+            }
+            exit_for_output(write_lock(
+                &mut io::stdout().lock(),
+                &report,
+                arguments.json,
+                Paint::for_output(),
+            ))
+        }
         Err(exit) => exit,
     }
 }

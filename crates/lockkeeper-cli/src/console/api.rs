@@ -1,4 +1,6 @@
-//! The console's HTTP API: lists locks, streams their changes, and force-unlocks them.
+//! The console's HTTP API: lists locks, and force-unlocks them.
+//!
+//! The page polls. A stream would occupy one of the six connections that a browser shares between all its tabs.
 
 use super::pollers::PollResult;
 use super::problem::Problem;
@@ -9,20 +11,18 @@ use crate::output::to_json;
 use crate::runtime::spawn;
 use axum::extract::{DefaultBodyLimit, FromRequest, Query, Request};
 use axum::http::{Method, StatusCode, Uri, header};
-use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
-use futures_util::{StreamExt, stream};
 use serde::Serialize;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
 const MAX_BODY_BYTES: usize = 8 * 1024;
-/// Timeout for producing a response. An event stream that has started may last longer.
+/// Timeout for producing a response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
+/// How long a brief request waits for the first scan.
+const BRIEF_WAIT: Duration = Duration::from_secs(1);
 /// The maximum length of a pattern. The library has the same limit.
 const MAX_PATTERN_BYTES: usize = 1_024;
 
@@ -64,7 +64,6 @@ async fn route(state: Arc<ConsoleState>, request: Request) -> Result<Response, P
         "/metrics" => Ok(state.metrics.respond().await),
         "/api/session" => json_response(&session(&state)),
         "/api/locks" => locks(&state, &uri).await,
-        "/api/locks/events" => events(&state, &uri),
         path => assets::file(path).ok_or_else(|| Problem::new(StatusCode::NOT_FOUND, "Not found", "the page is at /")),
     }
 }
@@ -90,15 +89,18 @@ struct Session<'a> {
     server: &'a str,
     pattern: &'a str,
     read_only: bool,
+    /// The time between two polls, in milliseconds.
+    every_ms: u128,
 }
 
-/// The page's settings, for `GET /api/session` and for the start of each event stream.
+/// The page's settings, for `GET /api/session`.
 fn session(state: &ConsoleState) -> Session<'_> {
     Session {
         page: state.csrf_token.reveal(),
         server: &state.url,
         pattern: &state.pattern,
         read_only: state.unlocker.is_none(),
+        every_ms: state.every.as_millis(),
     }
 }
 
@@ -122,51 +124,18 @@ fn subscribe(state: &ConsoleState, uri: &Uri) -> Result<(TableQuery, watch::Rece
 /// `GET /api/locks`: one page of the current locks.
 async fn locks(state: &ConsoleState, uri: &Uri) -> Result<Response, Problem> {
     let (query, mut latest) = subscribe(state, uri)?;
-    let latest = latest
-        .wait_for(|latest| latest.snapshot.is_some() || latest.error.is_some())
-        .await;
-    match latest {
-        Ok(latest) => json_response(&TablePage::new(&latest, &query, state.unlocker.is_none())),
-        Err(_) => Err(Problem::new(
-            StatusCode::SERVICE_UNAVAILABLE,
-            "The console is shutting down",
-            "start it again",
-        )),
+    let has_result = latest.wait_for(|latest| latest.snapshot.is_some() || latest.error.is_some());
+    let longest = if query.brief { BRIEF_WAIT } else { Duration::MAX };
+    // End the wait on shutdown, so that it does not delay the exit.
+    let waiting = state
+        .stop
+        .run_until_cancelled(tokio::time::timeout(longest, has_result));
+    if waiting.await.is_none() {
+        let title = "The console is shutting down";
+        return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, title, "start it again"));
     }
-}
 
-/// `GET /api/locks/events`: sends a page of the locks again after each change, as server-sent events named `locks`.
-///
-/// An event `session` comes first, because a page may reconnect to a console that was restarted for another server.
-fn events(state: &ConsoleState, uri: &Uri) -> Result<Response, Problem> {
-    let (query, mut latest) = subscribe(state, uri)?;
-    latest.mark_changed();
-
-    let read_only = state.unlocker.is_none();
-    let events = stream::unfold(
-        (latest, query, state.stop.clone()),
-        move |(mut latest, query, stop)| async move {
-            loop {
-                // End the stream on shutdown, so that an open page does not delay the exit.
-                stop.run_until_cancelled(latest.changed()).await?.ok()?;
-                let page = {
-                    let latest = latest.borrow_and_update();
-                    if latest.snapshot.is_none() && latest.error.is_none() {
-                        continue;
-                    }
-                    TablePage::new(&latest, &query, read_only)
-                };
-                let event = Event::default().event("locks").data(to_json(&page).ok()?);
-                return Some((Ok::<_, Infallible>(event), (latest, query, stop)));
-            }
-        },
-    );
-
-    let settings = to_json(&session(state)).map_err(|error| Problem::internal(error.to_string()))?;
-    let first = Event::default().event("session").data(settings);
-    Ok(Sse::new(stream::iter([Ok(first)]).chain(events))
-        .keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL))
-        .into_response())
+    json_response(&TablePage::new(&latest.borrow(), &query, state.unlocker.is_none()))
 }
 
 /// `POST /api/unlock`: force-unlocks a lock.

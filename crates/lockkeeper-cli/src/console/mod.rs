@@ -116,6 +116,7 @@ struct ConsoleState {
     /// The server's address, without a password.
     url: String,
     pattern: String,
+    every: Duration,
     foreign: Foreign,
     pollers: Pollers,
     health: Health,
@@ -185,6 +186,7 @@ impl Console {
             keeper: keeper.clone(),
             url,
             pattern: arguments.pattern.clone(),
+            every: arguments.every,
             foreign: arguments.foreign,
             access: Access::new(Hosts::new(address, &arguments.hosts), password, is_encrypted),
             csrf_token: CsrfToken::new(),

@@ -25,6 +25,8 @@ pub(super) struct TableQuery {
     order: Order,
     /// The page's number, counted from 0. A number beyond the last page selects the last page.
     page: usize,
+    /// Whether to reply within a second, even if the first scan has not ended.
+    pub(super) brief: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
@@ -52,6 +54,8 @@ pub(super) struct TablePage {
     totals: PatternTotals,
     /// Whether more locks match the pattern than the limit allows.
     more: bool,
+    /// Whether the locks were read so long ago that they may have changed, as during a slow scan.
+    overdue: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
 }
@@ -78,7 +82,7 @@ struct LockRow {
     holders_hash: String,
     holder_count: usize,
     waiter_count: usize,
-    /// Whether the waiters are listed in queue order.
+    /// Whether the waiters are listed in the order in which they will be served.
     waiters_ordered: bool,
 }
 
@@ -119,13 +123,14 @@ impl TablePage {
         let page = query.page.min(matching.len().saturating_sub(1) / ROWS_PER_PAGE);
         let skipped = page * ROWS_PER_PAGE;
         let rows = matching.iter().skip(skipped).take(ROWS_PER_PAGE);
-        latest.shown().extend(rows.clone().map(|lock| lock.name.clone()));
+        latest.keep_fresh(rows.clone().map(|lock| lock.name.clone()));
         Self {
             locks: Some(rows.map(|lock| LockRow::new(lock, read_only)).collect()),
             page,
             skipped,
             matching: matching.len(),
             totals,
+            overdue: latest.is_overdue(),
             more: snapshot.more,
             error,
         }
@@ -141,8 +146,7 @@ impl LockRow {
             holders_hash: holders_hash(whole),
             holder_count: whole.holder_count(),
             waiter_count: whole.waiters.len(),
-            waiters_ordered: matches!(lock.kind, Some(ObjectKind::Mutex | ObjectKind::FairMutex))
-                || lock.holders.iter().any(|holder| holder.session.is_some()),
+            waiters_ordered: lock.kind == Some(ObjectKind::FairMutex),
             lock: with_abbreviated_owners(lock),
         }
     }

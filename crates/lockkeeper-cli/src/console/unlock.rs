@@ -7,6 +7,7 @@
 use super::ConsoleState;
 use super::problem::Problem;
 use super::throttle::Throttle;
+use crate::choice::with_only_holder;
 use crate::output::{with_abbreviated_owners, write_json};
 use crate::report::{LockReport, ProcessReport, report};
 use axum::http::StatusCode;
@@ -54,6 +55,9 @@ pub(super) struct UnlockRequest {
     kind: String,
     /// The [`holders_hash`] of the lock as the operator saw it.
     holders_hash: String,
+    /// The short id of the one holder to free. The others may then have changed.
+    #[serde(default)]
+    holder: Option<String>,
     /// The reason, for the audit log.
     reason: String,
     /// The token that was printed at the start.
@@ -162,9 +166,15 @@ impl Unlocker {
         check(request)?;
 
         let found = state.foreign.classify(state.keeper.inspect(&request.name).await?);
+        let found = match &request.holder {
+            Some(id) => with_only_holder(found, id).ok_or_else(holder_changed)?,
+            None if holders_hash(&report(&found)) == request.holders_hash => found,
+            None => return Err(holder_changed()),
+        };
+
         let lock = report(&found);
         let kind = lock.kind.map(|kind| kind.to_string()).unwrap_or_default();
-        if kind != request.kind || holders_hash(&lock) != request.holders_hash {
+        if kind != request.kind {
             return Err(holder_changed());
         }
         if !found.kind.is_some_and(ObjectKind::has_holders) {

@@ -82,7 +82,7 @@ fn force_unlock_releases_permits_and_rejects_objects_without_holders() {
     let holders = [(); 2].map(|()| Background::start(&server, &permit, "workers").wait_for_start());
 
     // A forced unlock ends the holds of both processes.
-    let output = run(&server, &["unlock", "--force", "--json", "workers"]);
+    let output = run(&server, &["unlock", "--force", "--all", "--json", "workers"]);
     assert_eq!(code(&output), 0, "{output:?}");
     let printed: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(printed["freed"], true);
@@ -181,4 +181,58 @@ fn show_skips_the_unlock_latches_of_redisson() {
     let left = runtime.block_on(server.keys());
     let latches = left.iter().filter(|key| key.starts_with("redisson_unlock_latch:"));
     assert_eq!(latches.count(), (names.len() + 1) * 1_000, "none was touched");
+}
+
+#[test(wire = ["permit", "read"])]
+fn of_several_holders_only_the_chosen_one_is_freed(kind: &str) {
+    let server = RedisServer::start();
+    let options = ["--as", kind, "--permits", "3"];
+    let options = if kind == "permit" { &options[..] } else { &options[..2] };
+    let _holders = [(); 3].map(|()| Background::start(&server, options, "exports").wait_for_start());
+    let ids = || {
+        let holders = show(&server, "exports")["holders"].as_array().unwrap().clone();
+        let ids = holders
+            .iter()
+            .map(|holder| holder["owner_hash"].as_str().unwrap().to_owned());
+        ids.collect::<std::collections::BTreeSet<_>>()
+    };
+    let mut before = ids();
+
+    for choice in [&[][..], &["--holder", "00000000"]] {
+        let refused = run(&server, &[&["unlock", "--force", "exports"], choice].concat());
+        assert_eq!(code(&refused), exit::FAILURE, "{refused:?}");
+        assert!(before.iter().all(|id| stderr(&refused).contains(id)), "{refused:?}");
+        assert_eq!(ids(), before);
+    }
+
+    let chosen = before.pop_last().unwrap();
+    let freed = run(&server, &["unlock", "--force", "--holder", &chosen, "exports"]);
+    assert_eq!(code(&freed), 0, "{freed:?}");
+    assert_eq!(ids(), before);
+}
+
+#[test(wire)]
+fn show_explains_why_a_pattern_or_a_mistyped_name_is_free() {
+    let server = RedisServer::start();
+    assert!(stderr(&run(&server, &["show", "lock:order:*"])).contains("lockkeeper ls"));
+    assert!(stderr(&run(&server, &["show", "lock:order:1 "])).contains("ends with a space"));
+    assert_eq!(stderr(&run(&server, &["show", "lock:order:1"])), "");
+}
+
+#[test(timed)]
+fn a_live_holder_is_not_called_disconnected_after_a_restart() {
+    let server = RedisServer::builder().append_only().start();
+    let _holder = Background::start(&server, &["--fixed", "--lease", "10m"], "job").wait_for_start();
+    assert_eq!(show(&server, "job")["holders"][0]["connected"], true);
+
+    // The server reports its start in whole seconds.
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    server.kill();
+    server.restart();
+
+    let holder = &show(&server, "job")["holders"][0];
+    assert!(
+        holder["process"].is_object() && holder["connected"] != false,
+        "{holder}"
+    );
 }

@@ -2,8 +2,7 @@
 
 use super::fixture::{Console, JAVA, JAVA_SHOWN, MARKUP, TIMEOUT, begin, execute, run, text, write_redisson_objects};
 use crate::exit;
-use lockkeeper_testkit::RedisServer;
-use std::io::{BufRead, BufReader};
+use lockkeeper_testkit::{RedisServer, wait_until};
 
 #[test(wire, multi_thread)]
 async fn every_kind_is_listed_without_full_owner_ids() {
@@ -58,22 +57,17 @@ async fn every_kind_is_listed_without_full_owner_ids() {
 }
 
 #[test(wire, multi_thread)]
-async fn changes_are_streamed_and_responses_have_security_headers() {
+async fn changes_are_listed_and_responses_have_security_headers() {
     let server = RedisServer::start();
     let console = Console::start(&server, &["--pattern", "order:*"]).await;
+    let shows =
+        async |text: &str| wait_until(text, TIMEOUT, async || console.get("/api/locks").body.contains(text)).await;
 
-    let stream = begin(console.authority(), "GET", "/api/locks/events", &[], None);
-    let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
-    let mut stream_shows = |text: &str| {
-        let mut next_lines = lines.by_ref().take(500);
-        next_lines.any(|line| line.starts_with("data:") && line.contains(text))
-    };
-
-    assert!(stream_shows("\"locks\":[]"));
+    shows("\"locks\":[]").await;
     execute(&server, &["HSET", "order:1", JAVA, "1"]).await;
-    assert!(stream_shows("order:1"));
+    shows("order:1").await;
     execute(&server, &["DEL", "order:1"]).await;
-    assert!(stream_shows("\"locks\":[]"));
+    shows("\"locks\":[]").await;
 
     for path in ["/", "/assets/console.js", "/assets/paper.css", "/api/locks", "/nothing"] {
         let response = console.get(path);
@@ -159,7 +153,7 @@ async fn the_password_protects_every_path() {
     assert_eq!(console.request("GET", "/", &right, None).status, 200);
 
     // A client may guess wrong four times in half a second. After that it gets 429, "Too Many Requests".
-    lockkeeper_testkit::wait_until("the throttle hides that a guess is right", TIMEOUT, async || {
+    wait_until("the throttle hides that a guess is right", TIMEOUT, async || {
         let _guesses = [(); 5].map(|()| begin(console.authority(), "GET", "/", &wrong, None));
         console.request("GET", "/", &right, None).status == 429
     })
@@ -246,12 +240,11 @@ async fn sigterm_ends_the_console_although_a_page_is_open() {
     let server = RedisServer::start();
     let mut console = Console::start(&server, &[]).await;
 
-    let open = begin(console.authority(), "GET", "/api/locks/events", &[], None);
-    let mut lines = BufReader::new(open).lines().map_while(Result::ok);
-    assert!(lines.any(|line| line.starts_with("data:")));
+    // This request waits for a first scan that cannot end.
+    server.freeze();
+    let _waiting = begin(console.authority(), "GET", "/api/locks", &[], None);
+    assert!(console.get("/api/locks?brief=true").json()["locks"].is_null());
 
     console.process.terminate();
     assert_eq!(console.process.wait(TIMEOUT).await.expect("it ends").code(), Some(0));
-    let later_events = lines.filter(|line| line.starts_with("data:")).take(1_000).count();
-    assert!(later_events < 1_000, "the stream ends");
 }

@@ -8,6 +8,7 @@ mod http;
 pub(crate) mod listing;
 mod monitoring;
 #[cfg(feature = "__browser-tests")]
+mod on_call;
 mod page;
 mod prefix;
 #[cfg(feature = "__browser-tests")]

@@ -13,7 +13,7 @@ pub(super) const DESK: Window = Window {
     dark: false,
 };
 
-async fn open_browser(window: Window, url: &str) -> Option<Browser> {
+pub(super) async fn open_browser(window: Window, url: &str) -> Option<Browser> {
     let browser = Browser::open(window).await?;
     visit(&browser, url).await;
     Some(browser)
@@ -41,7 +41,7 @@ pub(super) async fn wait_for_text(browser: &Browser, selector: &str, text: &str)
     .await;
 }
 
-async fn wait_until_gone(browser: &Browser, selector: &str) {
+pub(super) async fn wait_until_gone(browser: &Browser, selector: &str) {
     let script = format!("return document.querySelectorAll({}).length", json!(selector));
     wait_until(&format!("{selector} is gone"), TIMEOUT, async || {
         browser.run(&script).await == 0
@@ -49,7 +49,7 @@ async fn wait_until_gone(browser: &Browser, selector: &str) {
     .await;
 }
 
-async fn is_dialog_open(browser: &Browser) -> bool {
+pub(super) async fn is_dialog_open(browser: &Browser) -> bool {
     let open = browser.run("return document.querySelector('#dialog').open").await;
     open.as_bool().expect("a bool")
 }

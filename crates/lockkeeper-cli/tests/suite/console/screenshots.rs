@@ -33,11 +33,8 @@ impl Service {
         // The server's count of `SET` commands gives each service another id.
         let id = format!("{:012x}", server.calls("set").await);
         let name = format!("{name}:lockkeeper-{id}");
-        execute(
-            server,
-            &["SET", &format!("lockkeeper_process:{id}"), &format!("{name} named")],
-        )
-        .await;
+        let record = format!("{name} named {}", UNIX_EPOCH.elapsed().unwrap().as_secs());
+        execute(server, &["SET", &format!("lockkeeper_process:{id}"), &record]).await;
 
         let mut service = Self {
             owner: format!("8f0c5b1e-21a4-4be0-9cf1-{id}:8673445659311243724"),
@@ -209,7 +206,7 @@ async fn a_shop_is_readable_by_day_at_night_and_on_a_phone() {
         wait_for_row("report:hourly", "has run for 2026-10-01T09:00:00Z").await;
 
         browser.click(&format!("{} .expand", row("stock:sku-4471"))).await;
-        wait_for_row("stock:sku-4471", "IN THIS ORDER\ncheckout on web-4 (pid 2954)").await;
+        wait_for_row("stock:sku-4471", "WAITING\ncheckout on web-4 (pid 2954)").await;
 
         browser.assert_fits().await;
         let background = "return getComputedStyle(document.body).backgroundColor";

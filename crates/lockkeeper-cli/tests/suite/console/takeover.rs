@@ -105,7 +105,7 @@ async fn the_cli_spares_the_next_holder(takeover: Takeover) {
     let url = lock.proxy.url();
 
     let output = lock
-        .assert_spared_during(next, move || run(&url, &["unlock", "--force", NAME]))
+        .assert_spared_during(next, move || run(&url, &["unlock", "--force", "--all", NAME]))
         .await;
     assert_eq!(output.status.code(), Some(exit::FAILURE), "{output:?}");
     assert!(text(&output.stderr).contains("has changed"), "{output:?}");

@@ -1,0 +1,194 @@
+//! What an operator sees and can do in the browser when things go wrong.
+
+use super::fixture::{Console, JAVA, TIMEOUT, execute, exists, holder, lockkeeper};
+use super::page::{DESK, is_dialog_open, open_browser, row, wait_for_text, wait_until_gone};
+use lockkeeper_testkit::browser::Browser;
+use lockkeeper_testkit::{PostgresServer, Process, RedisServer, wait_until};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+const ENTER: &str = "\u{e007}";
+const TAB: &str = "\u{e004}";
+
+fn signal(console: &Console, signal: Signal) {
+    kill(Pid::from_raw(console.process.pid().cast_signed()), signal).expect("it runs");
+}
+
+async fn focused(browser: &Browser) -> String {
+    let id = browser.run("return document.activeElement.id").await;
+    id.as_str().expect("text").to_owned()
+}
+
+#[test(long, multi_thread)]
+async fn a_frozen_console_is_stale_and_a_sent_unlock_cannot_be_cancelled() {
+    let server = RedisServer::start();
+    execute(&server, &["HSET", "job", JAVA, "1"]).await;
+    let console = Console::start(&server, &[]).await;
+    let Some(browser) = open_browser(DESK, &console.url).await else {
+        return;
+    };
+
+    browser.click(&format!("{} .unlock", row("job"))).await;
+    browser.fill("#reason", "its machine is gone").await;
+    browser.fill("#token", &console.token).await;
+    browser.click("#confirmed").await;
+
+    signal(&console, Signal::SIGSTOP);
+    wait_for_text(&browser, "#link", "stale").await;
+    browser.click("#unlock-go").await;
+    assert_eq!(
+        browser
+            .run("return document.querySelector('#unlock-cancel').disabled")
+            .await,
+        true
+    );
+
+    signal(&console, Signal::SIGCONT);
+    wait_for_text(&browser, "#notice", "Freed job").await;
+    wait_for_text(&browser, "#link", "live").await;
+}
+
+#[test(long, multi_thread)]
+async fn a_server_that_returns_empty_shows_no_old_lock_as_live() {
+    let server = RedisServer::start();
+    let fill = "for n = 1, 2000 do redis.call('HSET', 'order:' .. n, ARGV[1], 1) end
+        for n = 1, 100000 do redis.call('SET', 'cache:' .. n, 'x') end";
+    execute(&server, &["EVAL", fill, "0", JAVA]).await;
+    let console = Console::start(&server, &[]).await;
+    let Some(browser) = open_browser(DESK, &console.url).await else {
+        return;
+    };
+
+    server.kill();
+    wait_for_text(&browser, "#link", "stale").await;
+    server.restart_empty();
+
+    wait_for_text(&browser, "#link", "live").await;
+    assert_eq!(browser.text("#count").await, "0 in total, 0 held");
+}
+
+#[test(long, multi_thread)]
+async fn many_pages_do_not_block_an_unlock() {
+    let server = RedisServer::start();
+    execute(&server, &["HSET", "job", JAVA, "1"]).await;
+    let console = Console::start(&server, &[]).await;
+    let Some(browser) = open_browser(DESK, &console.url).await else {
+        return;
+    };
+
+    browser
+        .run("window.others = [1, 2, 3, 4, 5, 6].map(() => window.open('/', '_blank', 'popup'))")
+        .await;
+    let all_live = "return others.every((other) => other.document.querySelector('#link')?.textContent === 'live')";
+    wait_until("seven live pages", TIMEOUT, async || {
+        browser.run(all_live).await == true
+    })
+    .await;
+
+    browser.click(&format!("{} .unlock", row("job"))).await;
+    browser.fill("#reason", "its machine is gone").await;
+    browser.fill("#token", &console.token).await;
+    browser.click("#confirmed").await;
+    browser.click("#unlock-go").await;
+    wait_for_text(&browser, "#notice", "Freed job").await;
+}
+
+#[test(long, multi_thread)]
+async fn one_crashed_holder_is_freed_by_keyboard() {
+    let server = RedisServer::start();
+    let permit = ["--as", "permit", "--permits", "3", "--lease", "10m"];
+    let healthy = holder(&server, &permit, "exports").await;
+    let crashed = holder(&server, &permit, "exports").await;
+    let crashed_pid = crashed.pid();
+    drop(crashed);
+
+    let console = Console::start(&server, &[]).await;
+    let Some(browser) = open_browser(DESK, &console.url).await else {
+        return;
+    };
+    wait_for_text(&browser, &row("exports"), "not connected").await;
+
+    // The crashed holder comes first, and the space bar chooses it.
+    browser.run("document.querySelector('.unlock').focus()").await;
+    browser.press(ENTER).await;
+    browser
+        .press(&format!(
+            " {TAB}its machine is gone{TAB}{}{TAB} {TAB}{ENTER}",
+            console.token
+        ))
+        .await;
+
+    wait_for_text(&browser, "#notice", &format!("(pid {crashed_pid})")).await;
+    assert_eq!(focused(&browser).await, "notice");
+    wait_for_text(&browser, &row("exports"), "2 free").await;
+    browser.click(&format!("{} .expand", row("exports"))).await;
+    wait_for_text(&browser, &row("exports"), &format!("(pid {})", healthy.pid())).await;
+}
+
+#[test(long, multi_thread)]
+async fn the_dialog_follows_a_change_of_the_holder() {
+    let server = RedisServer::start();
+    execute(&server, &["HSET", "job", JAVA, "1"]).await;
+    let console = Console::start(&server, &[]).await;
+    let Some(browser) = open_browser(DESK, &console.url).await else {
+        return;
+    };
+
+    browser.click(&format!("{} .unlock", row("job"))).await;
+    browser.click("#confirmed").await;
+    execute(&server, &["DEL", "job"]).await;
+    let next = holder(&server, &[], "job").await;
+
+    wait_for_text(&browser, "#unlock-holders", &format!("(pid {})", next.pid())).await;
+    wait_for_text(&browser, "#unlock-error", "has changed").await;
+    assert_eq!(
+        browser.run("return document.querySelector('#confirmed').checked").await,
+        false
+    );
+    assert!(is_dialog_open(&browser).await && exists(&server, "job").await);
+}
+
+#[test(long, multi_thread)]
+async fn names_can_be_found_and_told_apart() {
+    let server = RedisServer::start();
+    let names = ["a b", "a  b", " a b", "a b ", "a\u{a0}b", "lock:订单:上海仓库"];
+    for name in names {
+        execute(&server, &["HSET", name, JAVA, "1"]).await;
+    }
+    let console = Console::start(&server, &[]).await;
+    let Some(browser) = open_browser(DESK, &console.url).await else {
+        return;
+    };
+
+    let shown =
+        "return new Set([...document.querySelectorAll('tbody .lock .name')].map((name) => name.innerText)).size";
+    assert_eq!(browser.run(shown).await, names.len());
+
+    browser.click("#pattern").await;
+    browser.press(&format!("上海{ENTER}")).await;
+    wait_until_gone(&browser, &row("a b")).await;
+    wait_for_text(&browser, "tbody th", "lock:订单:上海仓库").await;
+}
+
+#[test(long, multi_thread)]
+async fn a_killed_holder_on_postgres_shows_when_its_session_was_renewed() {
+    let url = PostgresServer::shared().await.fresh_url();
+    let mut command = lockkeeper(&url);
+    command.args(["run", "job", "--", "sh", "-c", "echo started; cat"]);
+    let mut holder = Process::from_command(command).expect("a process");
+    holder
+        .line_starting_with("started", TIMEOUT)
+        .await
+        .expect("it has the lock");
+
+    let console = Console::at(&url, &[], &[]).await;
+    let Some(browser) = open_browser(DESK, &console.url).await else {
+        return;
+    };
+    browser.click(&format!("{} .expand", row("job"))).await;
+    wait_for_text(&browser, &row("job"), "cannot tell whether it is connected").await;
+    wait_for_text(&browser, &format!("{} .holder", row("job")), ", renewed").await;
+
+    holder.kill().expect("it runs");
+    wait_for_text(&browser, &format!("{} .holder .alarm", row("job")), "not renewed for").await;
+}
