@@ -15,6 +15,8 @@ const STRATEGIES = [
 ];
 const COLUMNS = ["requests", "stock", "sold", "oversold", "lost_updates", "sold_out", "turned_away", "failed"];
 const HARMFUL = new Set(["oversold", "lost_updates", "failed"]);
+// The service sends a view at least every three seconds.
+const SILENCE_MS = 5000;
 
 const at = (id) => document.getElementById(id);
 const number = new Intl.NumberFormat("en");
@@ -99,7 +101,7 @@ function tickets(view) {
     card.dataset.drawn = drawn;
     card.dataset.state = state;
     card.dataset.harm = figures.oversold > 0 || figures.lost_updates > 0 ? "yes" : "no";
-    card.querySelector("header .say").textContent = { waiting: "pending", running: "selling", done: seconds(figures.seconds * 1000) }[state];
+    card.querySelector("header .say").textContent = { waiting: "pending", running: "selling", done: seconds(figures.seconds * 1000), stopped: "stopped", skipped: "skipped" }[state];
     card.querySelector(".big b").textContent = count(figures.sold);
     card.querySelector(".big small").textContent = `of ${count(figures.stock)} tickets`;
     bar(card.querySelector(".chart"), figures);
@@ -115,7 +117,7 @@ function judge(figures, state) {
   if (figures.oversold > 0) return [`${count(figures.oversold)} oversold`, "harm"];
   if (figures.lost_updates > 0) return [`${count(figures.lost_updates)} lost updates`, "harm"];
   if (figures.failed > 0) return [`${count(figures.failed)} failed`, "harm"];
-  if (state !== "done") return [state === "running" ? `${count(figures.left)} left` : "", ""];
+  if (state !== "done") return [state === "running" || state === "stopped" ? `${count(figures.left)} left` : "", ""];
   return [figures.left === 0 ? "each sold once" : `${count(figures.left)} left, each once`, "good"];
 }
 
@@ -210,12 +212,17 @@ function state(view) {
     stopped: "Stopped before the end.",
     failed: "The run failed.",
   };
-  at("state").textContent = says[view.state] ?? view.state;
+  // A screen reader would announce the same text again.
+  if (at("state").textContent !== says[view.state]) at("state").textContent = says[view.state];
   const { order } = view;
   at("ordered").textContent = order ? `${count(order.requests)} requests for ${count(order.stock)} tickets each, ${count(order.concurrency)} at once.` : "";
   at("start").disabled = view.state === "running";
   at("stop").hidden = view.state !== "running";
-  if (view.error) complain(view.error);
+  // A view arrives every second, and must not bring back an error that the user has moved on from.
+  if (view.error && view.error !== latest?.error) complain(view.error);
+  const causes = view.laps.flatMap(({ figures }) => Object.entries(figures.failures).map(([cause, failed]) => `${figures.strategy}: ${count(failed)} failed. ${cause}.`));
+  at("failures").textContent = causes.join(" ");
+  at("failures").hidden = causes.length === 0;
   at("engine").textContent = `locks: ${view.engine}`;
   for (const box of document.querySelectorAll("input[name=strategy]")) {
     if (!view.unsupported.includes(box.value) || box.disabled) continue;
@@ -227,8 +234,8 @@ function state(view) {
 }
 
 function show(view) {
-  latest = view;
   state(view);
+  latest = view;
   counter(view);
   tickets(view);
   charts(view);
@@ -274,21 +281,41 @@ async function order(event) {
   }
 }
 
+function link(stands, says) {
+  at("link").dataset.state = stands;
+  at("link").textContent = says;
+}
+
+// The service is gone or frozen, so the page shows only what it last knew, and cannot stop a run.
+function lose(says) {
+  link("lost", says);
+  document.body.dataset.stale = "yes";
+  if (latest?.state !== "running") return;
+  at("state").textContent = "The service does not answer, so the run may have ended.";
+  at("stop").hidden = true;
+  at("start").disabled = false;
+}
+
 function listen() {
   const events = new EventSource("/api/v1/runs/events");
-  const link = (stands, says) => {
-    at("link").dataset.state = stands;
-    at("link").textContent = says;
-  };
-  events.addEventListener("open", () => link("open", "live"));
-  events.addEventListener("error", () => link("lost", "not connected"));
+  let silence = setTimeout(lose, SILENCE_MS, "stale");
+  events.addEventListener("error", () => {
+    clearTimeout(silence);
+    newest = null;
+    lose("not connected");
+  });
   // Draw only the latest view per frame, so that the page stays responsive when updates arrive faster.
   let newest = null;
   events.addEventListener("run", (event) => {
+    clearTimeout(silence);
+    silence = setTimeout(lose, SILENCE_MS, "stale");
     if (newest === null) {
       requestAnimationFrame(() => {
+        if (newest === null) return;
         const view = JSON.parse(newest);
         newest = null;
+        link(view.outage ? "lost" : "open", view.outage ?? "live");
+        document.body.dataset.stale = "no";
         show(view);
       });
     }
@@ -303,6 +330,7 @@ at("stop").addEventListener("click", () => ask("DELETE", "/api/v1/runs/current")
 new ResizeObserver(() => {
   if (document.body.clientWidth !== width && latest) {
     width = document.body.clientWidth;
-    show(latest);
+    tickets(latest);
+    charts(latest);
   }
 }).observe(document.body);

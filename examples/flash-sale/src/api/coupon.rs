@@ -70,6 +70,6 @@ pub(crate) async fn add(
 
     match state.shop.add_coupon(coupon_id, &buyer(&headers)).await? {
         Outcome::Sold(receipt) => Ok(Json(CouponTaken { coupon_id, receipt })),
-        Outcome::SoldOut => Err(Problem::sold_out()),
+        Outcome::SoldOut => Err(Problem::new(Kind::SoldOut, "all coupons with this id are gone")),
     }
 }

@@ -4,10 +4,6 @@ use crate::app::State;
 use crate::problem::{Kind, PROBLEM_JSON, Problem, ProblemBody};
 use axum::extract::State as From;
 use axum::http::StatusCode;
-use std::time::Duration;
-
-/// A dependency that takes longer to reply counts as down.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Checks that the process is alive. Ignores the database and the lock server, which a restart would not fix.
 #[utoipa::path(get, path = "/health/live", tag = "health", responses((status = 204, description = "The process is alive")))]
@@ -30,15 +26,8 @@ pub(crate) async fn ready(From(state): From<State>) -> Result<StatusCode, Proble
         return Err(Problem::new(Kind::NotReady, "the service is shutting down"));
     }
 
-    let database = tokio::time::timeout(PROBE_TIMEOUT, state.shop.stock.ping());
-    let locks = tokio::time::timeout(PROBE_TIMEOUT, state.shop.keeper.inspect("lock:health"));
-    let (database, locks) = tokio::join!(database, locks);
-
-    if !matches!(database, Ok(Ok(()))) {
-        return Err(Problem::new(Kind::NotReady, "the database is unreachable"));
-    }
-    if !matches!(locks, Ok(Ok(_))) {
-        return Err(Problem::new(Kind::NotReady, "the lock server is unreachable"));
+    if let Some(outage) = state.shop.outage().await {
+        return Err(Problem::new(Kind::NotReady, outage));
     }
     Ok(StatusCode::NO_CONTENT)
 }

@@ -8,12 +8,10 @@ use axum::extract::State as From;
 use axum::extract::rejection::JsonRejection;
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
-use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::sse::{Event, Sse};
 use futures_util::stream;
 use std::convert::Infallible;
-use std::time::Duration;
 
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 const VIEW: &str = "/api/v1/runs/current";
 
 /// Starts a run: each strategy sells the stock to requests that this instance sends to itself.
@@ -98,5 +96,5 @@ pub(crate) async fn events(From(state): From<State>) -> Result<impl IntoResponse
         Some((Ok::<_, Infallible>(event), (views, stop, watcher)))
     });
 
-    Ok(Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL)))
+    Ok(Sse::new(events))
 }

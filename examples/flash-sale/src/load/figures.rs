@@ -3,6 +3,7 @@
 use crate::sale::Strategy;
 use crate::stock::Books;
 use serde::Serialize;
+use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
 /// The results of one sale under one strategy, as shown by the page and the API.
@@ -22,6 +23,8 @@ pub struct Figures {
     pub turned_away: u64,
     /// Requests with any other status, or with no response.
     pub failed: u64,
+    /// The number of those failures for each cause.
+    pub failures: BTreeMap<String, u64>,
     /// The stock, as counted in the database.
     #[serde(flatten)]
     pub books: Books,
@@ -58,6 +61,7 @@ impl Figures {
             sold_out: 0,
             turned_away: 0,
             failed: 0,
+            failures: BTreeMap::new(),
             books: Books::new(stock, stock, 0),
             seconds: 0.0,
             per_second: 0.0,

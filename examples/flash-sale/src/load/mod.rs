@@ -75,13 +75,19 @@ async fn buy(client: &Client, load: &Load, next: &AtomicU64, tally: &Tally) {
                 // A busy lock has the same status, but invites a retry.
                 StatusCode::CONFLICT if !answer.headers().contains_key(hyper::header::RETRY_AFTER) => Ending::SoldOut,
                 StatusCode::TOO_MANY_REQUESTS => Ending::TurnedAway,
-                _ => Ending::Failed,
+                status => Ending::Failed(title_of(answer.body()).unwrap_or_else(|| format!("Status {status}"))),
             },
             Err(error) => {
                 tracing::debug!(%error, "a request was not answered");
-                Ending::Failed
+                Ending::Failed("No response".to_owned())
             }
         };
         tally.count(ending, asked.elapsed());
     }
+}
+
+/// The title of an error response, which names its cause.
+fn title_of(problem: &[u8]) -> Option<String> {
+    let problem: serde_json::Value = serde_json::from_slice(problem).ok()?;
+    problem["title"].as_str().map(str::to_owned)
 }

@@ -4,6 +4,7 @@ use super::figures::{Figures, Waits};
 use crate::sale::Strategy;
 use crate::stock::Books;
 use hdrhistogram::Histogram;
+use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -11,12 +12,12 @@ use std::time::{Duration, Instant};
 const MAX_WAIT_US: u64 = 120_000_000;
 
 /// How a request ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ending {
     /// 200.
     Bought,
-    /// Any other status, or no response.
-    Failed,
+    /// Any other status, or no response. The text is the cause.
+    Failed(String),
     /// 409, without `Retry-After`.
     SoldOut,
     /// 429.
@@ -33,7 +34,7 @@ pub struct Tally {
 #[derive(Debug)]
 struct Counts {
     bought: u64,
-    failed: u64,
+    failures: BTreeMap<String, u64>,
     sold_out: u64,
     turned_away: u64,
     last: Duration,
@@ -52,7 +53,7 @@ impl Tally {
             begun: Instant::now(),
             counts: Mutex::new(Counts {
                 bought: 0,
-                failed: 0,
+                failures: BTreeMap::new(),
                 sold_out: 0,
                 turned_away: 0,
                 last: Duration::ZERO,
@@ -66,7 +67,7 @@ impl Tally {
         let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
         match ending {
             Ending::Bought => counts.bought += 1,
-            Ending::Failed => counts.failed += 1,
+            Ending::Failed(cause) => *counts.failures.entry(cause).or_default() += 1,
             Ending::SoldOut => counts.sold_out += 1,
             Ending::TurnedAway => counts.turned_away += 1,
         }
@@ -92,7 +93,8 @@ impl Tally {
             bought: counts.bought,
             sold_out: counts.sold_out,
             turned_away: counts.turned_away,
-            failed: counts.failed,
+            failed: counts.failures.values().sum(),
+            failures: counts.failures.clone(),
             books,
             seconds,
             per_second,
@@ -117,7 +119,7 @@ mod tests {
             let ending = if wait <= 60 { Ending::Bought } else { Ending::SoldOut };
             tally.count(ending, Duration::from_millis(wait));
         }
-        tally.count(Ending::Failed, Duration::from_secs(3_600));
+        tally.count(Ending::Failed("No response".to_owned()), Duration::from_secs(3_600));
 
         let figures = tally.figures(Strategy::Mutex, 101, Books::new(60, 0, 60));
         assert_eq!(

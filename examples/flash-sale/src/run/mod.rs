@@ -5,6 +5,7 @@
 //! A run holds a mutex, so only one is active among all instances that share the lock server.
 
 mod order;
+mod outages;
 mod view;
 
 pub(crate) use order::RunOrder;
@@ -26,6 +27,8 @@ use view::{Counter, EngineView, Lap, LapState};
 
 /// How often the page is updated.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(150);
+/// How long a stopped run waits for its last sales.
+const MAX_SETTLING_TIME: Duration = Duration::from_secs(10);
 /// The lock that an instance holds during its run.
 const RUN_LOCK: &str = "lock:sale:run";
 
@@ -57,6 +60,7 @@ impl Runs {
             id: String::new(),
             state: RunState::Idle,
             error: None,
+            outage: None,
             engine: shop.deployment.name(),
             unsupported: shop.deployment.unsupported(),
             database: match shop.stock.dialect() {
@@ -69,11 +73,15 @@ impl Runs {
             counter: None,
         };
 
+        let view = watch::Sender::new(idle);
+        let reporting = outages::report(shop.clone(), view.clone());
+        tokio::spawn(stop.clone().run_until_cancelled_owned(reporting));
+
         Self(Arc::new(Inner {
             shop,
             address,
             allowed,
-            view: watch::Sender::new(idle),
+            view,
             running: Mutex::default(),
             stop,
             tasks: TaskTracker::new(),
@@ -105,8 +113,7 @@ impl Runs {
         let guard = match self.0.shop.keeper.mutex(RUN_LOCK).try_lock().await {
             Ok(guard) => guard,
             Err(error) if error.is_busy() => {
-                let detail = "only one run is allowed across all instances; wait for it to finish, or stop it";
-                return Err(Problem::new(Kind::RunInProgress, detail));
+                return Err(Problem::new(Kind::RunInProgress, self.describe_other_run().await));
             }
             Err(error) => return Err(error.into()),
         };
@@ -133,7 +140,7 @@ impl Runs {
         self.0.tasks.spawn(async move {
             // A run that has finished keeps its result, even if the release finds the lock lost.
             let mut ran = None;
-            let _ = guard
+            let held = guard
                 .run(|hold| async {
                     ran = Some(inner.conduct(&order, stop, hold).await);
                     Ok::<_, lockkeeper::Error>(())
@@ -143,11 +150,32 @@ impl Runs {
             let state = match ran {
                 Some(Ok(state)) => (state, None),
                 Some(Err(error)) => (RunState::Failed, Some(error.to_string())),
-                None => (RunState::Failed, Some("the run's own lock was lost".to_owned())),
+                None => (
+                    RunState::Failed,
+                    held.err().map(|error| format!("the run has lost its lock: {error}")),
+                ),
             };
             inner.end(&id, state);
         });
         Ok(view)
+    }
+
+    /// Says who holds the lock of a run, and what the user can do about it.
+    async fn describe_other_run(&self) -> String {
+        if self.is_running() {
+            return "wait for it to finish, or stop it".to_owned();
+        }
+
+        let found = self.0.shop.keeper.inspect_holders(RUN_LOCK).await;
+        let holder = found.ok().and_then(|found| found.holders.into_iter().next());
+        let Some((left, holder)) = holder.and_then(|holder| Some((holder.time_left?, holder))) else {
+            return "another instance had a run; try again".to_owned();
+        };
+        format!(
+            "its lock is held by {holder}; stop it on that instance. If the instance has crashed, the lock expires in \
+             {} s",
+            left.as_secs() + 1
+        )
     }
 
     /// Stops the current run. Returns `false` if there is none.
@@ -188,6 +216,13 @@ impl Inner {
             view.state = state;
             view.error = error;
             view.counter = None;
+            for lap in &mut view.laps {
+                lap.state = match lap.state {
+                    LapState::Waiting => LapState::Skipped,
+                    LapState::Running => LapState::Stopped,
+                    ended => ended,
+                };
+            }
             true
         });
     }
@@ -235,6 +270,11 @@ impl Inner {
                 _ = samples.tick() => {}
             }
 
+            let is_cut_short = over && stop.is_cancelled();
+            if is_cut_short {
+                self.wait_for_carried_sales(strategy).await;
+            }
+
             let books = self.shop.stock.books(TICKET).await?;
             let figures = tally.figures(strategy, order.requests, books);
             let counter = if over { None } else { Some(self.counter(strategy).await) };
@@ -243,12 +283,31 @@ impl Inner {
             self.view.send_modify(|view| {
                 view.counter = counter;
                 if let Some(lap) = view.laps.get_mut(number) {
-                    lap.state = if over { LapState::Done } else { LapState::Running };
+                    lap.state = if over && !is_cut_short {
+                        LapState::Done
+                    } else {
+                        LapState::Running
+                    };
                     lap.note(figures, ms, over);
                 }
             });
         }
         Ok(())
+    }
+
+    /// Waits a while for the sales that go on after their buyers have left, so that the last count includes them.
+    async fn wait_for_carried_sales(&self, strategy: Strategy) {
+        let emptied = async {
+            loop {
+                tokio::time::sleep(UPDATE_INTERVAL).await;
+                let present = self.shop.room.present(strategy);
+                if present.serving + present.waiting == 0 {
+                    break;
+                }
+            }
+        };
+        // Other buyers may keep the shop busy, and a shutdown has its own time for such sales.
+        let _ = tokio::time::timeout(MAX_SETTLING_TIME, self.stop.run_until_cancelled(emptied)).await;
     }
 
     /// The current holders and waiters. This is only for display, so a slow reply from the lock server is left out.

@@ -36,6 +36,10 @@ pub(crate) enum LapState {
     Running,
     /// The sale has finished.
     Done,
+    /// The run has ended during this sale.
+    Stopped,
+    /// The run has ended before this sale.
+    Skipped,
 }
 
 /// A snapshot of a run.
@@ -48,6 +52,9 @@ pub(crate) struct RunView {
     /// Why it failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) error: Option<String>,
+    /// Which of the database and the lock server is unreachable. It is checked only while an event stream is open.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) outage: Option<&'static str>,
     /// Where the locks are kept: `embedded`, `postgres`, `redis`, `sentinel`, `cluster` or `quorum`.
     pub(crate) engine: &'static str,
     /// Strategies that this deployment does not support. A run that includes one is rejected.

@@ -32,6 +32,9 @@ use std::time::Duration;
 /// What `/ticket/sell` sells.
 pub const TICKET: &str = "ticket";
 
+/// A dependency that takes longer to reply counts as down.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The shop's settings.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rules {
@@ -104,6 +107,17 @@ impl Shop {
     /// Initialises the stock if it does not exist.
     pub(crate) async fn open(&self, tickets: u64) -> Result<(), StockError> {
         self.stock.put_if_new(TICKET, tickets).await
+    }
+
+    /// Says which of the database and the lock server does not reply, if one does not.
+    pub(crate) async fn outage(&self) -> Option<&'static str> {
+        let database = tokio::time::timeout(PROBE_TIMEOUT, self.stock.ping());
+        let locks = tokio::time::timeout(PROBE_TIMEOUT, self.keeper.inspect("lock:health"));
+        match tokio::join!(database, locks) {
+            (Ok(Ok(())), Ok(Ok(_))) => None,
+            (Ok(Ok(())), _) => Some("the lock server is unreachable"),
+            _ => Some("the database is unreachable"),
+        }
     }
 
     fn purchase(&self, strategy: Option<Strategy>, event: &str, buyer: &str) -> Result<Purchase, SaleError> {

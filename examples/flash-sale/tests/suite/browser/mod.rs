@@ -2,6 +2,8 @@
 //!
 //! To update the README's screenshots, run `FLASH_SALE_SCREENSHOTS=1 ./test --lanes long -p flash-sale browser`.
 
+mod outages;
+
 use crate::fixture::{SOON, buy, current_run, on_redis, start, start_run};
 use flash_sale::sale::TICKET;
 use flash_sale::service::Service;
