@@ -27,7 +27,8 @@ async fn plant_hold(server: &RedisServer, name: &str, owner: &str) {
 /// Stores the mutex "dead", held by [`DEAD`]. The word `named` says that the process had named its connections.
 async fn plant_dead_holder(server: &RedisServer) {
     plant_hold(server, "dead", DEAD).await;
-    let written_at = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    // A time after the server's start.
+    let written_at = u32::MAX;
     set(server, DEAD_RECORD, &format!("{DEAD_NAME} named {written_at}")).await;
 }
 
