@@ -58,6 +58,7 @@ impl<C: Reusable> IdleConnections<C> {
     }
 
     /// Closes all of them.
+    #[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
     pub(crate) fn clear(&self) {
         lock(&self.connections).clear();
     }
