@@ -3,12 +3,16 @@
 use crate::arguments::Arguments;
 use crate::error::SaleError;
 use lockkeeper::Keeper;
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::Path;
 
 /// The environment variable for the password. Unlike an argument, it is not shown by `ps`.
 pub(crate) const PASSWORD_VARIABLE: &str = "LOCKKEEPER_PASSWORD";
 /// The environment variable that gives a worker the URL.
 const URL_VARIABLE: &str = "TICKET_SALE_WORKER_URL";
+
+const MAX_PASSWORD_FILE_BYTES: u64 = 1 << 20;
 
 /// A server's URL and password.
 pub(crate) struct Server {
@@ -74,7 +78,12 @@ fn variable(name: &str) -> Option<String> {
 
 fn read_password(path: &Path) -> Result<String, SaleError> {
     let unusable = |why: String| SaleError::Usage(format!("cannot read the password file {}: {why}", path.display()));
-    let text = std::fs::read_to_string(path).map_err(|error| unusable(error.to_string()))?;
+    let text = File::open(path).and_then(|file| io::read_to_string(file.take(MAX_PASSWORD_FILE_BYTES)));
+    let text = text.map_err(|error| unusable(error.to_string()))?;
+    if text.len() as u64 == MAX_PASSWORD_FILE_BYTES {
+        return Err(unusable("it is too large".to_owned()));
+    }
+
     match text.trim_start_matches('\u{feff}').lines().next() {
         Some(line) if !line.is_empty() => Ok(line.to_owned()),
         _ => Err(unusable("its first line is empty".to_owned())),

@@ -162,7 +162,8 @@ pub(super) fn read_password(path: &Path) -> Result<Secret, ServerError> {
         problem,
     };
 
-    let text = std::fs::read_to_string(path).map_err(unusable)?;
+    let bytes = lockkeeper::read_small_file(path).map_err(unusable)?;
+    let text = std::io::read_to_string(&bytes[..]).map_err(unusable)?;
     let password = text.lines().next().and_then(Secret::of_line);
     password.ok_or_else(|| {
         unusable(std::io::Error::new(

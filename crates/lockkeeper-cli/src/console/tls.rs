@@ -14,9 +14,9 @@ pub(super) fn handshake(certificate: &Path, key: &Path) -> Result<Handshake, Con
         path: path.to_owned(),
         problem,
     };
-    let read = |path: &Path| match std::fs::read_to_string(path) {
+    let read = |path: &Path| match lockkeeper::read_small_file(path) {
         // An editor may have added a byte order mark.
-        Ok(text) => Ok(text.replace('\u{feff}', "").into_bytes()),
+        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', "").into_bytes()),
         Err(problem) => Err(unusable(path, problem.to_string())),
     };
 

@@ -9,6 +9,12 @@ use crate::error::{BusyCause, Error, InvalidInput};
 
 const DEFAULT_ATTEMPTS: u32 = 16;
 
+/// Redis compares each watched key with all earlier ones, and serves nobody meanwhile: for five seconds with 40,000.
+const MAX_KEYS: usize = 5_000;
+
+/// Redis serves nobody during a transaction either, but its time is only proportional to the writes.
+const MAX_CHANGES: usize = 100_000;
+
 impl Keeper {
     /// Returns the API for optimistic updates of keys on this keeper's server.
     ///
@@ -97,6 +103,8 @@ impl Updates {
     ///
     /// # Errors
     /// - [`Error::AttemptsExhausted`] if every attempt had a conflict.
+    /// - [`Error::Invalid`] for more than 5,000 keys or 100,000 changes, which would stall the server. Nothing was
+    ///   written.
     /// - [`Error::WrongKind`] if a key is not a string.
     /// - [`Error::Unreachable`], [`Error::Refused`] or [`Error::Tls`], whose [`effect`](Error::effect) says whether the
     ///   changes may have been written. A queued update fails without effect once no update has finished an attempt for
@@ -107,6 +115,7 @@ impl Updates {
         keys: &[K],
         mut decide: impl FnMut(&[Option<Vec<u8>>], &mut Changes) -> T,
     ) -> Result<T, Error> {
+        check_count("read", keys.len(), MAX_KEYS)?;
         let keys: Vec<&[u8]> = keys.iter().map(AsRef::as_ref).collect();
         let core = &self.keeper.core;
         core.check_open()?;
@@ -119,7 +128,9 @@ impl Updates {
 
         let mut decide_if_open = |values: &[Option<Vec<u8>>], changes: &mut Changes| {
             core.check_open()?;
-            Ok(decide(values, changes))
+            let decision = decide(values, changes);
+            check_count("write", changes.len(), MAX_CHANGES)?;
+            Ok(decision)
         };
 
         let mut backoff = Backoff::after_conflict();
@@ -139,4 +150,12 @@ impl Updates {
             cause: BusyCause::InUse,
         })
     }
+}
+
+fn check_count(verb: &str, count: usize, max: usize) -> Result<(), Error> {
+    if count > max {
+        let detail = format!("one update can {verb} at most {max} keys, not {count}; split it, or use a mutex");
+        return Err(Error::invalid(InvalidInput::Call, detail));
+    }
+    Ok(())
 }

@@ -41,9 +41,10 @@ const MAX_NAMES: usize = 4_096;
 /// ```
 ///
 /// # What it costs
-/// A caller first tries a random name. If that is busy, the keeper reads the others. If all are busy, it subscribes to
-/// them, and releasing any of them wakes a waiter. The callers of one keeper that wait for the same names share these
-/// reads and subscriptions. If it cannot subscribe, as on PostgreSQL behind a pooler, the keeper polls instead.
+/// A caller first tries a random name. If that is busy, the keeper reads a few others, and then the rest. If all are
+/// busy, it subscribes to them, and releasing any of them wakes a waiter. The callers of one keeper that wait for the
+/// same names share these reads and subscriptions. If it cannot subscribe, as on PostgreSQL behind a pooler, the keeper
+/// polls instead.
 ///
 /// A crashed holder sends no signal, so the keeper also reads the names again on a timer. With a thousand names, it may
 /// notice an expired lock five seconds late.

@@ -205,7 +205,7 @@ impl<G> BlockingGuard<G> {
     ///
     /// This thread then no longer counts as the holder, and waits for the lock like any other caller.
     pub fn into_async(self) -> G {
-        thread_holds::forget(&self.inner);
+        thread_holds::forget(&self.inner());
         self.guard
     }
 }

@@ -4,7 +4,7 @@
 //! exclusive hold is re-entered only if both calls ask for that. Otherwise the second call fails, since it would wait
 //! for its own thread.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use super::scope::{MakeRequest, Scope, WantedLock};
 use crate::engine::READER;
@@ -93,7 +93,7 @@ pub(super) fn remember(inner: &Arc<GuardInner>, is_reentrant: bool) {
 }
 
 /// Makes this thread a stranger to a hold.
-pub(super) fn forget(inner: &Weak<GuardInner>) {
+pub(super) fn forget(inner: &Arc<GuardInner>) {
     HOLDS.with(|holds| {
         holds.reentrant.forget(inner);
         holds.others.forget(inner);

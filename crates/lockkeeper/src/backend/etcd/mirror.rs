@@ -23,7 +23,7 @@ use crate::backend::session::snapshot::{Entry, Role, SHORT_QUEUE, excerpt};
 use crate::backend::session::store::WatchEvent;
 use crate::base::lock;
 use crate::base::owner::Owner;
-use crate::base::random::HashMap;
+use crate::base::random::{HashMap, HashSet};
 use crate::engine::{Cause, StepError};
 
 #[derive(Debug, Default)]
@@ -78,6 +78,15 @@ pub(super) struct KeyCensus {
     /// - A mirror that has reached this revision has every addition, and can lack only deletions.
     /// - Each missed deletion leaves it with a key too many. So if the number is right, it has missed nothing.
     pub(super) changed: Option<i64>,
+}
+
+/// What a read of a mirror returns.
+#[derive(Debug)]
+pub(super) struct MirrorCopy {
+    pub(super) revision: i64,
+    pub(super) keys: Vec<KeyValue>,
+    /// How many permits were only counted, and left out of `keys`.
+    pub(super) older_permits: usize,
 }
 
 impl KeyMirror {
@@ -171,20 +180,21 @@ impl KeyMirror {
         self.catch_up(reply_timeout, |state| state.revision).await
     }
 
-    /// Returns the revision and the keys, once they agree with the census and include this client's own writes.
+    /// Returns the keys, once they agree with the census and include this client's own writes.
     pub(super) async fn read(
         &self,
         census: KeyCensus,
         excerpt_for: Option<&Owner>,
         reply_timeout: Duration,
-    ) -> Result<(i64, Vec<KeyValue>), StepError> {
+    ) -> Result<MirrorCopy, StepError> {
         let changed = census.changed.max(lock(&self.state).written);
         self.catch_up(reply_timeout, |state| {
             let revision = state.revision?;
             // A mirror at or past the census's revision is current. One with a lower revision may be current too, if
             // only other names have changed since. The number of keys then decides (see `KeyCensus`).
             let agrees = revision >= census.revision || usize::try_from(census.keys) == Ok(state.keys.len());
-            (changed.is_none_or(|changed| revision >= changed) && agrees).then(|| (revision, state.copy(excerpt_for)))
+            (changed.is_none_or(|changed| revision >= changed) && agrees)
+                .then(|| state.copy(&self.prefix, revision, excerpt_for))
         })
         .await
     }
@@ -264,17 +274,42 @@ impl MirroredKeys {
         self.keys.values().filter_map(|(_, entry)| entry.as_ref())
     }
 
-    /// Copies the keys, or only the excerpt for the owner id `excerpt_for`.
-    ///
-    /// An excerpt consists of entries. So if there is any other key, such as the name's record, all keys are copied.
-    fn copy(&self, excerpt_for: Option<&Owner>) -> Vec<KeyValue> {
-        match excerpt_for.filter(|_| self.entries().count() == self.keys.len()) {
-            Some(owner) => excerpt(&self.entries(), owner)
-                .into_iter()
-                .map(|entry| self.keys[StoredKey::of(entry).key.as_bytes()].0.clone())
-                .collect(),
-            None => self.keys.values().map(|(stored, _)| stored.clone()).collect(),
+    /// Copies the keys, or only those that matter to the owner id `excerpt_for`.
+    fn copy(&self, prefix: &str, revision: i64, excerpt_for: Option<&Owner>) -> MirrorCopy {
+        let has_record = self.keys.contains_key(keys::record_key(prefix).as_bytes());
+        let (keys, older_permits) = match excerpt_for {
+            Some(owner) if has_record => {
+                let keys = self.without_older_permits(owner);
+                let older_permits = self.keys.len() - keys.len();
+                (keys, older_permits)
+            }
+            // An excerpt consists of entries, and would hide any other key.
+            Some(owner) if self.entries().count() == self.keys.len() => {
+                let stored = |entry| self.keys[StoredKey::of(entry).key.as_bytes()].0.clone();
+                (excerpt(&self.entries(), owner).into_iter().map(stored).collect(), 0)
+            }
+            _ => (self.keys.values().map(|(stored, _)| stored.clone()).collect(), 0),
+        };
+        MirrorCopy {
+            revision,
+            keys,
+            older_permits,
         }
+    }
+
+    /// All keys but the permits that are older than those of `owner`.
+    fn without_older_permits(&self, owner: &Owner) -> Vec<KeyValue> {
+        let ids: HashSet<_> = owner.permits().collect();
+        let permits = self.entries().filter(|entry| entry.role == Role::Permit);
+        let own = permits.filter(|permit| ids.contains(permit.owner.as_str()));
+        let first_own = own.map(|permit| permit.position).min().unwrap_or(i64::MAX);
+
+        let is_older = |entry: &Entry| entry.role == Role::Permit && entry.position < first_own;
+        let kept = self
+            .keys
+            .values()
+            .filter(|(_, entry)| !entry.as_ref().is_some_and(is_older));
+        kept.map(|(stored, _)| stored.clone()).collect()
     }
 
     /// The event with which `KeyMirror::watch` returns, or `None` if it must keep waiting.

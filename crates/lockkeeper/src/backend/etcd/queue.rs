@@ -12,11 +12,12 @@ use futures_util::FutureExt;
 
 use super::client::EtcdClient;
 use super::messages::{Compare, KeyValue, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse};
-use super::mirror::{KeyCensus, KeyMirror};
+use super::mirror::{KeyCensus, KeyMirror, MirrorCopy};
+use super::read::has_unrelated;
 use super::status::incomplete_reply;
 use crate::backend::recipes::store::signed;
-use crate::backend::session::snapshot::{Entry, SHORT_QUEUE, Snapshot};
-use crate::backend::session::store::{Committed, NameChange, RecordWrite, SessionFuture, WatchEvent};
+use crate::backend::session::snapshot::{Entry, Role, SHORT_QUEUE, Snapshot};
+use crate::backend::session::store::{Committed, NameChange, NewEntry, RecordWrite, SessionFuture, WatchEvent};
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::engine::StepError;
@@ -110,6 +111,15 @@ impl EtcdClient {
 
         let mut snapshots = Vec::new();
         for (change, found) in changes.iter().zip(found) {
+            let prefix = self.root.prefix(&change.name);
+            if found.more && joins_lock(change) && has_unrelated(&prefix, &found.kvs) {
+                let keys = self
+                    .with_own_keys(&prefix, found.kvs, is_applied.then_some(revision))
+                    .await?;
+                snapshots.push(self.snapshot(&change.name, revision, keys));
+                continue;
+            }
+
             let mut snapshot = self.snapshot(&change.name, revision, found.kvs);
 
             // `more` means that the server has sent only some of the name's keys, so all are taken from the mirror.
@@ -132,19 +142,44 @@ impl EtcdClient {
                 // The transaction itself has already run. If it may have written anything, a failure of this read must
                 // not be reported as having no effect. (`has_changed` leaves out the deletion of a record.)
                 let writes = |change: &NameChange| has_changed(change) || change.record.is_some();
-                let (revision, keys) = match read {
+                let copy = match read {
                     Err(error) if changes.iter().any(writes) => return Err(StepError::possible(error.cause)),
                     read => read?,
                 };
-                snapshot = self.snapshot(&change.name, revision, keys);
+                snapshot = Snapshot {
+                    older_permits: copy.older_permits,
+                    ..self.snapshot(&change.name, copy.revision, copy.keys)
+                };
             }
             snapshots.push(snapshot);
         }
         Ok(Committed { is_applied, snapshots })
     }
 
-    /// Returns the revision and the keys of a name from its mirror, once the mirror has caught up with the census.
-    async fn read_mirror(&self, change: &NameChange, mut census: KeyCensus) -> Result<(i64, Vec<KeyValue>), StepError> {
+    /// Adds the keys that a transaction has written at the revision `written` to the first keys of a name.
+    ///
+    /// That is enough for a caller that is refused because of unrelated keys, and must only remove its entry again.
+    async fn with_own_keys(
+        &self,
+        prefix: &str,
+        mut keys: Vec<KeyValue>,
+        written: Option<i64>,
+    ) -> Result<Vec<KeyValue>, StepError> {
+        let Some(revision) = written else { return Ok(keys) };
+        let request = RangeRequest {
+            revision,
+            min_mod_revision: revision,
+            ..RangeRequest::prefix(prefix)
+        };
+        let own = self.send_retryable(request).await;
+
+        keys.retain(|key| key.mod_revision != revision);
+        keys.extend(own.map_err(|error| StepError::possible(error.cause))?.kvs);
+        Ok(keys)
+    }
+
+    /// Returns the keys of a name from its mirror, once the mirror has caught up with the census.
+    async fn read_mirror(&self, change: &NameChange, mut census: KeyCensus) -> Result<MirrorCopy, StepError> {
         let mirror = self.mirror(&change.name);
         let timeout = self.reply_timeout();
         let mirrored = mirror.revision(timeout).await?;
@@ -168,6 +203,12 @@ impl EtcdClient {
 
         mirror.read(census, change.excerpt_for.as_ref(), timeout).await
     }
+}
+
+/// Whether a change adds the only entry that a caller of a lock or a candidate has.
+fn joins_lock(change: &NameChange) -> bool {
+    let is_lock = |entry: &NewEntry| matches!(entry.role, Role::Mutex | Role::Reader | Role::Writer | Role::Candidate);
+    change.remove.is_empty() && matches!(&change.add[..], [entry] if is_lock(entry) && entry.position.is_none())
 }
 
 /// Whether the first keys of a name are enough to report it as busy.

@@ -15,7 +15,8 @@ use super::client::EtcdClient;
 use super::keys::{self, ParsedKey};
 use super::messages::{KeyValue, RangeRequest, TimeToLiveRequest};
 use super::txn::{NEWEST_REVISION, end_of, key_after};
-use crate::backend::session::snapshot::{Entry, MAX_TIMED_ENTRIES, ObjectRecord, Role, Snapshot};
+use crate::backend::recipes::store::signed;
+use crate::backend::session::snapshot::{Entry, MAX_TIMED_ENTRIES, ObjectRecord, Role, SHORT_QUEUE, Snapshot};
 use crate::base::name::Name;
 use crate::engine::{Cursor, Page, StepError};
 
@@ -47,6 +48,11 @@ impl NameKeys {
     }
 }
 
+/// Whether another application has stored any of these keys.
+pub(super) fn has_unrelated(prefix: &str, keys: &[KeyValue]) -> bool {
+    (keys.iter()).any(|stored| matches!(keys::parse(prefix, stored.clone()), ParsedKey::Unrelated))
+}
+
 impl EtcdClient {
     /// Reads the whole state of a name.
     pub(super) async fn read_name(&self, name: &Name) -> Result<Snapshot, StepError> {
@@ -56,7 +62,17 @@ impl EtcdClient {
 
     /// Like [`read_name`](Self::read_name), with the lease of each entry, and the time left of the first ones.
     pub(super) async fn inspect_name(&self, name: &Name) -> Result<Snapshot, StepError> {
-        let (revision, keys) = self.read_keys(&self.root.prefix(name)).await?;
+        let prefix = self.root.prefix(name);
+        let mut request = RangeRequest::prefix(&prefix);
+        request.limit = signed(SHORT_QUEUE);
+
+        // Another application's data may be huge, and its first keys are enough to report it.
+        let first = self.send_retryable(request).await?;
+        let (revision, keys) = if first.more && !has_unrelated(&prefix, &first.kvs) {
+            self.read_keys(&prefix).await?
+        } else {
+            (first.header.revision, first.kvs)
+        };
         let mut found = self.parse_keys(name, keys);
 
         let mut lookups = Vec::new();

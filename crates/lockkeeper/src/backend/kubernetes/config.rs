@@ -9,9 +9,10 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use std::{env, fmt, fs};
+use std::{env, fmt};
 
 use super::lease::is_label;
+use crate::base::file::read_small_file;
 use crate::base::lock;
 use crate::connect::url::{ServerUrl, invalid, is_loopback};
 use crate::connect::{ConnectOptions, TlsSettings, authority};
@@ -181,9 +182,9 @@ impl fmt::Debug for TokenFile {
 
 /// Reads a file of the service account. Kubernetes mounts these files from memory, so the read does not block.
 fn read_account_file(file: &Path) -> Result<String, String> {
-    let text = fs::read_to_string(file).map_err(|error| {
+    let bytes = read_small_file(file).map_err(|error| {
         let file = file.display();
         format!("cannot read {file}: {error}; the pod needs automountServiceAccountToken: true")
     })?;
-    Ok(text.trim().to_owned())
+    Ok(String::from_utf8_lossy(&bytes).trim().to_owned())
 }

@@ -318,7 +318,7 @@ fn grants_writer(change: &NameChange, snapshot: &Snapshot) -> bool {
         .iter()
         .chain(change.add.iter().map(|entry| &entry.owner));
     let mut entries = owners.filter_map(|owner| snapshot.entry_of(owner));
-    entries.any(|entry| entry.role == Role::Writer && snapshot.is_holder(entry))
+    entries.any(|entry| entry.role == Role::Writer && snapshot.holder_test()(entry))
 }
 
 impl NameAccess for PostgresSession {
@@ -437,6 +437,10 @@ impl Session for PostgresSession {
             let rows = self.database.names(Some(self.id), &name, &end, SHORT_QUEUE + 1).await?;
             Ok(rows.len() > SHORT_QUEUE)
         })
+    }
+
+    fn max_new_participants(&self) -> usize {
+        1_000
     }
 
     fn watch(self: Arc<Self>, seen: &Snapshot, entries: Vec<Entry>) -> SessionFuture<'static, WatchEvent> {

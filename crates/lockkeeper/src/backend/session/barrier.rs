@@ -25,7 +25,6 @@ use super::draft::DraftProgress::{Done, RunAgain};
 use super::draft::{DraftOutcome, LocalSeat, LocalWaiters, RecordDraft, RecordLifetime, SeatArrival};
 use super::record::RecordFields;
 use super::snapshot::{Entry, Role, Snapshot, malformed};
-use super::store::MAX_ENTRIES_PER_COMMIT;
 use crate::backend::recipes::barrier::BARRIER_IDLE_TTL;
 use crate::backend::recipes::barrier::record::{BarrierRecord, parse};
 use crate::backend::recipes::store::signed;
@@ -176,7 +175,7 @@ impl CurrentRound {
         }
 
         // One write can start only one round, and add only a limited number of entries.
-        let is_draft_full = self.is_new || draft.new_participants.len() >= MAX_ENTRIES_PER_COMMIT;
+        let is_draft_full = self.is_new || draft.new_participants.len() >= draft.room;
         let state = match (action, draft.waiters.seats.get(participant)) {
             (BarrierAction::Query, _) => return Ok(Done(Outcome::Barrier(self.state()))),
             (BarrierAction::Reset { .. } | BarrierAction::Arrive { .. }, None) if is_draft_full => return Ok(RunAgain),
@@ -332,6 +331,29 @@ pub(super) fn doubt_arrival(waiters: &mut LocalWaiters, arrival: &Operation, sta
 pub(super) const fn has_ended(state: ParticipantState) -> bool {
     use ParticipantState::{Broken, Left, Opened};
     matches!(state, Opened(_) | Broken | Left)
+}
+
+/// What the participants of a barrier wait to see changed. A mere arrival leaves it as it is.
+#[derive(PartialEq, Eq)]
+pub(super) struct RoundPhase {
+    round: u64,
+    is_broken: bool,
+    is_acting: bool,
+}
+
+impl RoundPhase {
+    /// `None` if the name is no barrier.
+    pub(super) fn of(snapshot: &Snapshot) -> Option<Self> {
+        let record = RecordFields::of(snapshot)
+            .ok()?
+            .filter(|record| record.kind == ObjectKind::Barrier)?;
+        let round = CurrentRound::of(&record, snapshot).ok()?;
+        Some(Self {
+            round: round.barrier.round,
+            is_broken: round.state().broken,
+            is_acting: round.barrier.acting.is_some(),
+        })
+    }
 }
 
 /// The entries of the participants that have arrived in this round.

@@ -56,6 +56,8 @@ pub(super) struct RecordDraft<'a> {
     pub(super) lifetime: RecordLifetime,
     /// The owner ids of the participants' entries that the write will add.
     pub(super) new_participants: Vec<Owner>,
+    /// How many of them the write has room for.
+    pub(super) room: usize,
     /// The local waiters after the operations so far. They are not stored on the servers.
     pub(super) waiters: LocalWaiters,
 }
@@ -135,6 +137,7 @@ impl<'a> RecordDraft<'a> {
             stored_record,
             lifetime: RecordLifetime::Lasting,
             new_participants: Vec::new(),
+            room: 0,
             waiters,
         })
     }

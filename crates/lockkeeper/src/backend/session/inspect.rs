@@ -71,7 +71,8 @@ impl SessionEngine {
             Some(owner) => entry.belongs_to(owner),
             None => entry.role == role || !matches!(role, Role::Reader | Role::Writer),
         });
-        let holders: Vec<_> = meant.filter(|entry| snapshot.is_holder(entry)).cloned().collect();
+        let is_holder = snapshot.holder_test();
+        let holders: Vec<_> = meant.filter(|entry| is_holder(entry)).cloned().collect();
         Ok(!holders.is_empty() && access.remove(&holders).await? > 0)
     }
 
@@ -130,8 +131,9 @@ fn inspect_entries(snapshot: &Snapshot) -> Inspection {
         ..Inspection::default()
     };
 
+    let is_holder = snapshot.holder_test();
     for entry in &snapshot.entries {
-        if snapshot.is_holder(entry) {
+        if is_holder(entry) {
             // Another library may store its host's address as the entry's text, as Curator does.
             let foreign_text = entry.text.as_ref().filter(|_| entry.is_foreign);
             found.holders.push(Holder {

@@ -51,6 +51,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, OnceCell, Semaphore, SetOnce, mpsc, oneshot, watch};
 use tokio::time::{self, sleep};
 
+use self::barrier::RoundPhase;
 use self::config::SessionConfig;
 pub(super) use self::contender::ReplySender;
 use self::contender::{ContenderHandle, ContenderStep, LeaseEnd, MAX_HOLDER_CHECKS};
@@ -334,6 +335,7 @@ impl SessionEngine {
             return;
         };
 
+        let mut last_phase = None;
         loop {
             let changed = async {
                 let access = this.start(async |engine| engine.access().await).await?;
@@ -347,7 +349,13 @@ impl SessionEngine {
                 // Mark the subscription as in effect (*live*), and wake the subscribers. They then read the name, and
                 // see a state at least as new as `seen`. The watch reports any change after `seen`, so they miss none.
                 channel.set_live(true);
-                channel.signal();
+
+                // Each arrival at a barrier would otherwise make all earlier participants ask again.
+                let phase = RoundPhase::of(&seen);
+                if phase.is_none() || phase != last_phase {
+                    channel.signal();
+                }
+                last_phase = phase;
                 Arc::clone(&access.names).watch_name(&seen).await
             };
             if changed.await.is_err() {

@@ -10,7 +10,7 @@
 //!
 //! So a keeper has only one such transaction in flight for each name and session. The changes that arrive meanwhile
 //! share the next transaction and its snapshot. That transaction adds only as many permits as the callers have seen
-//! free.
+//! free. The holders of a crowded semaphore check their permits in these transactions too.
 
 use std::slice::from_ref;
 use std::sync::Arc;

@@ -24,7 +24,7 @@ use super::draft::DraftProgress::{Done, RunAgain};
 use super::draft::{DraftOutcome, RecordDraft};
 use super::permit_group::MergedReply;
 use super::record::{self, RecordFields};
-use super::snapshot::{Entry, Role, Snapshot, TokenBlock, malformed};
+use super::snapshot::{Entry, Role, SHORT_QUEUE, Snapshot, TokenBlock, malformed};
 use super::store::{MAX_ENTRIES_PER_COMMIT, NameChange, NewEntry, RecordWrite};
 use crate::backend::recipes::semaphore::permits::OUT_OF_RANGE;
 use crate::backend::recipes::store::signed;
@@ -142,6 +142,7 @@ impl Contender {
             let needed = needed.saturating_add(signed(snapshot.older_permits));
 
             if needed <= total && missing == 0 {
+                self.is_in_crowd = needed > signed(SHORT_QUEUE);
                 return Ok(Standing::Holding(TokenBlock::NONE));
             } else if needed <= total {
                 // There is room, so add the missing permits, as many as fit into one transaction.

@@ -229,15 +229,18 @@ impl Snapshot {
             .filter(move |other| !(is_reader && other.role == Role::Reader))
     }
 
-    /// Whether an entry is a holder, and not a waiter.
+    /// Returns a function that says whether an entry is a holder, and not a waiter.
     ///
-    /// A semaphore may briefly have more stored permits than its total allows. This function does not know the total,
+    /// A semaphore may briefly have more stored permits than its total allows. The function does not know the total,
     /// so it counts every stored permit as held.
-    pub(in crate::backend) fn is_holder(&self, entry: &Entry) -> bool {
-        match entry.role {
+    pub(in crate::backend) fn holder_test(&self) -> impl Fn(&Entry) -> bool {
+        let first = self.entries.first();
+        let first_exclusive = self.entries.iter().find(|entry| entry.role != Role::Reader);
+        move |entry| match entry.role {
             Role::Permit => true,
             Role::Applicant(_) | Role::Participant | Role::Process => false,
-            _ => self.blockers(Some(entry)).next().is_none(),
+            Role::Reader => first_exclusive.is_none_or(|other| entry.position <= other.position),
+            _ => first.is_none_or(|other| entry.position <= other.position),
         }
     }
 

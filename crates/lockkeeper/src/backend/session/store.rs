@@ -153,6 +153,11 @@ pub(crate) trait Session: NameAccess {
     /// confirmed to any client before the call, unless a change sets `may_lag`.
     fn commit<'a>(&'a self, changes: &'a [NameChange]) -> SessionFuture<'a, Committed>;
 
+    /// How many participants of a barrier one transaction may add. Each transaction also reads all earlier ones.
+    fn max_new_participants(&self) -> usize {
+        MAX_ENTRIES_PER_COMMIT
+    }
+
     /// Commits one change, and returns the state of its name whether or not the change was applied.
     fn commit_one(&self, change: NameChange) -> SessionFuture<'_, Snapshot> {
         Box::pin(async move { Ok(self.commit(&[change]).await?.into_snapshot()) })

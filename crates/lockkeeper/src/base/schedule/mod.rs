@@ -42,6 +42,11 @@ impl Schedule {
 
     #[cfg(feature = "cron")]
     pub(crate) fn cron(expression: &str, time_zone: &str) -> Result<Self, Error> {
+        // An expression that lists every value of each field has about half as many bytes.
+        const MAX_BYTES: usize = 1_024;
+
+        Error::check_length(InvalidInput::Schedule, expression, MAX_BYTES)?;
+        Error::check_length(InvalidInput::Schedule, time_zone, MAX_BYTES)?;
         let schedule = cron::CronSchedule::parse(expression, time_zone);
         let schedule = schedule.map_err(|detail| Error::invalid(InvalidInput::Schedule, detail))?;
         Ok(Self::Cron(schedule.into()))

@@ -132,3 +132,28 @@ fn the_gaps_fit_together_when_the_clocks_change() {
         }
     }
 }
+
+#[cfg(feature = "cron")]
+#[test]
+fn a_schedule_that_the_clocks_always_skip_is_rejected() {
+    for (expression, zone) in [
+        ("* * 2 25-31 3 +SUN", "Europe/Berlin"),
+        ("*/20 2 8-14 3 +SUN", "America/New_York"),
+    ] {
+        let error = Schedule::cron(expression, zone).unwrap_err();
+        assert!(error.to_string().contains("clocks go forward"), "{error}");
+        Schedule::cron(expression, "UTC").unwrap();
+    }
+
+    // Skipped in some years, in a part of the hours, or at a fixed time.
+    for expression in ["* * 2 25 3 *", "* * 2-3 25-31 3 +SUN", "0 30 2 25-31 3 +SUN"] {
+        Schedule::cron(expression, "Europe/Berlin").unwrap();
+    }
+}
+
+#[cfg(feature = "cron")]
+#[test]
+fn a_huge_expression_is_rejected_without_being_quoted() {
+    let error = Schedule::cron(&format!("{}0 * * * *", "0,".repeat(100_000)), "UTC").unwrap_err();
+    assert!(error.to_string().ends_with("at most 1024 are allowed"), "{error}");
+}

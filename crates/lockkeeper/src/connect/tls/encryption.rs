@@ -19,6 +19,7 @@ use tokio_rustls::TlsConnector;
 use super::resumption::TlsMaterial;
 use super::verifier::ServerVerifier;
 use super::{CertificateCheck, ClientIdentity, TlsSettings};
+use crate::base::file::read_small_file;
 use crate::connect::ServerStream;
 use crate::connect::url::invalid;
 use crate::engine::Cause;
@@ -202,7 +203,7 @@ fn system_roots() -> Vec<CertificateDer<'static>> {
 
 /// Reads a PEM file without its byte order marks. A bundle can have one before each certificate.
 fn read(file: &Path) -> Result<Vec<u8>, Error> {
-    let bytes = std::fs::read(file).map_err(|error| unusable(file, &error.to_string()))?;
+    let bytes = read_small_file(file).map_err(|error| unusable(file, &error.to_string()))?;
     Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', "").into_bytes())
 }
 

@@ -6,9 +6,10 @@
 //!   single mutex. Meanwhile a background [search](super::search) watches all the names, and *offers* the caller those
 //!   that it finds free. The caller tries each offer while it stays in the queue. The first grant, from the queue or
 //!   from an offer, ends the call and cancels the other.
-//! - A call that does not wait (`try_others`) reads the other names once, and tries those that are free.
+//! - A call that does not wait (`try_others`) reads a sample of the other names, and if necessary all of them. It
+//!   tries those that are free.
 
-use std::future::pending;
+use std::future::{pending, ready};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,9 @@ use futures_util::StreamExt;
 use tokio::sync::mpsc;
 
 use super::search::Search;
-use super::{GuardResult, SetTimeout};
+use super::{GuardResult, SetTimeout, sample_len};
+use crate::base::name::Name;
+use crate::base::timeouts::NO_REPLY_AFTER;
 use crate::engine::{Freshness, StepOrigin};
 use crate::error::{Error, TimeoutCause};
 use crate::service::attempt::Request;
@@ -105,6 +108,13 @@ async fn try_others(
     core.timeout_at(timeout.after(response_timeout), released).await;
     let names: Vec<_> = others.iter().map(|queue| queue.target.name.clone()).collect();
 
+    if let Some(index) = free_in_sample(timeout, &names).await {
+        match timeout.try_for(others[index], request).await {
+            Err(Error::Busy { .. }) => {}
+            result => return result,
+        }
+    }
+
     // Two futures run side by side. `reading` sends the index of each name that is worth a try, and `trying` tries
     // those names as they arrive. Only `trying` can finish.
     let (sender, mut candidates) = mpsc::unbounded_channel();
@@ -143,6 +153,22 @@ async fn try_others(
         never = reading => never,
         result = trying => result,
     }
+}
+
+/// The index of a free name among the first few. A silent shard delays this only briefly.
+async fn free_in_sample(timeout: &SetTimeout<'_>, names: &[Name]) -> Option<usize> {
+    let core = timeout.core;
+    let sample = &names[..sample_len(names.len())];
+    sample.first()?;
+
+    let peeks = (core.engine).peek(
+        StepOrigin::Caller,
+        Freshness::Current,
+        sample,
+        core.settings.response_timeout,
+    );
+    let mut free = peeks.filter_map(|(index, found)| ready(matches!(found, Ok(None)).then_some(index)));
+    core.timeout_at(timeout.after(NO_REPLY_AFTER), free.next()).await?
 }
 
 /// Waits in the queue `chosen`, and at the same time tries the names that the search finds free.

@@ -21,6 +21,14 @@ use super::wait_queue::{GuardInner, WaitQueue};
 use crate::base::clock::Moment;
 use crate::error::{BusyCause, Error, TimeoutCause};
 
+/// Of many mutexes, this many are read first. Unless nearly all are busy, one of them is free.
+const SAMPLE: usize = 16;
+
+/// The first of some names in random order, or nothing if reading them all costs little more.
+fn sample_len(names: usize) -> usize {
+    if names > 2 * SAMPLE { SAMPLE } else { 0 }
+}
+
 type GuardResult = Result<Arc<GuardInner>, Error>;
 
 /// The wait timeout of a call that acquires through several wait queues. Its methods acquire within the remaining time.

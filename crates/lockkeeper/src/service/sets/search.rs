@@ -6,7 +6,7 @@
 //!
 //! A search is a background task, which stores nothing on the server. It works in three phases:
 //!
-//! 1. It reads all names once, in random order.
+//! 1. It reads a sample of the names, and then all of them if the callers need more.
 //! 2. It subscribes to the names, and reads them again, because a release before the subscription sent it no signal.
 //! 3. From then on, it reads a name only after a signal, or when the name's timer is due. The timer covers expired
 //!    leases and lost signals.
@@ -25,11 +25,12 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use tokio::sync::{Notify, oneshot, watch};
 
-use super::{GuardResult, SetTimeout};
+use super::{GuardResult, SetTimeout, sample_len};
 use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::name::Name;
 use crate::base::random::HashMap;
 use crate::base::task::join_all;
+use crate::base::timeouts::NO_REPLY_AFTER;
 use crate::engine::{Freshness, Layout, StepError, StepOrigin, Subscription, Topic};
 use crate::error::Error;
 use crate::service::attempt::Request;
@@ -218,6 +219,12 @@ impl Offers {
         self.added.notify_one();
     }
 
+    /// Waits until more callers are waiting than there are offers. Until then, further requests would be wasted.
+    async fn runs_short(&self) {
+        let is_short = |idle: &usize| *idle > lock(&self.free).len();
+        drop(self.idle.subscribe().wait_for(is_short).await);
+    }
+
     /// The background task, with the three phases that the module's comment lists. It never returns.
     async fn search(&self) {
         let core = &*self.core;
@@ -231,15 +238,18 @@ impl Offers {
             })
             .collect();
 
-        // Phase 1: read all names.
+        // Phase 1: read a sample, and then all names. A silent shard must not keep the others from being read.
+        let sample: Vec<_> = names.iter_mut().take(sample_len(self.queues.len())).collect();
+        if !sample.is_empty() {
+            let end = core.clock_now().plus(NO_REPLY_AFTER);
+            core.timeout_at(end, self.read(sample)).await;
+            self.runs_short().await;
+        }
         self.read(names.iter_mut().collect()).await;
 
         // Phase 2: subscribe to them in batches, and read each batch again.
         for batch in names.chunks_mut(SUBSCRIPTION_BATCH) {
-            // The names that were found free may already be enough for all callers, and subscribing would then be
-            // wasted. So go on only once more callers are waiting than there are offers.
-            let is_needed = |idle: &usize| *idle > lock(&self.free).len();
-            drop(self.idle.subscribe().wait_for(is_needed).await);
+            self.runs_short().await;
 
             let mut confirmations = Vec::with_capacity(batch.len());
             for name in &mut *batch {

@@ -19,6 +19,7 @@ mod permits;
 mod records;
 mod sets;
 mod simulated_store;
+mod sizes;
 mod unknown_outcomes;
 
 use lockkeeper::simulation::Flavour::{self, Etcd, Postgres, ZooKeeper};

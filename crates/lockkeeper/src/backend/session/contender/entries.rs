@@ -8,6 +8,7 @@
 //! A read then shows for certain which entries exist.
 
 use std::slice::from_ref;
+use std::sync::Arc;
 
 use super::{Contender, Standing};
 use crate::backend::session::snapshot::{Entry, Snapshot};
@@ -103,6 +104,17 @@ impl Contender {
 
     pub(super) async fn read(&mut self, read: NameChange) -> Result<Snapshot, StepError> {
         Ok(self.commit_in_session(&read).await?.into_snapshot())
+    }
+
+    /// Reads the one snapshot that shows whether the entries of a hold still exist.
+    pub(super) async fn read_hold(&mut self) -> Result<Arc<[Snapshot]>, StepError> {
+        if !self.is_in_crowd {
+            return Ok([self.read(self.reading()).await?].into());
+        }
+
+        let free = 0;
+        let shared = self.engine.commit_merged(&self.session.session, self.reading(), free);
+        Ok(shared.await?.snapshots)
     }
 
     /// Commits a change, and disguises the owner id's entries from earlier sessions in the resulting snapshot.

@@ -24,6 +24,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
@@ -153,6 +154,8 @@ pub(super) struct Contender {
     /// again before it removes anything.
     expires: Option<Moment>,
     lease_end: Arc<LeaseEnd>,
+    /// Whether the hold is one of many permits. Each read would list the others too, so the local holders share one.
+    pub(super) is_in_crowd: bool,
     /// When a holder that has no watch will read its entries, and start to watch them.
     next_check: Moment,
     /// Tells the guard of the current hold that its entries are gone.
@@ -207,6 +210,7 @@ impl Contender {
             has_unread_busy: false,
             expires: None,
             lease_end: Arc::clone(lease_end),
+            is_in_crowd: false,
             next_check: engine.now(),
             removal: Arc::default(),
         }
@@ -228,9 +232,10 @@ impl Contender {
                 };
                 watch.await
             };
+            let needs_slot = !self.is_in_crowd;
             let check_slot = async {
                 sleep(until_check).await;
-                engine.holder_checks.acquire().await
+                OptionFuture::from(needs_slot.then(|| engine.holder_checks.acquire())).await
             };
 
             tokio::select! {
@@ -459,7 +464,7 @@ impl Contender {
 
     /// Returns whether all entries of the hold still exist, and starts to watch them.
     async fn check_entries(&mut self) -> Result<bool, StepError> {
-        let mut snapshot = self.read(self.reading()).await?;
+        let mut snapshots = self.read_hold().await?;
 
         // Tell the services that the store has replied. In a burst, acquires wait behind the reads of many new holders.
         // If those reads did not count as replies, the store would look silent, and the acquires would time out.
@@ -468,15 +473,15 @@ impl Contender {
         // that one counted, a store that serves reads but cannot write would never be reported as unreachable.
         self.engine.note_reply();
 
-        if self.own_entries(&snapshot).len() < self.entries.len() {
+        if self.own_entries(&snapshots[0]).len() < self.entries.len() {
             // Confirm the loss with a durable read, one whose result no failover can undo. After a PostgreSQL failover,
             // the old primary still serves plain reads, although it lacks the newest entries.
-            snapshot = self.read(self.reading().durable()).await?;
+            snapshots = [self.read(self.reading().durable()).await?].into();
         }
 
-        let own = self.own_entries(&snapshot);
+        let own = self.own_entries(&snapshots[0]);
         let found = own.len();
-        self.watch = Some(self.session.watch(&snapshot, own));
+        self.watch = Some(self.session.watch(&snapshots[0], own));
         if found < self.entries.len() {
             self.set_standing(Standing::Idle);
         }

@@ -2,6 +2,7 @@
 
 use super::receipt::{UnansweredWrite, new_receipt, receipt_name};
 use super::{BatchError, RecordWriter};
+use crate::backend::session::draft::DraftProgress::{self, Done, RunAgain};
 use crate::backend::session::draft::{DraftOutcome, RecordDraft};
 use crate::backend::session::pool::SessionUse;
 use crate::backend::session::query::apply;
@@ -9,7 +10,8 @@ use crate::backend::session::record;
 use crate::backend::session::snapshot::{Role, Snapshot};
 use crate::backend::session::store::{NameChange, NewEntry, RecordWrite};
 use crate::base::owner::Owner;
-use crate::engine::{Operation, StepError};
+use crate::base::timeouts::NO_REPLY_AFTER;
+use crate::engine::{Operation, Outcome, ParticipantState, StepError};
 use crate::error::Effect;
 
 /// A record that this task has stored as *ephemeral*.
@@ -29,6 +31,17 @@ struct StoredBatch {
     snapshot: Snapshot,
 }
 
+impl StoredBatch {
+    /// Whether the batch has only seated participants of a barrier, and had no room for all.
+    fn is_amid_arrivals(&self) -> bool {
+        let count =
+            |is_wanted: fn(&DraftProgress) -> bool| self.outcomes.iter().flatten().filter(|one| is_wanted(one)).count();
+        let seated = count(|one| matches!(one, Done(Outcome::ParticipantState(ParticipantState::Waiting { .. }))));
+        let deferred = count(|one| matches!(one, RunAgain));
+        seated > 0 && deferred > 0 && seated + deferred == self.outcomes.len()
+    }
+}
+
 impl RecordWriter {
     /// Cleans up, stores the next batch, and replies to its callers. The batch may be empty.
     pub(super) async fn write_batch(&mut self) -> Result<(), BatchError> {
@@ -42,7 +55,17 @@ impl RecordWriter {
         // Their retries may be in the queue, and must get those results instead of running again.
         self.queue.answer_retries(&self.results);
         let operations = self.queue.next_batch(self.lease);
-        let StoredBatch { outcomes, snapshot } = self.apply_and_store(&session, snapshot, operations).await?;
+        let mut stored = self.apply_and_store(&session, snapshot, operations).await?;
+
+        // A crowd at a barrier takes many writes. Reading and cleaning up between them would visit every participant.
+        // But new operations, and the retries of those that time out, must not wait long for their turn.
+        let until = self.engine.now().plus(NO_REPLY_AFTER);
+        while stored.is_amid_arrivals() && self.engine.now() < until {
+            self.queue.reply(stored.outcomes, &mut self.results);
+            let operations = self.queue.next_batch(self.lease);
+            stored = self.apply_and_store(&session, stored.snapshot, operations).await?;
+        }
+        let StoredBatch { outcomes, snapshot } = stored;
 
         // This comes before the replies, because a process may exit as soon as its wait has ended. If it fails, the
         // outcomes are still valid, and only the clean-up is retried.
@@ -85,6 +108,7 @@ impl RecordWriter {
     ) -> Result<StoredBatch, BatchError> {
         snapshot.check_kind(self.kind)?;
         let mut draft = RecordDraft::new(&snapshot, self.waiters.clone(), session.unix_time())?;
+        draft.room = session.max_new_participants();
         let outcomes = apply(self.kind, &mut draft, &operations)?;
         let change = draft.change();
         let waiters = draft.waiters;

@@ -19,4 +19,5 @@ pub(crate) mod replicas;
 mod security;
 mod sentinel;
 mod server;
+mod sizes;
 mod tokens;

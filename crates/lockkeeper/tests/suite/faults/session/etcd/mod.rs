@@ -5,6 +5,7 @@ mod bursts;
 mod groups;
 mod keys;
 mod members;
+mod sizes;
 mod watches;
 
 use std::time::Duration;
