@@ -12,6 +12,7 @@ use std::time::Duration;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 use super::spelling::nearest;
+use crate::base::duration::parse_duration;
 use crate::error::{Error, InvalidInput};
 
 /// The parameters of all stores. [`ConnectOptions`](super::ConnectOptions) reads them.
@@ -396,8 +397,11 @@ impl UrlParameters {
 
     /// Reads a duration such as `250ms`, which must be at least a millisecond.
     pub(crate) fn time(&self, name: &str) -> Result<Option<Duration>, Error> {
-        let expected = "a number above zero with a unit, as in 250ms, 2s, 5m or 1h";
-        self.read(name, expected, duration)
+        let expected = "a number above zero with a unit, as in 250ms, 2s, 5m or 1h30m";
+        self.read(name, expected, |value| {
+            let is_in_range = |time: &Duration| (1..=u64::MAX.into()).contains(&time.as_millis());
+            parse_duration(value).ok().filter(is_in_range)
+        })
     }
 
     /// Reads a flag, which is off by default.
@@ -511,20 +515,6 @@ pub(crate) fn is_loopback(host: &str) -> bool {
         Ok(address) => address.to_canonical().is_loopback(),
         Err(_) => host.eq_ignore_ascii_case("localhost"),
     }
-}
-
-/// Parses `250ms`, `2s`, `5m` or `1h`. A number without a unit is ambiguous, and is rejected. So is zero.
-fn duration(value: &str) -> Option<Duration> {
-    let (number, unit) = value.split_at(value.bytes().take_while(u8::is_ascii_digit).count());
-    let unit_ms: u64 = match unit {
-        "ms" => 1,
-        "s" => 1_000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        _ => return None,
-    };
-    let ms = unit_ms.checked_mul(number.parse().ok()?)?;
-    (ms > 0).then(|| Duration::from_millis(ms))
 }
 
 pub(crate) fn decode(text: &str) -> Result<String, Error> {

@@ -25,13 +25,16 @@ const GUARANTEE: Guarantee = Guarantee {
 };
 
 /// Diagnoses the namespace. The trials use the Lease `name`, and do not change it. Without a name there are no trials.
-pub(super) async fn diagnose(builder: KeeperBuilder, url: &str, name: Option<&str>) -> Result<Diagnosis, Error> {
+pub(super) async fn diagnose(
+    builder: KeeperBuilder,
+    config: KubernetesConfig,
+    name: Option<&str>,
+) -> Result<Diagnosis, Error> {
     let name = name.map(Name::new).transpose()?;
     if let Some(name) = &name {
         check_name(name)?;
     }
 
-    let config = KubernetesConfig::from_url(url)?;
     let server = config.address();
     let timeout = config.options.round_trip_timeout();
     let (keeper, engine) = builder.build_on_kubernetes(config)?;

@@ -23,12 +23,14 @@ use futures_util::future::BoxFuture;
 
 pub use self::report::{Diagnosis, Finding, Guarantee, Severity, Trial, Verdict};
 use self::report::{Findings, SettingsReport};
+#[cfg(feature = "redis")]
+use crate::backend::redis::Deployment;
 use crate::base::name::Name;
 use crate::base::per_server::PerServer;
 use crate::base::process::ProcessId;
-use crate::connect::url::{StoreKind, store_of};
 use crate::error::Error;
-use crate::keeper::{KeeperBuilder, StoreUrl};
+use crate::keeper::KeeperBuilder;
+use crate::keeper::config::StoreConfig;
 
 /// How many names the trials use. If the address is that of a proxy in front of several shards, this many names are
 /// likely to reach more than one shard.
@@ -82,13 +84,7 @@ fn diagnose<'a>(
     name: Option<&'a str>,
 ) -> BoxFuture<'a, Result<Vec<Diagnosis>, Error>> {
     Box::pin(async move {
-        let url = StoreUrl::parse(url)?;
-        let store = store_of(url.reveal())?;
-        #[cfg(feature = "kubernetes")]
-        if store == StoreKind::Kubernetes {
-            return Ok(vec![kubernetes::diagnose(builder, url.reveal(), name).await?]);
-        }
-
+        let config = StoreConfig::from_url(url)?;
         let mut names = Vec::new();
         if let Some(name) = name {
             let start = format!("{}:doctor-{}", Name::new(name)?.as_str(), ProcessId::random());
@@ -100,25 +96,26 @@ fn diagnose<'a>(
         let SettingsReport {
             mut diagnoses,
             allows_trials,
-        } = match store {
+        } = match config.clone() {
             #[cfg(feature = "redis")]
-            StoreKind::Redis => on_redis(&builder, &url, names.first()).await,
-            #[cfg(feature = "__sessions")]
-            StoreKind::Etcd | StoreKind::Postgres | StoreKind::ZooKeeper => {
-                session::diagnose(builder.clone(), url.reveal()).await
-            }
-
-            #[cfg(not(feature = "redis"))]
-            StoreKind::Redis => Err(store.missing_feature()),
-            #[cfg(not(feature = "__sessions"))]
-            StoreKind::Etcd | StoreKind::Postgres | StoreKind::ZooKeeper => Err(store.missing_feature()),
-            // A build with this store has returned above.
-            StoreKind::Kubernetes => Err::<SettingsReport, _>(store.missing_feature()),
+            StoreConfig::Redis(deployment) => on_redis(&builder, deployment, names.first()).await,
+            #[cfg(feature = "etcd")]
+            StoreConfig::Etcd(config) => session::on_etcd(builder.clone(), config).await,
+            #[cfg(feature = "zookeeper")]
+            StoreConfig::ZooKeeper(config) => session::on_zookeeper(builder.clone(), config).await,
+            #[cfg(feature = "postgres")]
+            StoreConfig::Postgres(config) => session::on_postgres(builder.clone(), config).await,
+            // It has no mutexes, and makes a trial of its own.
+            #[cfg(feature = "kubernetes")]
+            StoreConfig::Kubernetes(config) => Ok(SettingsReport {
+                diagnoses: vec![kubernetes::diagnose(builder.clone(), config, name).await?],
+                allows_trials: false,
+            }),
         }?;
 
         if allows_trials && !names.is_empty() {
             let mut out = Findings::default();
-            diagnoses[0].trials = trials::run(builder, &url, &names, &mut out).await;
+            diagnoses[0].trials = trials::run(builder, config, &names, &mut out).await;
             diagnoses[0].add(out);
         }
         Ok(diagnoses)
@@ -127,8 +124,12 @@ fn diagnose<'a>(
 
 /// Checks the settings of a Redis deployment. With a `name`, it also finds the commands that the user may not run.
 #[cfg(feature = "redis")]
-async fn on_redis(builder: &KeeperBuilder, url: &StoreUrl, name: Option<&String>) -> Result<SettingsReport, Error> {
-    let mut deployment = builder.redis_deployment(crate::backend::redis::Deployment::from_url(url.reveal())?)?;
+async fn on_redis(
+    builder: &KeeperBuilder,
+    deployment: Deployment,
+    name: Option<&String>,
+) -> Result<SettingsReport, Error> {
+    let mut deployment = builder.redis_deployment(deployment)?;
     let name = name
         .map(|name| deployment.prefix().name(&format!("{name}:commands")))
         .transpose()?;

@@ -13,16 +13,22 @@ use super::report::{Findings, Trial, Verdict};
 use crate::base::lease::DEFAULT_LEASE;
 use crate::engine::Topic;
 use crate::error::{Error, NodeOutcome, Refusal};
-use crate::keeper::{Keeper, KeeperBuilder, StoreUrl};
+use crate::keeper::config::StoreConfig;
+use crate::keeper::{Keeper, KeeperBuilder};
 
 /// A verdict, and what was observed.
 type TrialResult = Result<(Verdict, String), Error>;
 
 /// Runs the trials under names that no other client uses, and adds a finding for each trial that does not work.
-pub(super) async fn run(builder: KeeperBuilder, url: &StoreUrl, names: &[String], out: &mut Findings) -> Vec<Trial> {
-    let timeout = url.round_trip_timeout;
+pub(super) async fn run(
+    builder: KeeperBuilder,
+    mut config: StoreConfig,
+    names: &[String],
+    out: &mut Findings,
+) -> Vec<Trial> {
+    let timeout = config.round_trip_timeout();
     let builder = builder.record_process(false).unreachable_after(timeout);
-    let connect = || builder.clone().connect(url.reveal());
+    let connect = || async { builder.clone().build(config.clone())?.connected().await };
     let (first, second) = match try_join(connect(), connect()).await {
         Ok(keepers) => keepers,
         Err(error) => return vec![judge("connecting", Err(error), out)],

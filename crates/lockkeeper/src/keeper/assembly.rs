@@ -1,21 +1,19 @@
-//! Builds a keeper from a URL. This file has the part that all stores share.
+//! Builds a keeper from a parsed URL. This file has the part that all stores share.
 //!
-//! `build` chooses the store by the URL's scheme, and calls that store's function in `redis.rs`, `session.rs` or
-//! `kubernetes.rs`. That function calls `start` to get the keeper's thread, creates its engine, and passes the engine
-//! to `assemble`.
+//! `build` calls the store's function in `redis.rs`, `session.rs` or `kubernetes.rs`. That function calls `start` to
+//! get the keeper's thread, creates its engine, and passes the engine to `assemble`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
+use super::config::StoreConfig;
 use super::manual_clock::ManualClock;
 use super::{Keeper, KeeperBuilder};
-#[cfg(feature = "kubernetes")]
-use crate::backend::kubernetes::config::KubernetesConfig;
 use crate::base::clock::{Clock, SystemClock};
 use crate::base::process::ProcessId;
-use crate::connect::url::{StoreKind, invalid, store_of};
+use crate::connect::url::invalid;
 use crate::engine::Engine;
 use crate::error::Error;
 use crate::service::Core;
@@ -23,32 +21,21 @@ use crate::service::executor::Executor;
 
 impl KeeperBuilder {
     /// Validates the configuration and creates the keeper, without waiting for any server.
-    pub(super) fn build(self, url: &str) -> Result<Keeper, Error> {
-        match store_of(url)? {
+    pub(crate) fn build(self, config: StoreConfig) -> Result<Keeper, Error> {
+        match config {
             #[cfg(feature = "redis")]
-            StoreKind::Redis => self.build_on_redis(crate::backend::redis::Deployment::from_url(url)?),
+            StoreConfig::Redis(deployment) => self.build_on_redis(deployment),
             #[cfg(feature = "etcd")]
-            StoreKind::Etcd => Ok(self.build_on_etcd(url)?.keeper),
+            StoreConfig::Etcd(config) => Ok(self.build_on_etcd(config)?.keeper),
             #[cfg(feature = "zookeeper")]
-            StoreKind::ZooKeeper => Ok(self.build_on_zookeeper(url)?.keeper),
+            StoreConfig::ZooKeeper(config) => Ok(self.build_on_zookeeper(config)?.keeper),
             #[cfg(feature = "postgres")]
-            StoreKind::Postgres => Ok(self.build_on_postgres(url)?.keeper),
+            StoreConfig::Postgres(config) => Ok(self.build_on_postgres(config)?.keeper),
             #[cfg(feature = "kubernetes")]
-            StoreKind::Kubernetes => {
-                let (keeper, _engine) = self.build_on_kubernetes(KubernetesConfig::from_url(url)?)?;
+            StoreConfig::Kubernetes(config) => {
+                let (keeper, _engine) = self.build_on_kubernetes(config)?;
                 Ok(keeper)
             }
-
-            #[cfg(not(feature = "redis"))]
-            store @ StoreKind::Redis => Err(store.missing_feature()),
-            #[cfg(not(feature = "etcd"))]
-            store @ StoreKind::Etcd => Err(store.missing_feature()),
-            #[cfg(not(feature = "zookeeper"))]
-            store @ StoreKind::ZooKeeper => Err(store.missing_feature()),
-            #[cfg(not(feature = "postgres"))]
-            store @ StoreKind::Postgres => Err(store.missing_feature()),
-            #[cfg(not(feature = "kubernetes"))]
-            store @ StoreKind::Kubernetes => Err(store.missing_feature()),
         }
     }
 

@@ -3,6 +3,7 @@
 
 use std::sync::{Arc, Weak};
 
+use super::config::StoreConfig;
 use super::{Keeper, KeeperBuilder};
 use crate::base::timeouts::Backoff;
 use crate::engine::Engine;
@@ -44,7 +45,7 @@ impl KeeperBuilder {
     /// # Errors
     /// The errors of [`Keeper::connect_lazy`].
     pub fn connect_lazy(self, url: &str) -> Result<Keeper, Error> {
-        let keeper = self.build(url)?;
+        let keeper = self.build(StoreConfig::from_url(url)?)?;
         let core = Arc::downgrade(&keeper.core);
         keeper.core.executor.spawn(async move {
             connect_in_background(&core).await;

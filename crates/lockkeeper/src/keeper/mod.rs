@@ -14,6 +14,7 @@ mod assembly;
 mod blocking;
 mod builder;
 mod closing;
+pub(crate) mod config;
 mod embedded;
 mod force;
 mod inspection;

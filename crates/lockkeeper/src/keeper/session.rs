@@ -13,8 +13,6 @@ use crate::backend::postgres::{PostgresConfig, PostgresServers};
 use crate::backend::session::SessionEngine;
 use crate::backend::session::config::SessionConfig;
 use crate::backend::session::store::Ensemble;
-#[cfg(any(feature = "etcd", feature = "zookeeper"))]
-use crate::backend::session::url::UrlSyntax;
 #[cfg(feature = "zookeeper")]
 use crate::backend::zookeeper::ZooKeeperEnsemble;
 use crate::base::clock::Clock;
@@ -33,22 +31,17 @@ pub(crate) struct SessionKeeper<E> {
 
 impl KeeperBuilder {
     #[cfg(feature = "etcd")]
-    pub(crate) fn build_on_etcd(self, url: &str) -> Result<SessionKeeper<EtcdCluster>, Error> {
-        let config = SessionConfig::from_url(url, &UrlSyntax::ETCD)?;
+    pub(crate) fn build_on_etcd(self, config: SessionConfig) -> Result<SessionKeeper<EtcdCluster>, Error> {
         self.build_on_sessions(config, EtcdCluster::new)
     }
 
     #[cfg(feature = "zookeeper")]
-    pub(crate) fn build_on_zookeeper(self, url: &str) -> Result<SessionKeeper<ZooKeeperEnsemble>, Error> {
-        self.build_on_sessions(
-            SessionConfig::from_url(url, &UrlSyntax::ZOOKEEPER)?,
-            ZooKeeperEnsemble::new,
-        )
+    pub(crate) fn build_on_zookeeper(self, config: SessionConfig) -> Result<SessionKeeper<ZooKeeperEnsemble>, Error> {
+        self.build_on_sessions(config, ZooKeeperEnsemble::new)
     }
 
     #[cfg(feature = "postgres")]
-    pub(crate) fn build_on_postgres(self, url: &str) -> Result<SessionKeeper<PostgresServers>, Error> {
-        let config = PostgresConfig::from_url(url)?;
+    pub(crate) fn build_on_postgres(self, config: PostgresConfig) -> Result<SessionKeeper<PostgresServers>, Error> {
         self.build_on_sessions(config.session.clone(), |session, clock| {
             Ok(PostgresServers::new(config, session, clock))
         })

@@ -1,21 +1,10 @@
 //! [`StoreUrl`], a validated URL that is safe to log because it hides its passwords.
-//!
-//! The back ends do the parsing. This type only calls the parser of the URL's store, and keeps the text.
 
 use std::fmt;
 use std::str::FromStr;
-use std::time::Duration;
 
-#[cfg(feature = "kubernetes")]
-use crate::backend::kubernetes::config::KubernetesConfig;
-#[cfg(feature = "postgres")]
-use crate::backend::postgres::PostgresConfig;
-#[cfg(feature = "redis")]
-use crate::backend::redis::Deployment;
-#[cfg(any(feature = "etcd", feature = "zookeeper"))]
-use crate::backend::session::{config::SessionConfig, url::UrlSyntax};
-use crate::connect::ConnectOptions;
-use crate::connect::url::{StoreKind, printable, store_of, without_passwords};
+use super::config::StoreConfig;
+use crate::connect::url::{printable, store_of, without_passwords};
 use crate::error::Error;
 
 /// A valid [URL](crate::guide::connecting) of a deployment. `Display` and `Debug` leave out its passwords.
@@ -33,8 +22,6 @@ use crate::error::Error;
 #[derive(Clone, PartialEq, Eq)]
 pub struct StoreUrl {
     text: String,
-    /// How long a keeper waits for a new connection and one reply.
-    pub(crate) round_trip_timeout: Duration,
 }
 
 impl StoreUrl {
@@ -44,35 +31,10 @@ impl StoreUrl {
     /// [`Error::Invalid`] if the URL is malformed, or its store needs a cargo feature that is not enabled. The error
     /// never contains a password.
     pub fn parse(url: &str) -> Result<Self, Error> {
-        let options: Result<ConnectOptions, Error> = match store_of(url)? {
-            // A cluster or a quorum has several nodes. The timeout below is that of the first.
-            #[cfg(feature = "redis")]
-            StoreKind::Redis => Ok(Deployment::from_url(url)?.nodes()[0].options.clone()),
-            #[cfg(feature = "etcd")]
-            StoreKind::Etcd => Ok(SessionConfig::from_url(url, &UrlSyntax::ETCD)?.options),
-            #[cfg(feature = "zookeeper")]
-            StoreKind::ZooKeeper => Ok(SessionConfig::from_url(url, &UrlSyntax::ZOOKEEPER)?.options),
-            #[cfg(feature = "postgres")]
-            StoreKind::Postgres => Ok(PostgresConfig::from_url(url)?.session.options),
-            #[cfg(feature = "kubernetes")]
-            StoreKind::Kubernetes => Ok(KubernetesConfig::from_url(url)?.options),
-
-            #[cfg(not(feature = "redis"))]
-            store @ StoreKind::Redis => Err(store.missing_feature()),
-            #[cfg(not(feature = "etcd"))]
-            store @ StoreKind::Etcd => Err(store.missing_feature()),
-            #[cfg(not(feature = "zookeeper"))]
-            store @ StoreKind::ZooKeeper => Err(store.missing_feature()),
-            #[cfg(not(feature = "postgres"))]
-            store @ StoreKind::Postgres => Err(store.missing_feature()),
-            #[cfg(not(feature = "kubernetes"))]
-            store @ StoreKind::Kubernetes => Err(store.missing_feature()),
-        };
-
+        StoreConfig::from_url(url)?;
         Ok(Self {
             // The parsers accept a `#` with nothing after it. Remove it, because `or_client_name` appends to this text.
             text: url.trim().trim_end_matches('#').to_owned(),
-            round_trip_timeout: options?.round_trip_timeout(),
         })
     }
 
@@ -100,7 +62,7 @@ impl StoreUrl {
     #[must_use]
     pub fn or_client_name(&self, name: &str) -> Self {
         let text = crate::connect::url::or_parameter(&self.text, "client-name", name);
-        Self { text, ..*self }
+        Self { text }
     }
 
     /// Returns the URL with its passwords. Use it only to connect.

@@ -20,15 +20,18 @@ use futures_util::FutureExt;
 
 use super::report::Severity::Note;
 use super::report::{Findings, SettingsReport};
+#[cfg(feature = "postgres")]
+use crate::backend::postgres::PostgresConfig;
 use crate::backend::session::SessionEngine;
+#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+use crate::backend::session::config::SessionConfig;
 use crate::backend::session::store::SessionFuture;
 use crate::base::lease::DEFAULT_LEASE;
 use crate::base::task::run_on;
-use crate::connect::url::{StoreKind, store_of};
 use crate::engine::{Engine, ProcessRequest, StepError};
 use crate::error::Error;
-use crate::keeper::KeeperBuilder;
 use crate::keeper::session::SessionKeeper;
+use crate::keeper::{Keeper, KeeperBuilder};
 
 /// What the doctor has learned from opening a session.
 struct SessionFacts {
@@ -36,49 +39,41 @@ struct SessionFacts {
     findings: Findings,
 }
 
-/// Returns the diagnosis of the whole deployment, followed by those of its servers.
-pub(super) async fn diagnose(builder: KeeperBuilder, url: &str) -> Result<SettingsReport, Error> {
-    let (keeper, diagnosing): (_, SessionFuture<'static, _>) = match store_of(url)? {
-        #[cfg(feature = "etcd")]
-        StoreKind::Etcd => {
-            let SessionKeeper { keeper, engine, .. } = builder.build_on_etcd(url)?;
-            let diagnosing = async move {
-                let survey = |member| etcd::survey(&engine.config, member).boxed();
-                let stranger = |member| etcd::admits_strangers(&engine.config, member).boxed();
-                consensus::diagnose(&engine.config, survey, stranger, check_session(&engine).boxed()).await
-            };
-            (keeper, diagnosing.boxed())
-        }
-        #[cfg(feature = "zookeeper")]
-        StoreKind::ZooKeeper => {
-            let SessionKeeper { keeper, engine, .. } = builder.build_on_zookeeper(url)?;
-            let diagnosing = async move {
-                let survey = |member| zookeeper::survey(&engine.config, member).boxed();
-                let stranger = |member| zookeeper::admits_strangers(&engine.config, member).boxed();
-                consensus::diagnose(&engine.config, survey, stranger, check_session(&engine).boxed()).await
-            };
-            (keeper, diagnosing.boxed())
-        }
-        #[cfg(feature = "postgres")]
-        StoreKind::Postgres => {
-            let SessionKeeper {
-                keeper,
-                engine,
-                ensemble,
-            } = builder.build_on_postgres(url)?;
-            let diagnosing = async move { postgres::diagnose(&ensemble, check_session(&engine).boxed()).await };
-            (keeper, diagnosing.boxed())
-        }
-
-        #[cfg(not(feature = "etcd"))]
-        store @ StoreKind::Etcd => return Err(store.missing_feature()),
-        #[cfg(not(feature = "zookeeper"))]
-        store @ StoreKind::ZooKeeper => return Err(store.missing_feature()),
-        #[cfg(not(feature = "postgres"))]
-        store @ StoreKind::Postgres => return Err(store.missing_feature()),
-        StoreKind::Redis | StoreKind::Kubernetes => unreachable!("these stores have no sessions"),
+#[cfg(feature = "etcd")]
+pub(super) async fn on_etcd(builder: KeeperBuilder, config: SessionConfig) -> Result<SettingsReport, Error> {
+    let SessionKeeper { keeper, engine, .. } = builder.build_on_etcd(config)?;
+    let diagnosing = async move {
+        let survey = |member| etcd::survey(&engine.config, member).boxed();
+        let stranger = |member| etcd::admits_strangers(&engine.config, member).boxed();
+        consensus::diagnose(&engine.config, survey, stranger, check_session(&engine).boxed()).await
     };
+    diagnose(keeper, diagnosing.boxed()).await
+}
 
+#[cfg(feature = "zookeeper")]
+pub(super) async fn on_zookeeper(builder: KeeperBuilder, config: SessionConfig) -> Result<SettingsReport, Error> {
+    let SessionKeeper { keeper, engine, .. } = builder.build_on_zookeeper(config)?;
+    let diagnosing = async move {
+        let survey = |member| zookeeper::survey(&engine.config, member).boxed();
+        let stranger = |member| zookeeper::admits_strangers(&engine.config, member).boxed();
+        consensus::diagnose(&engine.config, survey, stranger, check_session(&engine).boxed()).await
+    };
+    diagnose(keeper, diagnosing.boxed()).await
+}
+
+#[cfg(feature = "postgres")]
+pub(super) async fn on_postgres(builder: KeeperBuilder, config: PostgresConfig) -> Result<SettingsReport, Error> {
+    let SessionKeeper {
+        keeper,
+        engine,
+        ensemble,
+    } = builder.build_on_postgres(config)?;
+    let diagnosing = async move { postgres::diagnose(&ensemble, check_session(&engine).boxed()).await };
+    diagnose(keeper, diagnosing.boxed()).await
+}
+
+/// Returns the diagnosis of the whole deployment, followed by those of its servers.
+async fn diagnose(keeper: Keeper, diagnosing: SessionFuture<'static, SettingsReport>) -> Result<SettingsReport, Error> {
     // All requests of a session run on the keeper's thread.
     let diagnoses = run_on(keeper.core.executor.handle(), diagnosing).await;
     keeper.close().await;

@@ -23,7 +23,7 @@ use crate::connect::url::{Login, is_loopback};
 use crate::connect::{ConnectOptions, authority};
 
 /// The servers that a URL names.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Deployment {
     /// One server, or a master behind sentinels.
     One(Box<RedisConfig>),
@@ -49,7 +49,7 @@ impl Deployment {
 }
 
 /// The validated nodes of a quorum.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct QuorumConfig {
     pub(crate) nodes: Vec<RedisConfig>,
     /// The *quarantine*: how long after a node's restart its grants do not count towards a majority.

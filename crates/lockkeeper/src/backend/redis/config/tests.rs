@@ -70,7 +70,7 @@ fn a_socket_has_a_login_a_path_and_a_database() {
 #[test]
 fn parameters_are_read() {
     let url = "rediss://host?tls-ca=/etc/my%20ca.pem&tls-cert=/c&tls-key=/k&tls-server-name=redis.internal\
-               &response-timeout=250ms&connect-timeout=1m&client-name=my%20job%0A&durable=true";
+               &response-timeout=250ms&connect-timeout=59s1000ms&client-name=my%20job%0A&durable=true";
     let config = config(url);
 
     assert_eq!(config.options.response_timeout, Duration::from_millis(250));
@@ -192,8 +192,12 @@ const EVERY_FORM: [&str; 5] = [
 
 #[test]
 fn invalid_values_are_rejected_by_name_in_every_form_of_url() {
-    let times = ["", "5", "ms", "0ms", "-1s", "1.5s", "1 s", "5d", "hunter2"];
-    let too_long = ["99999999999999999999s", "18446744073709551615h"];
+    let times = ["", "5", "ms", "0ms", "-1s", "5M", "1us", "hunter2"];
+    let too_long = [
+        "99999999999999999999s",
+        "18446744073709551615h",
+        "18446744073709551615s",
+    ];
     for (name, values) in [
         ("connect-timeout", &times[..]),
         ("connect-timeout", &too_long),
