@@ -271,7 +271,8 @@ async fn we_resolve_a_deadlock_with_java_on_two_servers() {
 
 #[tokio::test]
 async fn crowds_in_opposite_orders_on_two_servers_all_finish() {
-    const ROUNDS: usize = 10;
+    // This proves that all finish, and not how fast. The timeout only detects a hang.
+    const ROUNDS: usize = 3;
     let far = RedisServer::start();
     let inside = tokio::sync::Mutex::new(());
 

@@ -256,12 +256,6 @@ impl Proxy {
         self.shared.journal().by_command.get(&command).copied().unwrap_or(0)
     }
 
-    /// Numbers of requests by command, in capitals.
-    #[must_use]
-    pub fn request_counts(&self) -> BTreeMap<String, u64> {
-        self.shared.journal().by_command.clone()
-    }
-
     /// The last 10,000 requests, oldest first.
     #[must_use]
     pub fn log(&self) -> Vec<Arc<Request>> {

@@ -223,11 +223,6 @@ impl Network {
         self.begin_outage(node, Outage::Isolated);
     }
 
-    /// Ends a server's isolation.
-    pub fn rejoin(&self, node: usize) {
-        self.end_outage(node, |outage| outage == Outage::Isolated);
-    }
-
     /// Ends all outages of servers and all partitions. Crashed processes stay dead.
     pub fn heal_all(&self) {
         self.change(|state| {
