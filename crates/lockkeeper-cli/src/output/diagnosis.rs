@@ -8,6 +8,8 @@ use std::io::{self, Write};
 const ACL_INTRODUCTION: &str = "\
 To confine a user to this prefix, run the following on each server, with your own USER and PASSWORD.
 Save it with CONFIG REWRITE, or with ACL SAVE if you have an ACL file. It allows every object.
+Before Redis 7, use it only if you already have an ACL file: CONFIG REWRITE can split so long a line,
+and the server then no longer starts. The guide's chapter on security has a shorter rule.
 An operator also needs +scan +client|list, which reveal all keys and clients.";
 
 /// The deployment's row in the guide's table of guarantees.

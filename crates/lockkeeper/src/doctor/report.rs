@@ -24,6 +24,8 @@ pub struct Diagnosis {
     /// They leave out the commands [for operators and optimistic updates](crate::guide::security#acl-permissions). On
     /// Redis 6.0, they cannot restrict [channels](crate::guide::security#key-and-channel-patterns). Only the first
     /// diagnosis of a Redis deployment with a prefix has them.
+    ///
+    /// Before Redis 7, only a server with an ACL file can [save them](crate::guide::maintenance).
     pub acl_rule: Option<String>,
 }
 

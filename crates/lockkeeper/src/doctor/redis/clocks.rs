@@ -14,8 +14,8 @@ const MAX_OFFSET: u64 = 1_000_000;
 /// that much. So the difference must stay below the margin, which by default is at most a second.
 const MAX_REPLICA_OFFSET: u64 = 500_000;
 
-const SYNCHRONIZE: &str = "Synchronize the clocks of all machines gradually. If a server's clock must step forward, \
-    stop all holders first.";
+const SYNCHRONIZE: &str = "Synchronize the clocks of all servers and clients, slewing by at most 0.1%, as with chrony's \
+    maxslewrate 1000. If a server's clock must step forward, stop all holders first.";
 
 /// Compares the server's clock with this machine's, and with those of its replicas.
 pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {

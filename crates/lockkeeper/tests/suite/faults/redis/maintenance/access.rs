@@ -97,7 +97,12 @@ async fn closing_the_sentinels() {
 
     let mut procedure = Procedure::named(CLOSING);
     let mut step = |text| procedure.then(text).replace("PASSWORD", PASSWORD);
-    let contest = Contest::start(&format!("{}?{}", operator.url(""), step("sentinel-login=:PASSWORD"))).await;
+    let contest = Contest::start(&format!(
+        "{}?{}",
+        operator.url(""),
+        step("sentinel-login=default:PASSWORD")
+    ))
+    .await;
     for command in [
         "SENTINEL CONFIG SET sentinel-pass PASSWORD",
         "ACL SETUSER default >PASSWORD",

@@ -18,6 +18,7 @@ mod pgpool;
 mod roles;
 mod rotation;
 mod schema;
+mod standbys;
 mod teams;
 mod temporary_users;
 mod tenants;
