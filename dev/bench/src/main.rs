@@ -1,4 +1,4 @@
-//! Compares Lockkeeper with other lock libraries, on servers that it starts. It makes the tables of `RESULTS.md`.
+//! Compares Lockkeeper with other lock libraries, on servers that it starts. It makes the tables in `docs/`.
 //!
 //! A [`line`](mod@line) describes one workload. The [`arena`] runs it with each [`contender`], in [`worker`]
 //! processes, and a [`table`] shows the resulting [`figure`]s. The [`chart`] draws the main ones. [`growth`]
@@ -45,8 +45,8 @@ use self::readme::Part;
 use self::server::{Deployment, Server};
 use self::table::Table;
 
-const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/chart.svg");
-const OBJECT_CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/objects.svg");
+const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/chart.svg");
+const OBJECT_CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/objects.svg");
 
 /// Compares Lockkeeper with other lock libraries, and prints the results as Markdown.
 #[derive(Debug, Parser)]
@@ -84,15 +84,15 @@ struct Arguments {
     #[arg(long, value_name = "DURATION", default_value = "12s", value_parser = humantime::parse_duration)]
     jvm_plateau: Duration,
 
-    /// Also write the results into `dev/bench/RESULTS.md`, with the date and commit. A full run also draws `chart.svg`.
+    /// Also write `docs/benchmark-results.md`, with the date and commit. A full run also draws `chart.svg`.
     #[arg(long, conflicts_with_all = ["only", "contenders"])]
     write: bool,
 
-    /// Run only the workloads of `chart.svg`, and write it and the short tables in both READMEs.
+    /// Run only the workloads of `chart.svg`, and write it and the short tables of the summary and the README.
     #[arg(long, conflicts_with_all = ["stores", "only", "objects", "contenders", "write"])]
     chart: bool,
 
-    /// Measure nothing, and draw `objects.svg` from the tables in `dev/bench/RESULTS.md`.
+    /// Measure nothing, and draw `objects.svg` from the tables in `docs/benchmark-results.md`.
     #[arg(long, exclusive = true)]
     redraw: bool,
 

@@ -1,6 +1,6 @@
 //! Draws each object on Redis beside its peer, for the repository's README.
 //!
-//! The values are read from `RESULTS.md`, so the chart can be redrawn without measuring.
+//! The values are read from the page of results, so the chart can be redrawn without measuring.
 
 use std::slice;
 

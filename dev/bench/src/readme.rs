@@ -1,4 +1,4 @@
-//! Reads and writes the tables in `RESULTS.md`, the summary in `README.md`, and its excerpt in the main README.
+//! Reads and writes the tables of the results, the summary in `docs/benchmark.md`, and its excerpt in the README.
 //!
 //! A section reaches from its marker to the next one.
 
@@ -11,8 +11,8 @@ use crate::objects::OBJECT_LINES;
 use crate::server::Deployment;
 
 const MAIN_README: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../README.md");
-const README: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/README.md");
-const RESULTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/RESULTS.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/benchmark.md");
+const RESULTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/benchmark-results.md");
 
 const SUMMARY: &str = "Summary";
 const COMPARISON: &str = "Comparison";
@@ -56,7 +56,7 @@ pub(crate) fn write_section(section: &str, tables: &str) {
 }
 
 pub(crate) fn write_summary(table: &str) {
-    replace(README, SUMMARY, table);
+    replace(PAGE, SUMMARY, table);
 }
 
 pub(crate) fn write_comparison(table: &str) {
@@ -83,8 +83,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_readme_has_the_summary() {
-        let page = include_str!("../README.md");
+    fn the_page_has_the_summary() {
+        let page = include_str!("../../../docs/benchmark.md");
         assert!(page[range(page, SUMMARY)].starts_with("| store |"));
     }
 
@@ -102,7 +102,7 @@ mod tests {
             sections.extend(deployments.map(|&deployment| part.section(deployment)));
         }
 
-        let mut page = include_str!("../RESULTS.md").to_owned();
+        let mut page = include_str!("../../../docs/benchmark-results.md").to_owned();
         for section in &sections {
             page.replace_range(range(&page, section), "new\n");
         }

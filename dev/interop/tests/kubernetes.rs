@@ -276,7 +276,7 @@ fn median_and_highest(mut values: Vec<f64>, decimals: usize) -> String {
 }
 
 #[tokio::test]
-#[ignore = "a measurement of two minutes; dev/interop/README.md has its command"]
+#[ignore = "a measurement of two minutes; docs/benchmark.md has its command"]
 async fn comparison() {
     const RUNS: usize = 9;
     let runs = |library| join_all((0..RUNS).map(move |_| measure(library)));

@@ -47,7 +47,7 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// Whether the cause may go away without an operator's help, so that a retry can succeed.
+    /// Whether calls retry after this refusal. Others can pass too, such as a lack of memory.
     #[must_use]
     pub const fn is_transient(self) -> bool {
         matches!(

@@ -95,8 +95,8 @@ impl Keeper {
     /// A waiter keeps its position however long it waits, unless its process
     /// [stalls](crate::guide::limitations#waiting-on-redis) or misses its turn between two [polls](crate::Polling). A
     /// process that crashes while it waits delays the others by one [grace period](crate::KeeperBuilder::fair_grace),
-    /// however many waiters it had. The grace period is how long the server keeps the queue entry of an unresponsive
-    /// waiter. [`Mutex::try_lock`] does not jump the queue. There is no local hand-off, so every unlock sends a
+    /// however many waiters it had. The grace period is how long the server waits for an unresponsive waiter whose turn
+    /// has come. [`Mutex::try_lock`] does not jump the queue. There is no local hand-off, so every unlock sends a
     /// request.
     ///
     /// On PostgreSQL, etcd and ZooKeeper, a crashed waiter keeps its position until its

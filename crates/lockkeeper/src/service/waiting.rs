@@ -29,9 +29,9 @@ const MIN_PAUSE: Duration = Duration::from_millis(1);
 /// On PostgreSQL, etcd and ZooKeeper, a caller waits as if it had no schedule. There the schedule only limits the wait,
 /// through [`attempts`](Self::attempts).
 ///
-/// On Redis, a caller that has waited for a second can poll more often than its schedule says, so that it does not miss
-/// its turn. So can a writer that is blocked by readers. A waiter for a fair mutex does not, and can lose its position
-/// if a pause outlasts the [grace period](crate::KeeperBuilder::fair_grace).
+/// On Redis, a caller joins the queue at its first poll after a second of waiting. It can then poll more often than its
+/// schedule says, so that it does not miss its turn. So can a writer that is blocked by readers. A waiter for a fair
+/// mutex does not, and can lose its position if a pause outlasts the [grace period](crate::KeeperBuilder::fair_grace).
 ///
 /// # Examples
 /// ```

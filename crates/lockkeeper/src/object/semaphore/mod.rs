@@ -104,7 +104,8 @@ impl Semaphore {
     ///
     /// Each attempt to acquire through this handle sets the total on the server to this number, in the same request. So
     /// the first acquire creates the semaphore, applies a changed number, or restores it after data loss. Lowering the
-    /// total does not revoke held permits. Callers then wait until fewer than `total` are held.
+    /// total does not revoke held permits. Callers then wait until fewer than `total` are held. A caller behind another
+    /// waiter of the same keeper makes no attempt, so its total applies only when its turn comes.
     ///
     /// On Redis, the total replaces a different number only if that is known to be a semaphore's: permits are held, or
     /// Lockkeeper has set or declared the total within the last 40 days. Otherwise the number may be your application's
