@@ -476,6 +476,9 @@ impl Contender {
         if self.own_entries(&snapshots[0]).len() < self.entries.len() {
             // Confirm the loss with a durable read, one whose result no failover can undo. After a PostgreSQL failover,
             // the old primary still serves plain reads, although it lacks the newest entries.
+            // Each holder of a crowd makes this read alone, so it needs the slot that the shared read did without.
+            let engine = Arc::clone(&self.engine);
+            let _slot = OptionFuture::from(self.is_in_crowd.then(|| engine.holder_checks.acquire())).await;
             snapshots = [self.read(self.reading().durable()).await?].into();
         }
 

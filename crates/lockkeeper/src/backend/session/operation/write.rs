@@ -58,8 +58,8 @@ impl RecordWriter {
         let mut stored = self.apply_and_store(&session, snapshot, operations).await?;
 
         // A crowd at a barrier takes many writes. Reading and cleaning up between them would visit every participant.
-        // But new operations, and the retries of those that time out, must not wait long for their turn.
-        let until = self.engine.now().plus(NO_REPLY_AFTER);
+        // But new operations wait meanwhile, and a participant that leaves takes a late reply for an outage.
+        let until = self.engine.now().plus(NO_REPLY_AFTER / 5);
         while stored.is_amid_arrivals() && self.engine.now() < until {
             self.queue.reply(stored.outcomes, &mut self.results);
             let operations = self.queue.next_batch(self.lease);
