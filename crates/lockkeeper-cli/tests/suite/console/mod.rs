@@ -9,6 +9,7 @@ pub(crate) mod listing;
 mod monitoring;
 #[cfg(feature = "__browser-tests")]
 mod on_call;
+#[cfg(feature = "__browser-tests")]
 mod page;
 mod prefix;
 #[cfg(feature = "__browser-tests")]
