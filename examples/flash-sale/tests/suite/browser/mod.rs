@@ -269,13 +269,16 @@ async fn unsupported_strategies_are_disabled_and_rejected() {
     let count_disabled = "return document.querySelectorAll('input[name=strategy]:disabled').length";
     assert_eq!(browser.run(count_disabled).await, 3);
 
-    // Simulate a stale page on which the strategy is still enabled.
+    // Simulate a stale page on which the strategy is still enabled. One script also starts the run, because the next
+    // view from the service disables the strategy again.
     browser
         .run(&format!(
-            "const box = document.querySelector('{fair}'); box.disabled = false; box.checked = true"
+            "const box = document.querySelector('{fair}');
+            box.disabled = false;
+            box.checked = true;
+            document.querySelector('#start').click();"
         ))
         .await;
-    browser.click("#start").await;
     wait_until("the refusal is shown", SOON, async || {
         let text = browser.text("#error").await;
         if text.contains("does not support that strategy") && text.contains("instead of fair") {
