@@ -68,3 +68,17 @@ async fn a_cancelled_upgrade_ends_the_read_hold_before_its_guard_is_dropped() {
 
     assert_eq!(reader.state(), HoldState::Lost(LossReason::Released));
 }
+
+#[test(paused)]
+async fn a_cancelled_upgrade_leaves_nothing_for_close_to_wait_for() {
+    let network = Network::new();
+    let keeper = RedisModel::new(&network).keeper(&network.link(), Keeper::builder());
+    // The handle keeps the readers' queue, which would otherwise go away with whatever it lists.
+    let lock = keeper.rwlock("a");
+    let reader = lock.read().await.unwrap();
+
+    assert!(reader.try_upgrade().now_or_never().is_none());
+
+    let report = keeper.close().await;
+    assert!(!report.timed_out && report.unconfirmed.is_empty(), "{report:?}");
+}
