@@ -350,12 +350,12 @@ async fn stand_ins_for_rented_redis_work(restriction: Restriction) {
     let mut report = diagnose(redis.url()).await;
 
     if withholds_commands {
-        // Of those commands, scripts use only the one that a remote hand-off needs. Its finding is taken out, so that
-        // the rest of the report must be healthy.
+        // Of those commands, scripts use only two, for a job's mark and a remote hand-off. Their finding is taken out,
+        // so that the rest of the report must be healthy.
         let place = report.findings.iter().position(|found| found.id == "missing-commands");
         let missing = report.findings.remove(place.unwrap());
         assert!(
-            missing.found.starts_with("this user lacks +pubsub|numsub, for: "),
+            missing.found.starts_with("this user lacks +info +pubsub|numsub, for: "),
             "{missing:?}"
         );
         assert_eq!(missing.severity, Severity::Warning);
