@@ -6,4 +6,5 @@ mod failover;
 mod operator;
 mod persistence;
 mod quorum;
+mod saving;
 mod tls;
