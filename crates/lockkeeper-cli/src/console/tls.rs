@@ -23,7 +23,9 @@ pub(super) fn handshake(certificate: &Path, key: &Path) -> Result<Handshake, Con
     let chain = CertificateDer::pem_slice_iter(&read(certificate)?)
         .collect::<Result<Vec<_>, _>>()
         .map_err(|problem| unusable(certificate, problem.to_string()))?;
-    let secret = PrivateKeyDer::from_pem_slice(&read(key)?).map_err(|problem| unusable(key, problem.to_string()))?;
+    // The parser's error is dropped, because its message may quote the private key.
+    let secret = PrivateKeyDer::from_pem_slice(&read(key)?)
+        .map_err(|_| unusable(key, "no private key in PEM format".to_owned()))?;
 
     #[allow(deprecated, reason = "ring has no post-quantum algorithms, but is quick to build")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
