@@ -4,15 +4,9 @@ use super::fixture::{Console, JAVA, TIMEOUT, execute, exists, holder, lockkeeper
 use super::page::{DESK, is_dialog_open, open_browser, row, wait_for_text, wait_until_gone};
 use lockkeeper_testkit::browser::Browser;
 use lockkeeper_testkit::{PostgresServer, Process, RedisServer, wait_until};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 
 const ENTER: &str = "\u{e007}";
 const TAB: &str = "\u{e004}";
-
-fn signal(console: &Console, signal: Signal) {
-    kill(Pid::from_raw(console.process.pid().cast_signed()), signal).expect("it runs");
-}
 
 async fn focused(browser: &Browser) -> String {
     let id = browser.run("return document.activeElement.id").await;
@@ -33,7 +27,7 @@ async fn a_frozen_console_is_stale_and_a_sent_unlock_cannot_be_cancelled() {
     browser.fill("#token", &console.token).await;
     browser.click("#confirmed").await;
 
-    signal(&console, Signal::SIGSTOP);
+    console.process.freeze();
     wait_for_text(&browser, "#link", "stale").await;
     browser.click("#unlock-go").await;
     assert_eq!(
@@ -43,7 +37,7 @@ async fn a_frozen_console_is_stale_and_a_sent_unlock_cannot_be_cancelled() {
         true
     );
 
-    signal(&console, Signal::SIGCONT);
+    console.process.thaw();
     wait_for_text(&browser, "#notice", "Freed job").await;
     wait_for_text(&browser, "#link", "live").await;
 }
