@@ -1,7 +1,10 @@
 //! `lockkeeper elect`: campaigns in an election, and runs a command during each term as the leader.
 //!
-//! Each term works like one `lockkeeper run`. A holder thread (`holder.rs`) wins the leadership and keeps it, while the
-//! supervisor runs the command on the main thread.
+//! Each term works like one `lockkeeper run`. The holder thread (`holder.rs`) wins the leadership with the library's
+//! `Candidacy` and keeps it, while the supervisor runs the command on the main thread. All terms share one keeper.
+//!
+//! `Election::lead` would not do. It only logs errors, does not report whether a resignation was confirmed, and pauses
+//! for longer after each short term.
 
 use std::time::Duration;
 
@@ -13,7 +16,7 @@ use super::request::{LockRequest, LockType};
 use super::run::failed;
 use super::server::resolve;
 use super::{print_error, print_verbose};
-use crate::arguments::{ElectArguments, Server};
+use crate::arguments::ElectArguments;
 use crate::exit::Exit;
 use crate::supervisor::{Hold, HoldStatus, Mode, Moment, Supervisor, Termination, Waited};
 
@@ -42,64 +45,60 @@ pub(super) fn elect(arguments: &ElectArguments) -> Exit {
 
     let campaign = Campaign {
         arguments,
-        server,
         outage: Outage::default(),
     };
-    loop {
-        match campaign.next(&mut supervisor) {
-            AfterTerm::Term => {}
-            AfterTerm::End(exit) => return exit,
+    let (promise, mut outcome) = supervisor.promise();
+    let mut holder = match Holder::start(server, campaign.request(false), supervisor.waker(), promise) {
+        Ok(holder) => holder,
+        Err(problem) => return failed(problem),
+    };
+
+    let exit = loop {
+        let held = match supervisor.wait_for(&outcome) {
+            Ok(Waited::Done(Ok(held))) => held,
+            Ok(Waited::Done(Err(failure))) => {
+                print_error(&failure.message);
+                break failure.exit;
+            }
+            Ok(Waited::Interrupted(signal)) => break Exit::Signalled(signal),
+            Ok(Waited::Gone) => break failed("the campaigning thread exited unexpectedly"),
+            Err(problem) => break failed(problem),
+        };
+
+        let next = campaign.lead(&mut supervisor, &held);
+        let was_lost = matches!(held.hold.status(), HoldStatus::Lost { .. });
+        // A resignation waits until all views of the term are dropped.
+        drop(held);
+        let resigned = holder.release();
+        if !was_lost {
+            campaign.report_resignation(resigned);
+        }
+
+        if let AfterTerm::End(exit) = next {
+            break exit;
         }
         match supervisor.pause_until(Moment::now().after(PAUSE_BETWEEN_TERMS)) {
-            Ok(Waited::Interrupted(signal)) => return Exit::Signalled(signal),
+            Ok(Waited::Interrupted(signal)) => break Exit::Signalled(signal),
             Ok(_) => {}
-            Err(problem) => return failed(problem),
+            Err(problem) => break failed(problem),
         }
-    }
+
+        let promise;
+        (promise, outcome) = supervisor.promise();
+        holder.acquire_again(campaign.request(true), promise);
+    };
+
+    holder.finish();
+    exit
 }
 
 struct Campaign<'a> {
     arguments: &'a ElectArguments,
-    server: Server,
     outage: Outage,
 }
 
 impl Campaign<'_> {
-    /// Waits for the leadership, runs the command and resigns.
-    fn next(&self, supervisor: &mut Supervisor) -> AfterTerm {
-        let (promise, outcome) = supervisor.promise();
-        let request = self.request(supervisor.has_launched());
-        let holder = match Holder::start(self.server.clone(), request, supervisor.waker(), promise) {
-            Ok(holder) => holder,
-            Err(problem) => return AfterTerm::End(failed(problem)),
-        };
-
-        let mut was_held = false;
-        let mut was_lost = false;
-        let next = match supervisor.wait_for(&outcome) {
-            Ok(Waited::Done(Ok(held))) => {
-                was_held = true;
-                let next = self.lead(supervisor, &held);
-                was_lost = matches!(held.hold.status(), HoldStatus::Lost { .. });
-                next
-            }
-            Ok(Waited::Done(Err(failure))) => {
-                print_error(&failure.message);
-                AfterTerm::End(failure.exit)
-            }
-            Ok(Waited::Interrupted(signal)) => AfterTerm::End(Exit::Signalled(signal)),
-            Ok(Waited::Gone) => AfterTerm::End(failed("the campaigning thread exited unexpectedly")),
-            Err(problem) => AfterTerm::End(failed(problem)),
-        };
-
-        let resigned = holder.finish();
-        if was_held && !was_lost {
-            self.report_resignation(resigned);
-        }
-        next
-    }
-
-    /// Prints why a resignation has failed, if it has. `resigned` is the result of [`Holder::finish`].
+    /// Prints why a resignation has failed, if it has. `resigned` is the result of [`Holder::release`].
     fn report_resignation(&self, resigned: Option<Result<Unlocked, Error>>) {
         let reason = match resigned {
             Some(Err(

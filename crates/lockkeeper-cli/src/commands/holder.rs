@@ -3,13 +3,15 @@
 //! The main thread supervises the command with blocking system calls, so the library's async calls run on this *holder
 //! thread*. `Holder::start` starts the thread, which sends back the acquired lock or the error. If the lock is lost,
 //! the thread wakes the supervisor. When the command has ended, `Holder::finish` makes the thread release the lock.
+//!
+//! Between two terms, `elect` calls `Holder::release` and `Holder::acquire_again` instead, which keep the keeper.
 
-use std::sync::mpsc;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, HoldView, Keeper, LossReason, Unlocked};
-use tokio::sync::oneshot;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::Instant;
 
 use super::acquisition::{Acquired, Release, acquire};
@@ -18,13 +20,16 @@ use super::request::LockRequest;
 use super::server::REPLY_TIMEOUT;
 use super::timeouts::{CLEANUP_TIMEOUT, SEND_TIMEOUT, connect_within};
 use super::{print_error, print_verbose};
-use crate::arguments::Server;
+use crate::arguments::{Server, Verbosity};
 use crate::exit::Exit;
 use crate::runtime::block_on_and_shut_down;
-use crate::supervisor::{Hold, HoldEnvironment, HoldStatus, Moment, Promise, Supervisor, Waker};
+use crate::supervisor::{HeldName, Hold, HoldEnvironment, HoldStatus, Moment, Promise, Supervisor, Waker};
 
 /// How long the CLI waits for the release before it exits.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long the main thread waits for the result of a release. The holder thread enforces the shorter timeout itself.
+const REPORT_TIMEOUT: Duration = RELEASE_TIMEOUT.saturating_add(Duration::from_secs(1));
 
 /// A lock that was acquired, as the main thread sees it.
 pub(super) struct Held {
@@ -64,18 +69,39 @@ impl Hold for SupervisedHold {
     }
 }
 
-/// What the holder thread does when the main thread no longer needs the lock.
-enum Finish {
-    /// Releases the lock, or cancels the wait for it.
+/// What the main thread asks of the holder thread. When it drops the sender, the thread releases the lock and ends.
+enum Order {
+    Acquire(Box<Acquisition>),
     Release,
     /// Records the success of a job, and releases its lock. The promise is then dropped, which wakes the main thread.
     Record(Promise<()>),
 }
 
+/// A lock to acquire, and where to report its grant and its release.
+struct Acquisition {
+    request: LockRequest,
+    granted: Promise<Result<Held, AcquireError>>,
+    released: mpsc::Sender<Result<Unlocked, Error>>,
+}
+
+impl Acquisition {
+    fn new(request: LockRequest, granted: Promise<Result<Held, AcquireError>>) -> (Self, ReleaseReceiver) {
+        let (released, receiver) = mpsc::channel();
+        let acquisition = Self {
+            request,
+            granted,
+            released,
+        };
+        (acquisition, receiver)
+    }
+}
+
+type ReleaseReceiver = mpsc::Receiver<Result<Unlocked, Error>>;
+
 /// The main thread's handle to the holder thread.
 pub(super) struct Holder {
-    finish: Option<oneshot::Sender<Finish>>,
-    ended: mpsc::Receiver<Option<Result<Unlocked, Error>>>,
+    orders: UnboundedSender<Order>,
+    released: ReleaseReceiver,
     thread: JoinHandle<()>,
 }
 
@@ -87,18 +113,16 @@ impl Holder {
         waker: Waker,
         promise: Promise<Result<Held, AcquireError>>,
     ) -> std::io::Result<Self> {
-        let (finish, finished) = oneshot::channel();
-        let (result_sender, ended) = mpsc::channel();
+        let (orders, received) = unbounded_channel();
+        let (first, released) = Acquisition::new(request, promise);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let thread = thread::Builder::new().name("holder".to_owned()).spawn(move || {
-            let outcome = block_on_and_shut_down(runtime, hold(server, request, waker, promise, finished));
-            // The receiver is gone if the main thread timed out.
-            let _ = result_sender.send(outcome);
-        })?;
+        let thread = thread::Builder::new()
+            .name("holder".to_owned())
+            .spawn(move || block_on_and_shut_down(runtime, serve(server, first, waker, received)))?;
 
         Ok(Self {
-            finish: Some(finish),
-            ended,
+            orders,
+            released,
             thread,
         })
     }
@@ -108,127 +132,136 @@ impl Holder {
     /// The library retries the write for as long as the lock lasts, so the user must be able to interrupt this wait.
     ///
     /// [`finish`](Self::finish) returns the result.
-    pub(super) fn record_success(&mut self, supervisor: &Supervisor) {
+    pub(super) fn record_success(&self, supervisor: &Supervisor) {
         let (promise, recorded) = supervisor.promise();
-        self.send(Finish::Record(promise));
+        drop(self.orders.send(Order::Record(promise)));
         drop(supervisor.wait_for(&recorded));
     }
 
-    /// Tells the holder thread how to finish. Only the first call has an effect.
-    fn send(&mut self, how: Finish) {
-        if let Some(finish) = self.finish.take() {
-            // The receiver may be gone if the lock was never acquired.
-            drop(finish.send(how));
-        }
+    /// Releases the lock, and returns the result. That is `None` if the server did not reply in time.
+    pub(super) fn release(&self) -> Option<Result<Unlocked, Error>> {
+        drop(self.orders.send(Order::Release));
+        self.released.recv_timeout(REPORT_TIMEOUT).ok()
     }
 
-    /// Releases the lock or cancels the wait for it.
+    /// After [`release`](Self::release), acquires a lock with the same keeper, and sends the result to `promise`.
+    pub(super) fn acquire_again(&mut self, request: LockRequest, promise: Promise<Result<Held, AcquireError>>) {
+        let (next, released) = Acquisition::new(request, promise);
+        self.released = released;
+        drop(self.orders.send(Order::Acquire(Box::new(next))));
+    }
+
+    /// Releases the lock or cancels the wait for it, and ends the thread.
     ///
-    /// Returns the result of the release, or `None` if the lock was never acquired or the server did not reply in time.
+    /// Returns the result of the release, or `None` if no lock is held or the server did not reply in time.
     /// All clean-up is complete on return, unless the server did not reply.
-    pub(super) fn finish(mut self) -> Option<Result<Unlocked, Error>> {
-        self.send(Finish::Release);
-        // The thread enforces the timeout itself. The extra time lets it report the result.
-        let ended = self.ended.recv_timeout(RELEASE_TIMEOUT + RELEASE_TIMEOUT / 5).ok();
-        if ended.is_some() {
+    pub(super) fn finish(self) -> Option<Result<Unlocked, Error>> {
+        drop(self.orders);
+        let deadline = Instant::now() + REPORT_TIMEOUT;
+        let released = self.released.recv_timeout(REPORT_TIMEOUT).ok();
+
+        // The thread drops its sender when it has closed the keeper.
+        let closed = self.released.recv_timeout(deadline - Instant::now());
+        if matches!(closed, Err(RecvTimeoutError::Disconnected)) {
             drop(self.thread.join());
         }
-        ended.flatten()
+        released
     }
 }
 
-/// Acquires the lock, holds it until `finished` fires, and releases it.
+/// Connects, and then acquires, holds and releases a lock for as long as the main thread asks for another.
 ///
 /// Before it returns, this function waits for the keeper's background clean-up. That clean-up may have to remove a
 /// queue entry, release a grant that arrived too late, or release the other locks after one of several was lost.
-async fn hold(
-    server: Server,
-    mut request: LockRequest,
-    waker: Waker,
-    promise: Promise<Result<Held, AcquireError>>,
-    mut finished: oneshot::Receiver<Finish>,
-) -> Option<Result<Unlocked, Error>> {
-    let started = Instant::now();
-    let verbosity = request.verbosity;
+async fn serve(server: Server, mut acquisition: Acquisition, waker: Waker, mut orders: UnboundedReceiver<Order>) {
+    let mut started = Instant::now();
+    let verbosity = acquisition.request.verbosity;
     print_verbose(verbosity, format_args!("connecting to {}", server.url));
-    let deadline = request.deadline();
+    let deadline = acquisition.request.deadline();
     let keeper = tokio::select! {
-        keeper = connect_within(&server, &mut request) => keeper,
-        _ = &mut finished => return None,
+        keeper = connect_within(&server, &mut acquisition.request) => keeper,
+        _ = orders.recv() => return,
     };
     let keeper = match keeper {
         Ok(keeper) => keeper,
-        Err(error) => {
-            drop(promise.fulfil(Err(error.into())));
-            return None;
-        }
+        Err(error) => return drop(acquisition.granted.fulfil(Err(error.into()))),
     };
 
-    let acquired = tokio::select! {
-        acquired = acquire(&keeper, &server, &request, deadline) => Some(acquired),
-        _ = &mut finished => None,
-    };
-    let beyond_the_wait = match &acquired {
-        Some(Err(failure)) if failure.exit == Exit::Unreachable => SEND_TIMEOUT,
-        _ => CLEANUP_TIMEOUT,
-    };
-
-    match acquired {
-        Some(Ok(acquired)) => {
-            for held in &acquired.names {
-                let name = &held.name;
-                let waited = started.elapsed();
-                let token = held
-                    .token
-                    .map(|token| format!(" with token {token}"))
-                    .unwrap_or_default();
-                print_verbose(verbosity, format_args!("acquired \"{name}\"{token} after {waited:.1?}"));
+    loop {
+        let acquired = tokio::select! {
+            acquired = acquire(&keeper, &server, &acquisition.request, deadline) => acquired,
+            _ = orders.recv() => return close_after_wait(&keeper, deadline, CLEANUP_TIMEOUT).await,
+        };
+        let acquired = match acquired {
+            Ok(acquired) => acquired,
+            Err(failure) => {
+                let exit = failure.exit;
+                drop(acquisition.granted.fulfil(Err(failure)));
+                return close_after_failure(&keeper, deadline, exit).await;
             }
+        };
 
-            let names: Vec<_> = acquired.names.iter().map(|held| held.name.as_str()).collect();
-            let names = names.join("\", \"");
-            let (released, until) = hold_until_finished(&keeper, acquired, waker, promise, finished).await;
-            if released.is_ok() {
-                print_verbose(verbosity, format_args!("released \"{names}\""));
-            }
+        let names = report_grant(verbosity, &acquired.names, started.elapsed());
+        let (released, until) = hold_until_told(&keeper, acquired, &waker, acquisition.granted, &mut orders).await;
+        if released.is_ok() {
+            print_verbose(verbosity, format_args!("released \"{names}\""));
+        }
+        let time_to_close = until.saturating_duration_since(Instant::now());
+        // The receiver is gone if the main thread has timed out.
+        drop(acquisition.released.send(released));
 
-            keeper
-                .close_within(until.saturating_duration_since(Instant::now()))
-                .await;
-            return Some(released);
-        }
-        Some(Err(skipped)) if skipped.exit == Exit::Success => {
-            drop(promise.fulfil(Err(skipped)));
-            // A skipped job may have acquired the lock to read the mark. The other replicas are waiting for its
-            // release.
-            keeper.close_within(RELEASE_TIMEOUT).await;
-            return None;
-        }
-        Some(Err(failure)) => drop(promise.fulfil(Err(failure))),
-        None => {}
+        let Some(Order::Acquire(next)) = orders.recv().await else {
+            keeper.close_within(time_to_close).await;
+            return;
+        };
+        acquisition = *next;
+        started = Instant::now();
+    }
+}
+
+/// Prints each lock with `--verbose`. Returns their names, joined for a message.
+fn report_grant(verbosity: Verbosity, locks: &[HeldName], waited: Duration) -> String {
+    for HeldName { name, token, .. } in locks {
+        let token = token.map(|token| format!(" with token {token}")).unwrap_or_default();
+        print_verbose(verbosity, format_args!("acquired \"{name}\"{token} after {waited:.1?}"));
     }
 
-    // The clean-up may overrun `--wait` only briefly. In any case, such as after an interrupt, it gets no more than the
-    // timeout for one reply.
-    let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()) + beyond_the_wait);
+    let names: Vec<_> = locks.iter().map(|held| held.name.as_str()).collect();
+    names.join("\", \"")
+}
+
+async fn close_after_failure(keeper: &Keeper, deadline: Option<Instant>, exit: Exit) {
+    match exit {
+        // A skipped job may have acquired the lock to read the mark. The other replicas are waiting for its release.
+        Exit::Success => drop(keeper.close_within(RELEASE_TIMEOUT).await),
+        Exit::Unreachable => close_after_wait(keeper, deadline, SEND_TIMEOUT).await,
+        _ => close_after_wait(keeper, deadline, CLEANUP_TIMEOUT).await,
+    }
+}
+
+/// Closes a keeper that has not got its lock.
+///
+/// The clean-up may overrun the `deadline` of `--wait` only by `overrun`. In any case, such as after an interrupt, it
+/// gets no more than the timeout for one reply.
+async fn close_after_wait(keeper: &Keeper, deadline: Option<Instant>, overrun: Duration) {
+    let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()) + overrun);
     let closed = keeper
         .close_within(left.unwrap_or(REPLY_TIMEOUT).min(REPLY_TIMEOUT))
         .await;
     if closed.timed_out {
         print_error("timed out cleaning up after the wait; any remaining state expires on the server");
     }
-    None
 }
 
-/// Holds the lock until `finished` fires, then releases it. Wakes the supervisor if the lock is lost.
+/// Holds the lock until the next order, then releases it. Wakes the supervisor if the lock is lost.
 ///
 /// Returns the result of the release and the deadline for closing the keeper.
-async fn hold_until_finished(
+async fn hold_until_told(
     keeper: &Keeper,
     acquired: Acquired,
-    waker: Waker,
+    waker: &Waker,
     promise: Promise<Result<Held, AcquireError>>,
-    mut finished: oneshot::Receiver<Finish>,
+    orders: &mut UnboundedReceiver<Order>,
 ) -> (Result<Unlocked, Error>, Instant) {
     let lease_of_several = (acquired.names.len() > 1).then(|| acquired.view.remaining());
     let held = Held {
@@ -241,15 +274,15 @@ async fn hold_until_finished(
 
     // If the main thread has stopped waiting, the lock is still released below.
     drop(promise.fulfil(Ok(held)));
-    let finish = tokio::select! {
+    let order = tokio::select! {
         _ = acquired.view.lost() => {
             waker.wake();
-            finished.await
+            orders.recv().await
         }
-        finish = &mut finished => finish,
+        order = orders.recv() => order,
     };
 
-    if let Ok(Finish::Record(_until_recorded)) = finish {
+    if let Some(Order::Record(_until_recorded)) = order {
         // This needs no timeout, because the library gives up when the lease ends.
         return ((acquired.release)(true).await, Instant::now() + RELEASE_TIMEOUT);
     }

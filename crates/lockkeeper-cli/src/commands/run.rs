@@ -25,7 +25,7 @@ pub(super) fn run(arguments: &RunArguments) -> Exit {
         Err(problem) => return failed(problem),
     };
     let (promise, outcome) = supervisor.promise();
-    let mut holder = match Holder::start(server, request(arguments), supervisor.waker(), promise) {
+    let holder = match Holder::start(server, request(arguments), supervisor.waker(), promise) {
         Ok(holder) => holder,
         Err(problem) => return failed(problem),
     };

@@ -71,10 +71,8 @@ pub(super) async fn connect_for(server: &Server, wait: Option<Duration>) -> Resu
 }
 
 /// Creates a keeper without connecting. Its first call connects, and retries if the server is down.
-pub(super) fn connect_lazily(server: &Server, url_has_worked: bool) -> Result<Keeper, Error> {
-    settings(server)
-        .url_has_worked(url_has_worked)
-        .connect_lazy(server.holder_url().reveal())
+pub(super) fn connect_lazily(server: &Server) -> Result<Keeper, Error> {
+    settings(server).connect_lazy(server.holder_url().reveal())
 }
 
 /// A builder with the server's password.

@@ -61,11 +61,9 @@ pub(super) fn no_reply(server: &Server, doing: &'static str, names: &[String], e
 
 /// Connects, with retries until the request's deadline. Subtracts the elapsed time from its `wait`.
 pub(super) async fn connect_within(server: &Server, request: &mut LockRequest) -> Result<Keeper, Error> {
-    // In two cases the acquisition connects and retries by itself. A job's time depends on when its call starts, so
-    // the call must not wait for a connection. A former leader has already connected successfully.
-    let has_led = matches!(request.lock_type, LockType::Leadership { has_led: true, .. });
-    if request.is_job() || has_led {
-        return connect_lazily(server, has_led);
+    // A job's time depends on when its call starts, so the call must not wait for a connection. It retries by itself.
+    if request.is_job() {
+        return connect_lazily(server);
     }
 
     let started = Instant::now();

@@ -387,3 +387,23 @@ fn a_standby_outlives_an_outage_of_the_server() {
     standby.signal(Signal::SIGTERM);
     assert_eq!(standby.wait_for_exit_code(), Some(exit::BY_SIGTERM));
 }
+
+#[test(stores)]
+fn all_terms_use_one_keeper() {
+    let server = RedisServer::start();
+    let folder = tempfile::tempdir().unwrap();
+    let owners = folder.path().join("owners");
+    let script = format!("echo $LOCKKEEPER_OWNER >> {}", shell_quoted(&owners));
+
+    let mut command = lockkeeper(&server);
+    let command = command.args(["elect", "--quiet", "jobs", "--", "sh", "-c", &script]);
+    let _candidate = Program(command.spawn().unwrap());
+    let logged = || std::fs::read_to_string(&owners).unwrap_or_default();
+    wait_for("two terms", || logged().matches('\n').count() >= 2);
+
+    // An owner id begins with the id of its keeper.
+    let logged = logged();
+    let owners: Vec<_> = logged.lines().filter_map(|owner| owner.split_once(':')).collect();
+    assert_eq!(owners[0].0, owners[1].0);
+    assert_ne!(owners[0].1, owners[1].1);
+}

@@ -6,6 +6,7 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rustls::crypto::CryptoProvider;
@@ -70,7 +71,7 @@ impl TlsSettings {
 
         let began = Instant::now();
         let stream = TlsConnector::from(config).connect(name, stream).await?;
-        self.note_spoken();
+        self.has_spoken_tls.store(true, Ordering::Relaxed);
         Ok((Box::new(stream), began.elapsed()))
     }
 

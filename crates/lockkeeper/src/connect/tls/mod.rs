@@ -151,11 +151,6 @@ impl TlsSettings {
         format!(" (if this port has no TLS, {})", self.plain_text_advice())
     }
 
-    /// Notes that the servers are known to speak TLS.
-    pub(crate) fn note_spoken(&self) {
-        self.has_spoken_tls.store(true, Ordering::Relaxed);
-    }
-
     /// The advice for an error message, if the server's port does not speak TLS.
     pub(crate) fn plain_text_advice(&self) -> String {
         if self.plain_scheme == "postgres" {
