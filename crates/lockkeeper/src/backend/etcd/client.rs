@@ -7,8 +7,7 @@
 //! 2. If the probe fails or is slow too, the client also opens new connections.
 //! 3. It switches only if one of those responds before the probe does.
 //!
-//! Step 2 waits if the last search has failed, or if the member was only slow. Otherwise the handshakes of a fleet
-//! would keep the cluster slow.
+//! Step 2 waits for the client's [`ConnectPace`]. Otherwise the handshakes of a fleet would keep the cluster slow.
 //!
 //! A connection that the client gives up is *retired*, which fails all its requests and watches.
 //!
@@ -36,14 +35,17 @@ use crate::backend::session::grouping::Grouping;
 use crate::backend::session::store::SessionFuture;
 use crate::base::lease::DEFAULT_LEASE;
 use crate::base::lock;
-use crate::base::timeouts::{Backoff, NO_REPLY_AFTER, ReplyPace, connect_interval, hedge_delay};
-use crate::connect::{HostSearch, Race};
+use crate::base::timeouts::{NO_REPLY_AFTER, ReplyPace, connect_interval, hedge_delay};
+use crate::connect::{AttemptSuccess, ConnectAttempt, ConnectPace, ConnectUrgency, HostSearch, Race, SilentConnection};
 use crate::engine::{Cause, StepError};
 use crate::error::Effect;
 
 /// The most requests in flight. Further ones wait in the client, so that a burst neither floods the member nor makes
 /// its own requests time out.
 const MAX_IN_FLIGHT: usize = 64;
+
+/// The current connection, while its probe is overdue. Each search reports a late reply, so none are counted.
+const SILENT: SilentConnection = SilentConnection { replies: 0 };
 
 /// A connection to the cluster that follows failovers. Other files of this folder add methods to it.
 #[derive(Debug)]
@@ -63,19 +65,12 @@ pub(super) struct EtcdClient {
     /// How long recent requests took. On a slow cluster, the reply timeout grows with this time.
     reply_pace: ReplyPace,
     /// How long the last attempt to connect took. After a slow attempt, the next one gets a longer timeout.
-    connect_pace: ReplyPace,
+    connect_time: ReplyPace,
+    connect_pace: Arc<ConnectPace>,
     in_flight: Semaphore,
     current: Mutex<Option<Arc<MemberConnection>>>,
-    /// Locked during a search.
-    searches: Arc<tokio::sync::Mutex<PastSearches>>,
-}
-
-#[derive(Debug)]
-struct PastSearches {
-    /// The result of the last search for a member, and when it ended.
-    last: Option<(MemberSearch, Instant)>,
-    /// The pauses between searches that fail.
-    backoff: Backoff,
+    /// The result of the last search, and when it ended. It is locked during a search.
+    last_search: Arc<tokio::sync::Mutex<Option<(MemberSearch, Instant)>>>,
 }
 
 /// The range of the default lease and of the timeouts of all sessions so far.
@@ -121,13 +116,11 @@ impl EtcdClient {
                 longest: DEFAULT_LEASE,
             }),
             reply_pace: ReplyPace::new(),
-            connect_pace: ReplyPace::new(),
+            connect_time: ReplyPace::new(),
+            connect_pace: Arc::default(),
             in_flight: Semaphore::new(MAX_IN_FLIGHT),
             current: Mutex::default(),
-            searches: Arc::new(tokio::sync::Mutex::new(PastSearches {
-                last: None,
-                backoff: Backoff::new(),
-            })),
+            last_search: Arc::default(),
         })
     }
 
@@ -266,10 +259,10 @@ impl EtcdClient {
     pub(super) fn search(&self) -> SessionFuture<'_, Arc<MemberConnection>> {
         Box::pin(async move {
             let asked = Instant::now();
-            let mut searches = Arc::clone(&self.searches).lock_owned().await;
+            let mut last = Arc::clone(&self.last_search).lock_owned().await;
 
             // If another search has ended while this caller waited for the lock, use its result.
-            if let Some((result, ended)) = &searches.last
+            if let Some((result, ended)) = &*last
                 && *ended > asked
             {
                 return result.clone();
@@ -277,22 +270,18 @@ impl EtcdClient {
 
             // The search has its own task. If it ended with a caller that times out, the next one would begin anew.
             let this = self.this.upgrade().expect("the client is in use");
-            request_on(&Handle::current(), async move { this.run_search(&mut searches).await }).await
+            request_on(&Handle::current(), async move { this.run_search(&mut last).await }).await
         })
     }
 
-    async fn run_search(&self, searches: &mut PastSearches) -> MemberSearch {
+    async fn run_search(&self, last: &mut Option<(MemberSearch, Instant)>) -> MemberSearch {
         let current = lock(&self.current).clone();
         let began = Instant::now();
-        let backoff_end = match &searches.last {
-            Some((Err(_), ended)) => Some(*ended + searches.backoff.next().min(self.connect_interval() / 4)),
-            _ => None,
-        };
 
         // A new connection can skip its login by reusing the auth token. Do that only if the last search succeeded. A
         // failed search may mean that the cluster was rebuilt, and such a cluster may never respond to a request with
         // an old token.
-        let token = searches.last.as_ref().and_then(|(last, _)| last.as_ref().ok()?.token());
+        let token = last.as_ref().and_then(|(found, _)| found.as_ref().ok()?.token());
 
         // Two candidates race, and the first `Ok` wins. Candidate 0 probes the current connection. Candidate 1 opens a
         // new one, and starts only if the probe has failed or is slow.
@@ -301,8 +290,9 @@ impl EtcdClient {
             // A failure to connect must end the race too, or the search would keep waiting for the probe. So the result
             // is wrapped in an outer `Ok`. The probe's success above is wrapped to match.
             _ => Box::pin(async {
-                self.pause_before_connecting(current.as_deref(), backoff_end).await;
-                Ok(self.connect(current.as_deref(), token.clone()).await)
+                let attempt = self.begin_attempt(current.as_deref()).await;
+                let opened = self.connect(current.as_deref(), token.clone()).await;
+                Ok(opened.inspect_err(|error| attempt.fail(error.clone())))
             }),
         };
         let race = Race::staggered(self.hedge_delay()).run(2, attempt);
@@ -310,29 +300,36 @@ impl EtcdClient {
 
         if let Ok(connection) = &result {
             let is_kept = current.is_some_and(|current| Arc::ptr_eq(&current, connection));
-            if is_kept && began.elapsed() > self.hedge_delay() {
-                *lock(&connection.last_late_probe) = Some(Instant::now());
+            if !is_kept {
+                self.connect_pace.note_success(&AttemptSuccess::Connected);
+            } else if began.elapsed() > self.hedge_delay() {
+                self.connect_pace.note_success(&AttemptSuccess::LateReply(SILENT));
+            } else {
+                self.connect_pace.reset_backoff();
             }
             *lock(&self.current) = Some(Arc::clone(connection));
-            searches.backoff.reset();
         }
-        searches.last = Some((result.clone(), Instant::now()));
+        *last = Some((result.clone(), Instant::now()));
         result
     }
 
-    /// Waits until the backoff has ended, and until `old` is retired or its last late probe is a connect interval ago.
-    async fn pause_before_connecting(&self, old: Option<&MemberConnection>, backoff_end: Option<Instant>) {
-        let last_late_probe = old.and_then(|old| *lock(&old.last_late_probe));
-        if let Some((old, replied)) = old.zip(last_late_probe) {
-            drop(timeout_at(replied + self.connect_interval(), old.retired()).await);
-        }
-        if let Some(end) = backoff_end {
-            sleep_until(end).await;
-        }
-    }
+    /// Waits until the pace allows an attempt to connect. The pause can end sooner if `old` is retired meanwhile.
+    async fn begin_attempt(&self, old: Option<&MemberConnection>) -> ConnectAttempt {
+        // All requests share the search, and any of them may keep a session alive.
+        let interval = connect_interval(lock(&self.timeouts).shortest);
+        let urgency = ConnectUrgency::Renewal {
+            interval,
+            max_backoff: interval / 4,
+        };
 
-    fn connect_interval(&self) -> Duration {
-        connect_interval(lock(&self.timeouts).shortest)
+        loop {
+            let silent = old.filter(|old| !old.is_retired());
+            match (self.connect_pace.try_begin(urgency, silent.map(|_| SILENT)), silent) {
+                (Ok(attempt), _) => return attempt,
+                (Err(due), Some(silent)) => drop(timeout_at(due, silent.retired()).await),
+                (Err(due), None) => sleep_until(due).await,
+            }
+        }
     }
 
     /// Opens a new connection. It tries all addresses of all members, and the address of `old` last. A success retires
@@ -341,7 +338,7 @@ impl EtcdClient {
         let started = Instant::now();
         let TimeoutRange { shortest, longest } = *lock(&self.timeouts);
         let mut timeout = self
-            .connect_pace
+            .connect_time
             .connect_timeout(self.config.options.connect_timeout, longest);
         if old.is_some_and(|old| !old.is_retired()) {
             // The old member may only be slow, and its probe is still running. If connecting timed out first, the
@@ -359,10 +356,11 @@ impl EtcdClient {
             retry_after: Some((shortest / 8).max(NO_REPLY_AFTER)),
             timeout: Some(timeout),
         };
+        let pace = Some(&*self.connect_pace);
         let result = search
-            .run(|address| MemberConnection::open(Arc::clone(&self.config), address, token.clone()).boxed())
+            .run(|address| MemberConnection::open(Arc::clone(&self.config), address, token.clone(), pace).boxed())
             .await;
-        self.connect_pace.note(started.elapsed());
+        self.connect_time.note(started.elapsed());
 
         if let Some(old) = old.filter(|old| result.is_ok() && !old.is_retired()) {
             // After a stall of the whole cluster, the old and the new connection respond at about the same time. Wait a

@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::stream::poll_fn;
 use tokio::sync::{Mutex, SetOnce, mpsc};
-use tokio::time::Instant;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::metadata::AsciiMetadataValue;
@@ -22,8 +21,8 @@ use super::messages::{AuthenticateRequest, RangeRequest, Rpc, WatchCreateRequest
 use super::{status, transport};
 use crate::backend::session::config::SessionConfig;
 use crate::base::lock;
-use crate::connect::HostAddress;
 use crate::connect::url::Login;
+use crate::connect::{ConnectPace, HostAddress};
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
@@ -49,8 +48,6 @@ pub(super) struct MemberConnection {
     user: std::sync::Mutex<Option<String>>,
     /// The Raft term that the latest `probe` has seen, or 0 before the first. The term rises with each leader election.
     term: AtomicU64,
-    /// When the member last replied to a search, but so late that the client had begun to doubt it.
-    pub(super) last_late_probe: std::sync::Mutex<Option<Instant>>,
     /// Is set when the connection is retired, with the reason.
     retirement: SetOnce<Cause>,
 }
@@ -59,13 +56,14 @@ impl MemberConnection {
     /// Connects, and checks that the server is a member that reaches a majority.
     ///
     /// `token` is that of an earlier connection, if any. The new connection logs in only if it has no token, or if the
-    /// member rejects it.
+    /// member rejects it. `pace` learns how long the TLS handshake took.
     pub(super) async fn open(
         config: Arc<SessionConfig>,
         address: HostAddress,
         token: AuthToken,
+        pace: Option<&ConnectPace>,
     ) -> Result<Self, StepError> {
-        let channel = transport::open(&address, config.options.tls.as_ref()).await?;
+        let channel = transport::open(&address, pace, config.options.tls.as_ref()).await?;
         let needs_login = token.is_none();
         let connection = Self {
             address,
@@ -74,7 +72,6 @@ impl MemberConnection {
             token: Mutex::new(token),
             user: std::sync::Mutex::default(),
             term: AtomicU64::new(0),
-            last_late_probe: std::sync::Mutex::default(),
             retirement: SetOnce::new(),
         };
 

@@ -46,7 +46,7 @@ pub(crate) async fn admits_strangers(config: &SessionConfig, member: usize) -> b
 }
 
 async fn connect(config: &SessionConfig, member: usize) -> Result<MemberConnection, StepError> {
-    let open = |address| MemberConnection::open(Arc::new(config.clone()), address, None).boxed();
+    let open = |address| MemberConnection::open(Arc::new(config.clone()), address, None, None).boxed();
 
     // Search only this one member, whose host name may have several addresses.
     HostSearch::of(&config.members[member..=member]).run(open).await

@@ -13,7 +13,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::status::transport_error;
 use crate::connect::url::invalid;
-use crate::connect::{HostAddress, ServerStream, TlsSettings};
+use crate::connect::{ConnectPace, HostAddress, ServerStream, TlsSettings};
 use crate::engine::{Cause, StepError};
 use crate::error::Error;
 
@@ -58,11 +58,15 @@ fn uri(scheme: &str, authority: &str) -> Result<Uri, Error> {
 }
 
 /// Connects to a member, without a timeout.
-pub(super) async fn open(address: &HostAddress, tls: Option<&TlsSettings>) -> Result<Channel, StepError> {
+pub(super) async fn open(
+    address: &HostAddress,
+    pace: Option<&ConnectPace>,
+    tls: Option<&TlsSettings>,
+) -> Result<Channel, StepError> {
     let member = address.to_string();
     let endpoint = endpoint(&address.authority(), tls).map_err(|error| StepError::not_sent(error.to_string()))?;
 
-    let stream = address.open(tls).await.map_err(|error| {
+    let stream = address.open_for(pace, tls).await.map_err(|error| {
         // These two errors can come only from a TLS handshake, and suggest that the port has no TLS. But a proxy may
         // also close the stream during an outage, so they still count as transient.
         let advice = match (error.kind(), tls) {

@@ -5,7 +5,7 @@
 //! | after | for |
 //! |---|---|
 //! | an attempt that hangs | the [connect interval](CONNECT_INTERVAL) |
-//! | an attempt that has failed | a backoff |
+//! | an attempt that has failed, or a pool's connection that has broken | a backoff |
 //! | a reply that was only late | a silence as long as the connect interval |
 //! | a slow TLS handshake | the end of the *overload*, unless there is neither a connection nor an attempt |
 //!
@@ -19,6 +19,7 @@
 #[cfg(test)]
 mod tests;
 
+use std::mem::take;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -68,13 +69,16 @@ impl ConnectUrgency {
 /// An open connection on which a reply is or was overdue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SilentConnection {
-    /// How many replies it has received so far.
+    /// How many replies it has received so far. A caller that reports each late reply need not count them.
     pub(crate) replies: u64,
 }
 
 /// How an attempt has succeeded.
 pub(crate) enum AttemptSuccess {
     Connected,
+    /// The connection is open, but its first request may break it. So the backoff is not reset.
+    #[cfg(feature = "postgres")]
+    Unproven,
     /// The connection that was to be replaced has replied first.
     LateReply(SilentConnection),
 }
@@ -147,6 +151,16 @@ impl ConnectPace {
         lock(&self.history).backoff.reset();
     }
 
+    /// Resets the backoff, unless an attempt is running, or the last failure is more recent than `time`.
+    #[cfg(feature = "postgres")]
+    pub(crate) fn reset_backoff_if_calm_for(&self, time: Duration) {
+        let mut history = lock(&self.history);
+        let has_failed = history.failure.as_ref().is_some_and(|last| last.at.elapsed() < time);
+        if !has_failed && !history.is_connecting() {
+            history.backoff.reset();
+        }
+    }
+
     /// Forgets the failures and the overload, because another server has taken over.
     pub(crate) fn reset(&self) {
         let mut history = lock(&self.history);
@@ -157,18 +171,26 @@ impl ConnectPace {
         self.last_error.send_replace(None);
     }
 
-    fn note_success(&self, success: &AttemptSuccess) {
+    /// Notes a working connection, cancels the running attempts and wakes the waiting callers.
+    pub(crate) fn note_success(&self, success: &AttemptSuccess) {
         let mut history = lock(&self.history);
-        *history = AttemptHistory {
-            late_reply: match *success {
-                AttemptSuccess::Connected => None,
-                AttemptSuccess::LateReply(connection) => Some((Instant::now(), connection)),
-            },
-            overload: history.overload.take(),
-            ..AttemptHistory::default()
-        };
+        let before = take(&mut *history);
+        history.overload = before.overload;
+        match *success {
+            AttemptSuccess::Connected => {}
+            #[cfg(feature = "postgres")]
+            AttemptSuccess::Unproven => history.backoff = before.backoff,
+            AttemptSuccess::LateReply(connection) => history.late_reply = Some((Instant::now(), connection)),
+        }
+
         self.succeeded.notify_waiters();
         self.last_error.send_replace(None);
+    }
+
+    /// Notes that an open connection has broken. The next attempt waits, as after one that has failed.
+    #[cfg(feature = "postgres")]
+    pub(crate) fn note_broken(&self, error: &StepError) {
+        lock(&self.history).back_off(error);
     }
 
     fn note_failure(&self, began: Arc<Instant>, error: StepError) {
@@ -176,11 +198,7 @@ impl ConnectPace {
         drop(began);
 
         if !history.is_connecting() {
-            history.failure = Some(ConnectFailure {
-                at: Instant::now(),
-                backoff: history.backoff.next(),
-                was_answered: !error.is_unanswered(),
-            });
+            history.back_off(&error);
         } else if error.is_unanswered() {
             // A later attempt may still succeed, so the callers keep waiting.
             return;
@@ -240,6 +258,14 @@ struct ConnectFailure {
 impl AttemptHistory {
     fn is_connecting(&self) -> bool {
         self.running.strong_count() > 0
+    }
+
+    fn back_off(&mut self, error: &StepError) {
+        self.failure = Some(ConnectFailure {
+            at: Instant::now(),
+            backoff: self.backoff.next(),
+            was_answered: !error.is_unanswered(),
+        });
     }
 
     fn backoff_end(&self, urgency: ConnectUrgency) -> Option<Instant> {

@@ -71,6 +71,32 @@ async fn the_backoff_grows_except_for_a_renewal() {
     assert_eq!(pause(&pace, RENEWAL, None), Duration::from_millis(100));
 }
 
+#[cfg(feature = "postgres")]
+#[test(paused)]
+async fn the_backoff_grows_while_each_new_connection_breaks() {
+    let pace = Arc::default();
+    for _ in 0..10 {
+        sleep(SECOND).await;
+        begin(&pace).run(ready(Ok(AttemptSuccess::Unproven))).await;
+        pace.note_broken(&unanswered());
+    }
+    assert!((SECOND / 2..=SECOND).contains(&pause(&pace, Ordinary, None)));
+}
+
+#[cfg(feature = "postgres")]
+#[test(paused)]
+async fn the_backoff_is_reset_only_after_a_calm_time() {
+    for (calm, is_reset) in [(SECOND, false), (10 * SECOND, true)] {
+        let pace = pace_after_many_failures(rejected()).await;
+        sleep(calm).await;
+
+        pace.reset_backoff_if_calm_for(10 * SECOND);
+
+        pace.note_broken(&unanswered());
+        assert_eq!(pause(&pace, Ordinary, None) < SECOND / 2, is_reset);
+    }
+}
+
 #[test(paused)]
 async fn a_poll_leaves_a_rejecting_server_alone_for_an_interval() {
     let pace = pace_after_many_failures(rejected()).await;

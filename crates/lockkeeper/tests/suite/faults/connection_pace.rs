@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use lockkeeper::{Keeper, Lease};
 use lockkeeper_testkit::{
-    Certificates, KubernetesCluster, Need, PostgresServer, RedisServer, Relay, ReplicatedGroup, Replication,
-    SessionStore, Store, delayed, independent_masters, with_parameters,
+    Authority, Certificates, Ensemble, KubernetesCluster, Need, PostgresServer, RedisServer, Relay, ReplicatedGroup,
+    Replication, SessionStore, Store, delayed, independent_masters, with_parameters,
 };
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -261,4 +261,24 @@ async fn a_keeper_waits_for_its_connection_after_a_slow_tls_handshake() {
         .unwrap();
 
     assert_eq!(relay.accepted(), 1);
+}
+
+/// Without the slow handshake, the keeper would open another connection after half a second of silence.
+#[test(timed, multi_thread)]
+async fn an_overloaded_etcd_is_not_replaced_at_its_first_silence() {
+    Need::Tls.require();
+    let authority = Authority::new();
+    let builder = Ensemble::builder(Store::Etcd).tls(&authority.issue(&["127.0.0.1"]), &authority);
+    let etcd = builder.start().await;
+    let relay = Relay::start(etcd.address(0));
+    relay.delay_new_connections(ms(500));
+    let url = with_parameters(&etcd.url_of(&[relay.address()]), &authority.parameter());
+    let keeper = Keeper::connect_lazy(&url).unwrap();
+    keeper.inspect("a").await.unwrap();
+
+    let before = relay.accepted();
+    relay.hold();
+    assert!(timeout(ms(1_500), keeper.inspect("a")).await.is_err());
+
+    assert_in_time!(relay.accepted() == before, "{} connections", relay.accepted());
 }
