@@ -397,7 +397,7 @@ impl UrlParameters {
 
     /// Reads a duration such as `250ms`, which must be at least a millisecond.
     pub(crate) fn time(&self, name: &str) -> Result<Option<Duration>, Error> {
-        let expected = "a number above zero with a unit, as in 250ms, 2s, 5m or 1h30m";
+        let expected = "a number above zero with a unit, as in 250ms, 2s, 5m or 1h30m, and not in months (M) or years";
         self.read(name, expected, |value| {
             let is_in_range = |time: &Duration| (1..=u64::MAX.into()).contains(&time.as_millis());
             parse_duration(value).ok().filter(is_in_range)
