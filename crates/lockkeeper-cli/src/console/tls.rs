@@ -20,10 +20,10 @@ pub(super) fn handshake(certificate: &Path, key: &Path) -> Result<Handshake, Con
         Err(problem) => Err(unusable(path, problem.to_string())),
     };
 
+    // The parser's errors are dropped. They may quote the private key, which can be in the certificate's file too.
     let chain = CertificateDer::pem_slice_iter(&read(certificate)?)
         .collect::<Result<Vec<_>, _>>()
-        .map_err(|problem| unusable(certificate, problem.to_string()))?;
-    // The parser's error is dropped, because its message may quote the private key.
+        .map_err(|_| unusable(certificate, "no certificate in PEM format".to_owned()))?;
     let secret = PrivateKeyDer::from_pem_slice(&read(key)?)
         .map_err(|_| unusable(key, "no private key in PEM format".to_owned()))?;
 

@@ -235,6 +235,34 @@ fn short_secrets_and_missing_files_are_rejected() {
     }
 }
 
+/// A key that has lost its line ends is one malformed line. One file may hold both the key and the certificate.
+#[cfg(feature = "tls")]
+#[test(wire)]
+fn a_malformed_private_key_is_not_quoted() {
+    let server = RedisServer::start();
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = folder.path().join("key.pem");
+    std::fs::write(&file, "-----BEGIN PRIVATE KEY----- canary\n").expect("written");
+    let key = file.to_str().expect("text");
+
+    for (certificate, problem) in [("/dev/null", "no private key"), (key, "no certificate")] {
+        let options = [
+            "console",
+            "--listen",
+            "127.0.0.1:0",
+            "--tls-cert",
+            certificate,
+            "--tls-key",
+            key,
+        ];
+        let output = run(&server.url(), &options);
+
+        let expected = format!("cannot use {key}: {problem} in PEM format\n");
+        assert!(text(&output.stderr).ends_with(&expected), "{output:?}");
+        assert_eq!(output.status.code(), Some(exit::USAGE));
+    }
+}
+
 #[test(wire, multi_thread)]
 async fn sigterm_ends_the_console_although_a_page_is_open() {
     let server = RedisServer::start();
