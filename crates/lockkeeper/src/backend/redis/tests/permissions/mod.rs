@@ -198,6 +198,10 @@ async fn the_guides_whole_user_works() {
         .unwrap();
     let rules: Vec<_> = rules.split_whitespace().collect();
 
+    // Before Redis 7, a longer line of the configuration does not survive being saved twice.
+    let saved = format!("user shop on #{} {}", "0".repeat(64), rules.join(" "));
+    assert!(saved.len() < 1_024, "{saved}");
+
     let trial = Trial::of(&OBJECT_NEEDS[0]).await;
     trial.set_user(&[&["reset", "on", ">hunter2"], &*rules].concat()).await;
     assert!(trial.run_all_steps().await.is_empty());
