@@ -189,6 +189,7 @@ mod tests {
                 "redis+sentinel://:PASSWORD@host1,host2/master/0",
             ),
             ("rediss-sentinel://one#master", "rediss+sentinel://"),
+            ("redis://host?connect-timeout=5M", "months (M)"),
         ] {
             let message = StoreUrl::parse(url).expect_err(url).to_string();
             assert!(message.contains(cause) && !message.contains("ary"), "{url}: {message}");
