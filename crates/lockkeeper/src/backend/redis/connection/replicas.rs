@@ -120,10 +120,16 @@ impl MasterConnection for Connection {
 
             *lock(&self.blocked_until) = Some(Instant::now() + wait.timeout + NO_REPLY_AFTER);
             let reply = self.request(&command, until_after(wait.timeout)).await;
-            *lock(&self.blocked_until) = None;
+            let confirmed = reply.and_then(|reply| {
+                let count = number(&reply).and_then(|count| count.try_into().ok());
+                count.ok_or_else(not_understood)
+            });
 
-            let confirmed = number(&reply?).and_then(|count| count.try_into().ok());
-            confirmed.ok_or_else(not_understood)
+            // A `WAIT` that has run out still explains why the requests behind it are late.
+            if !confirmed.as_ref().is_ok_and(|count| *count < wait.replicas) {
+                *lock(&self.blocked_until) = None;
+            }
+            confirmed
         })
     }
 

@@ -1,6 +1,6 @@
 //! Grants that replicas must confirm, step by step.
 
-use lockkeeper_testkit::{ReplicatedGroup, wait_until};
+use lockkeeper_testkit::{Matcher, Proxy, ReplicatedGroup, assert_in_time, wait_until};
 
 use super::*;
 use crate::engine::Cause;
@@ -87,4 +87,30 @@ async fn a_retry_on_another_connection_is_no_confirmation() {
         let other = redis.acquire(&asking(&target, &owner())).await;
         assert!(matches!(other, Ok(Acquired::Busy(_))), "{other:?}");
     }
+}
+
+/// A renewal has waited behind a `WAIT`, and its time ends before the connection that replaces the blocked one replies.
+#[test(timed)]
+async fn a_renewal_that_times_out_behind_a_wait_names_the_replicas() {
+    let server = RedisServer::start();
+    let proxy = Proxy::start(server.address());
+    let redis = EngineOnRedis::through(server, &format!("{}?replicas=1", proxy.url()), |config| config).await;
+
+    // There is no replica, so the master stores a grant that does not count.
+    let target = target(Layout::Redisson, "blocked");
+    let owner = owner();
+    let granted = redis.acquire(&asking(&target, &owner)).await;
+    assert!(is_unconfirmed(&granted), "{granted:?}");
+
+    // The first renewal's `WAIT` blocks the connection for a second.
+    let renew = |timeout| redis.perform_on(StepOrigin::Background, vec![renewing(&target, &owner)], timeout);
+    let waits = proxy.requests_of("WAIT");
+    let behind_it = async {
+        wait_until("a WAIT", LONG_TIMEOUT, async || proxy.requests_of("WAIT") > waits).await;
+        let _silence = proxy.on(Matcher::scripts()).hold_replies();
+        renew(Duration::from_millis(450)).await.unwrap_err()
+    };
+    let (_, error) = tokio::join!(renew(LIMIT), behind_it);
+
+    assert_in_time!(error.is_unconfirmed(), "{error:?}");
 }
