@@ -1,8 +1,10 @@
 //! Grants that replicas must confirm, step by step.
 
 use lockkeeper_testkit::{Matcher, Proxy, ReplicatedGroup, assert_in_time, wait_until};
+use tokio::time::Instant;
 
 use super::*;
+use crate::backend::redis::confirmation::{MasterConnection, Wait};
 use crate::engine::Cause;
 
 struct Replicated {
@@ -100,7 +102,7 @@ async fn a_renewal_that_times_out_behind_a_wait_names_the_replicas() {
     let target = target(Layout::Redisson, "blocked");
     let owner = owner();
     let granted = redis.acquire(&asking(&target, &owner)).await;
-    assert!(is_unconfirmed(&granted), "{granted:?}");
+    assert_in_time!(is_unconfirmed(&granted), "{granted:?}");
 
     // The first renewal's `WAIT` blocks the connection for a second.
     let renew = |timeout| redis.perform_on(StepOrigin::Background, vec![renewing(&target, &owner)], timeout);
@@ -113,4 +115,19 @@ async fn a_renewal_that_times_out_behind_a_wait_names_the_replicas() {
     let (_, error) = tokio::join!(renew(LIMIT), behind_it);
 
     assert_in_time!(error.is_unconfirmed(), "{error:?}");
+}
+
+/// The replies to the requests behind a `WAIT` come only after its own.
+#[test(timed)]
+async fn a_wait_that_has_run_out_still_explains_a_short_silence() {
+    let redis = EngineOnRedis::new().await;
+    let until = Instant::now() + LONG_TIMEOUT;
+    let connection = redis.engine.background.connection(until).await.unwrap();
+    let timeout = Duration::from_millis(1);
+
+    assert_eq!(connection.wait(Wait { replicas: 1, timeout }).await, Ok(0));
+    assert_in_time!(connection.blocked_until().is_some());
+
+    assert_eq!(connection.wait(Wait { replicas: 0, timeout }).await, Ok(0));
+    assert_eq!(connection.blocked_until(), None);
 }

@@ -27,7 +27,8 @@ impl LocalMode for CountedPermits {
     }
 
     fn failed(&mut self, waiter: &Arc<LocalWaiter>, failures: &FailureStreak) {
-        // An unconfirmed grant is not in doubt. The master has just replied, so the revocation reaches it too.
+        // An unconfirmed grant is not in doubt. The master has replied to a recent `WAIT`, so the revocation
+        // probably reaches it too.
         let error = &failures.error;
         if error.is_transient() && error.effect == Effect::Possible && !error.is_unconfirmed() {
             self.in_doubt.push((Arc::clone(waiter), failures.clone()));
