@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use lockkeeper::simulation::{CallKind, Matcher};
 use lockkeeper::{Error, HoldState, Layout, Lease, Mutex, MutexGuard, Unlocked};
+use metrics_exporter_prometheus::PrometheusBuilder;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
@@ -106,6 +107,31 @@ async fn a_handed_off_lock_is_soon_held_for_its_whole_lease() {
         guard.unlock().await.unwrap();
         redis.assert_nothing_left().await;
     }
+}
+
+/// The short lease of a hand-off would look like a renewal that came almost too late.
+#[test(paused)]
+async fn the_first_renewal_after_a_hand_off_reports_no_slack() {
+    let exporter = PrometheusBuilder::new().build_recorder();
+    let _installed = metrics::set_default_local_recorder(&exporter);
+    let assert_samples = |count: u32| {
+        let page = exporter.handle().render();
+        let sample = format!("lockkeeper_renewal_slack_seconds_count {count}");
+        assert!(page.lines().any(|line| line == sample), "no {sample} in:\n{page}");
+    };
+
+    let (redis, guard) = redis_with_held_lock().await;
+    let client = redis.client();
+    let waiter = enqueue(&redis, &client.mutex(NAME).lease(Lease::renewed(LEASE))).await;
+    let (_guard, _) = hand_off(guard, waiter).await;
+
+    sleep(secs(1)).await;
+    assert_eq!(client.traffic(NAME).renewals, 1);
+    assert_samples(0);
+
+    sleep(LEASE / 3).await;
+    assert_eq!(client.traffic(NAME).renewals, 2);
+    assert_samples(1);
 }
 
 /// The new holder allows for a server whose clock is 1% fast, and for one whose clock has stepped.

@@ -6,7 +6,9 @@ use lockkeeper::simulation::Matcher;
 use lockkeeper::{Effect, Error, HoldState, Layout, Lease, Refusal, Unlocked};
 use tokio::time::sleep;
 
-use crate::fixture::{ROUND_TRIP, SimulatedRedis, Traffic, acquires, locking, ms, releases, secs, spawn, timed};
+use crate::fixture::{
+    ROUND_TRIP, SimulatedRedis, Traffic, Warnings, acquires, locking, ms, releases, secs, spawn, timed,
+};
 
 const TRANSIENT: [Refusal; 4] = [
     Refusal::ReadOnly,
@@ -109,4 +111,23 @@ async fn a_release_that_was_refused_is_retried(refusal: Refusal) {
     redis.assert_nothing_left().await;
     assert_eq!(client.traffic("dropped"), Traffic::NONE.acquires(1).releases(3));
     assert_eq!(client.traffic("unlocked"), Traffic::NONE.acquires(1).releases(3));
+}
+
+#[test(paused)]
+async fn the_warning_of_a_refused_release_speaks_of_a_hold_only_if_there_was_one() {
+    let redis = SimulatedRedis::new(Layout::Redisson);
+    let warnings = Warnings::collect();
+    let counts = || (warnings.count("clean-up refused"), warnings.count("release refused"));
+    let [holder, waiter] = [(); 2].map(|()| redis.client());
+    let guard = holder.keeper.fair_mutex("name").lock().await.unwrap();
+    redis.network.on(releases("name")).refuse(Refusal::Permission);
+
+    let waited = waiter.keeper.fair_mutex("name").max_wait(secs(1)).lock().await;
+    assert!(waited.unwrap_err().is_busy());
+    sleep(secs(1)).await;
+    assert_eq!(counts(), (1, 0));
+
+    drop(guard);
+    sleep(secs(1)).await;
+    assert_eq!(counts(), (1, 1));
 }
