@@ -128,7 +128,12 @@ impl LocalWaiters {
 }
 
 impl<'a> RecordDraft<'a> {
-    pub(super) fn new(snapshot: &'a Snapshot, waiters: LocalWaiters, now: Duration) -> Result<Self, StepError> {
+    pub(super) fn new(
+        snapshot: &'a Snapshot,
+        waiters: LocalWaiters,
+        now: Duration,
+        room: usize,
+    ) -> Result<Self, StepError> {
         let stored_record = RecordFields::of(snapshot)?;
         Ok(Self {
             snapshot,
@@ -137,7 +142,7 @@ impl<'a> RecordDraft<'a> {
             stored_record,
             lifetime: RecordLifetime::Lasting,
             new_participants: Vec::new(),
-            room: 0,
+            room,
             waiters,
         })
     }

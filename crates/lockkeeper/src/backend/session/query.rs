@@ -34,7 +34,7 @@ impl SessionEngine {
         snapshot.check_kind(kind)?;
         apply(
             kind,
-            &mut RecordDraft::new(&snapshot, LocalWaiters::default(), now)?,
+            &mut RecordDraft::new(&snapshot, LocalWaiters::default(), now, 0)?,
             operations,
         )
     }

@@ -32,10 +32,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use zookeeper_client::Client;
+
+use self::error::{DriverResult, if_present};
 pub(crate) use self::members::ZooKeeperEnsemble;
 use self::session::ZooKeeperSession;
 use crate::backend::session::store::{Ensemble, Session, SessionFuture};
 use crate::base::clock::Moment;
+use crate::base::lease::DEFAULT_LEASE;
+use crate::engine::StepError;
 
 impl Ensemble for ZooKeeperEnsemble {
     fn open(self: Arc<Self>, timeout: Duration) -> SessionFuture<'static, Arc<dyn Session>> {
@@ -56,42 +61,40 @@ impl Ensemble for ZooKeeperEnsemble {
     }
 }
 
+/// The doctor's questions.
 impl ZooKeeperEnsemble {
-    /// Reads a node by its absolute path, in a session of its own. The doctor uses this to read the configuration of
-    /// the servers. Returns `None` if connecting succeeds but the read fails.
-    pub(crate) async fn read_node(&self, path: &str) -> Result<Option<Vec<u8>>, crate::engine::StepError> {
-        let (connection, _) = self.open_session(crate::base::lease::DEFAULT_LEASE).await?;
-        let node = connection.run(async |client| client.get_data(path).await).await;
+    /// Runs `requests` in a session of their own. The outer error is that of connecting.
+    async fn ask_alone<T, F: Future<Output = DriverResult<T>>>(
+        &self,
+        requests: impl FnOnce(Arc<Client>) -> F,
+    ) -> Result<Result<T, StepError>, StepError> {
+        let (connection, _) = self.open_session(DEFAULT_LEASE).await?;
+        let answer = connection.run(requests).await;
         drop(connection.end_session().await);
+        Ok(answer)
+    }
+
+    /// Reads a node by its absolute path. Returns `None` if connecting succeeds but the read fails.
+    pub(crate) async fn read_node(&self, path: &str) -> Result<Option<Vec<u8>>, StepError> {
+        let node = self.ask_alone(async |client| client.get_data(path).await).await?;
         Ok(node.ok().map(|(data, _)| data))
     }
 
-    /// Whether the ACL of the URL's path lets everybody change locks. It is read in a session of its own.
+    /// Whether the ACL of the URL's path lets everybody change locks.
     ///
     /// Returns `None` if the path does not exist, and `false` if this client cannot connect or may not read the ACL.
     pub(crate) async fn is_root_open(&self) -> Option<bool> {
-        let Ok((connection, _)) = self.open_session(crate::base::lease::DEFAULT_LEASE).await else {
+        let root = node::or_slash(&self.config.root);
+        let asking = self.ask_alone(async |client| if_present(client.get_acl(root).await));
+        let Ok(Ok(found)) = asking.await else {
             return Some(false);
         };
-        let root = node::or_slash(&self.config.root);
-        let found = connection
-            .run(async |client| error::if_present(client.get_acl(root).await))
-            .await;
-        drop(connection.end_session().await);
-
-        let Ok(found) = found else { return Some(false) };
         found.map(|(acl, _)| acl::is_open(&acl))
     }
 
-    /// Whether everybody could change the nodes that this client creates. It is read in a session of its own.
+    /// Whether everybody could change the nodes that this client creates.
     pub(crate) async fn creates_open_nodes(&self) -> bool {
-        let Ok((connection, _)) = self.open_session(crate::base::lease::DEFAULT_LEASE).await else {
-            return false;
-        };
-        let acl = connection
-            .run(async |client| acl::of_new_nodes(&client, self).await)
-            .await;
-        drop(connection.end_session().await);
-        acl.is_ok_and(|acl| acl::is_open(&acl))
+        let asking = self.ask_alone(async |client| acl::of_new_nodes(&client, self).await);
+        matches!(asking.await, Ok(Ok(acl)) if acl::is_open(&acl))
     }
 }

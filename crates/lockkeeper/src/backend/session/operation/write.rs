@@ -107,8 +107,8 @@ impl RecordWriter {
         operations: Vec<Operation>,
     ) -> Result<StoredBatch, BatchError> {
         snapshot.check_kind(self.kind)?;
-        let mut draft = RecordDraft::new(&snapshot, self.waiters.clone(), session.unix_time())?;
-        draft.room = session.max_new_participants();
+        let room = session.max_new_participants();
+        let mut draft = RecordDraft::new(&snapshot, self.waiters.clone(), session.unix_time(), room)?;
         let outcomes = apply(self.kind, &mut draft, &operations)?;
         let change = draft.change();
         let waiters = draft.waiters;
