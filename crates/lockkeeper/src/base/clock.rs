@@ -71,6 +71,11 @@ impl Moment {
         Self(self.0.saturating_add(nanos(span)))
     }
 
+    #[cfg(feature = "redis")]
+    pub(crate) fn minus(self, span: Duration) -> Self {
+        Self(self.0.saturating_sub(nanos(span)))
+    }
+
     /// The time from `earlier` to this moment, or zero if `earlier` is later.
     pub(crate) const fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))

@@ -120,6 +120,11 @@ impl RetryDeadline {
         *self = self.at_most(sent.plus(RETRY_WINDOW));
     }
 
+    /// Notes that the server has stored a write, but its replicas are late. The call tolerates that for `timeout`.
+    pub(crate) fn note_unconfirmed(&mut self, timeout: Duration) {
+        self.silence = self.silence.map(|silence| silence.max(timeout));
+    }
+
     /// Notes that a request has timed out while the server replied to others.
     ///
     /// Each such reply restarts the silence, so a call without a fixed end could retry forever. It therefore gets one.

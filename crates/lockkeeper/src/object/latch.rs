@@ -29,11 +29,11 @@ use crate::service::watch::{SignalCounts, Watch};
 /// in Redisson too.
 ///
 /// # Failover
-/// A Redis replica that missed recent writes may have a higher count, or no latch at all, because replicas confirm
-/// no change of a latch. Waiters read the latch again after each reconnect, and act on that state. etcd and ZooKeeper
-/// lose no writes if a minority of their servers fails. PostgreSQL loses none in a
-/// [safe failover](crate::guide::postgres#when-the-server-fails). On these three stores, a waiter whose keeper has no
-/// session at the moment when the latch opens or is removed may get [`LatchEnd::Vanished`].
+/// Redis's replicas confirm only `count_down`, so a failover can undo the setting or removal of a latch. Waiters read
+/// the latch again after each reconnect, and act on that state. etcd and ZooKeeper lose no writes if a minority of
+/// their servers fails. PostgreSQL loses none in a [safe failover](crate::guide::postgres#when-the-server-fails). On
+/// these three stores, a waiter whose keeper has no session at the moment when the latch opens or is removed may get
+/// [`LatchEnd::Vanished`].
 ///
 /// # Examples
 /// ```
@@ -127,8 +127,9 @@ impl CountDownLatch {
     /// A request that is retried after a lost reply counts only once.
     ///
     /// # Errors
-    /// The errors of [`try_set_count`](Self::try_set_count). Check [`Error::effect`] before you retry, because the
-    /// count may have changed.
+    /// [`Error::Unconfirmed`] if too few replicas confirm it, and the errors of
+    /// [`try_set_count`](Self::try_set_count). Check [`Error::effect`] before you retry, because the count may have
+    /// changed.
     ///
     /// # Cancel safety
     /// The latch may or may not have been counted down.

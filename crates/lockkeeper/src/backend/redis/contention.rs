@@ -58,11 +58,11 @@ impl Contention {
 
     /// Whether an acquire of this name should skip the cheap script.
     pub(super) fn affects_acquire(&self, name: &Name, now: Moment) -> bool {
-        now < self.of_all_acquires.get() || self.affects_release(name, now)
+        now < self.of_all_acquires.get() || self.is_contended(name, now)
     }
 
-    /// Whether a release of this name should skip the cheap request.
-    pub(super) fn affects_release(&self, name: &Name, now: Moment) -> bool {
+    /// Whether another client has just held this name, or waited for it.
+    pub(super) fn is_contended(&self, name: &Name, now: Moment) -> bool {
         now < self.of_any_name.get() && now < self.of(name).get()
     }
 

@@ -18,6 +18,7 @@ use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::confirmation::MasterConnection;
 use super::connection::Connection;
 use super::server::Server;
 use crate::base::task::spawn;
@@ -145,8 +146,7 @@ impl ReconnectingConnection {
 
     /// Starts an attempt to connect if the pace allows it, unless there is an open connection other than `silent`.
     ///
-    /// A connection that waits for replicas is probably alive, and a new one would only load the master. A renewal
-    /// cannot wait to find out.
+    /// A connection that waits for replicas is not silent yet. A new one would only wait too, and load the master.
     ///
     /// Returns when the caller should call again.
     fn start_connecting(self: &Arc<Self>, silent: Option<u64>, urgency: ConnectUrgency) -> Instant {
@@ -157,10 +157,10 @@ impl ReconnectingConnection {
         if current.as_ref().is_some_and(|current| Some(current.id) != silent) {
             return Instant::now();
         }
-        if !matches!(urgency, ConnectUrgency::Renewal { .. })
-            && let Some(blocked_until) = current.as_ref().and_then(|current| current.blocked_until())
+        if let Some(silent_since) = current.as_ref().map(|current| current.rounds().silent_since())
+            && silent_since > Instant::now()
         {
-            return blocked_until;
+            return silent_since;
         }
 
         let attempt = match self.pace.try_begin(urgency, current.as_deref().map(as_silent)) {

@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, watch};
 
 use super::config::RedisConfig;
-use super::confirmation::Verdict;
+use super::confirmation::{Verdict, Warnings};
 use super::contention::Contention;
 use super::endpoint::Endpoint;
 use super::membership::KnownNodes;
@@ -22,7 +22,7 @@ use crate::engine::StepError;
 use crate::error::Refusal;
 
 /// Polls the masters of a cluster about the one with this node id.
-pub(super) type ClusterVoters = Box<dyn Fn(String) -> BoxFuture<'static, Result<Verdict, StepError>> + Send + Sync>;
+pub(super) type ClusterVoters = Box<dyn Fn(String) -> BoxFuture<'static, Verdict> + Send + Sync>;
 
 /// A logical server: a fixed address, or the current master of a Sentinel deployment.
 pub(super) struct Server {
@@ -47,8 +47,7 @@ pub(super) struct Server {
     pub(super) cluster: Option<Arc<KnownNodes>>,
     pub(super) cluster_voters: Option<ClusterVoters>,
     pub(super) replica_warning: Once,
-    /// The warning that writes cannot be confirmed. The masters of a cluster share it.
-    pub(super) confirmation_warning: Arc<Once>,
+    pub(super) confirmation_warnings: Arc<Warnings>,
     /// The endpoint if there are no sentinels.
     fixed: Arc<Endpoint>,
     sentinels: Option<Arc<Sentinels>>,
@@ -77,7 +76,7 @@ impl Server {
             cluster: None,
             cluster_voters: None,
             replica_warning: Once::new(),
-            confirmation_warning: Arc::new(Once::new()),
+            confirmation_warnings: Arc::new(Warnings::new()),
             sentinels,
             is_spread: AtomicBool::new(false),
             round_trips: AtomicU64::new(0),

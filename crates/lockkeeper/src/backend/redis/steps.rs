@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use redis::Value;
 use tokio::time::Instant;
 
-use super::connection::Connection;
+use super::connection::{Connection, PipelinedWait};
 use super::reply::{ScriptReply, not_understood, number, time_left};
 use super::uncontended;
 use crate::backend::recipes::calls::{Window, return_ticket_call};
@@ -49,14 +49,22 @@ fn sending_time(connection: &Connection, requests: &InFlightRequests) -> Result<
     Ok(now)
 }
 
-pub(super) async fn acquire(connection: &Connection, step: &Acquire, until: Instant) -> Result<Answer, StepError> {
+pub(super) async fn acquire(
+    connection: &Connection,
+    step: &Acquire,
+    until: Instant,
+    wait: Option<&PipelinedWait<'_>>,
+) -> Result<Answer, StepError> {
     let sent = sending_time(connection, &step.requests)?;
     let window = Window::of(connection, sent, until);
     let request = step.requests.acquiring(sent, UseBy::At(window.use_by))?;
 
-    let result = match uncontended::acquire(connection, step, window, sent).await.transpose() {
+    let result = match uncontended::acquire(connection, step, window, sent, wait)
+        .await
+        .transpose()
+    {
         Some(result) => result,
-        None => acquire_in_general(connection, step, window, sent).await,
+        None => acquire_in_general(connection, step, window, sent, wait).await,
     };
     match &result {
         Ok(_) => request.answered(),
@@ -72,10 +80,11 @@ async fn acquire_in_general(
     step: &Acquire,
     window: Window,
     sent: Moment,
+    wait: Option<&PipelinedWait<'_>>,
 ) -> Result<Answer, StepError> {
     let call = calls_of(step.target.spec).acquire(step, window)?;
     let parse = |reply: &ScriptReply<'_>| parse_acquired(reply).map(Reply::Acquired);
-    let answer = run(connection, &call, sent, &parse).await?;
+    let answer = run_write(connection, &call, sent, wait, &parse).await?;
     if let Reply::Acquired(Acquired::Busy(_)) = answer.reply {
         connection.server.contention.note(&step.target.name, sent);
     }
@@ -138,7 +147,12 @@ pub(super) async fn return_ticket(connection: &Connection, step: &ReturnTicket) 
     .await
 }
 
-pub(super) async fn operate(connection: &Connection, step: &Operation, until: Instant) -> Result<Answer, StepError> {
+pub(super) async fn operate(
+    connection: &Connection,
+    step: &Operation,
+    until: Instant,
+    wait: Option<&PipelinedWait<'_>>,
+) -> Result<Answer, StepError> {
     let sent = sending_time(connection, &step.requests)?;
     let window = Window::of(connection, sent, until);
     let calls = calls_of(step.target.spec);
@@ -149,7 +163,7 @@ pub(super) async fn operate(connection: &Connection, step: &Operation, until: In
         let outcome = calls.outcome(step.action, reply.rest)?;
         (reply.status == status::DONE).then_some(Reply::Operated(outcome))
     };
-    let result = run(connection, &call, sent, &parse).await;
+    let result = run_write(connection, &call, sent, wait, &parse).await;
     if result.as_ref().err().is_none_or(StepError::is_final) {
         request.answered();
     }
@@ -162,12 +176,23 @@ type ReplyParser<'a> = dyn Fn(&ScriptReply<'_>) -> Option<Reply> + Sync + 'a;
 /// Runs one script and parses its reply. The server time in the reply updates the estimate of the server's clock.
 pub(super) fn run<'a>(
     connection: &'a Connection,
-    (script, command): &'a ScriptCall,
+    call: &'a ScriptCall,
     sent: Moment,
     parse: &'a ReplyParser<'_>,
 ) -> BoxFuture<'a, Result<Answer, StepError>> {
+    run_write(connection, call, sent, None, parse)
+}
+
+/// Like [`run`], for a script whose write replicas may have to confirm.
+fn run_write<'a>(
+    connection: &'a Connection,
+    (script, command): &'a ScriptCall,
+    sent: Moment,
+    wait: Option<&'a PipelinedWait<'_>>,
+    parse: &'a ReplyParser<'_>,
+) -> BoxFuture<'a, Result<Answer, StepError>> {
     Box::pin(async move {
-        let value = connection.evaluate(script, command).await?;
+        let value = connection.evaluate_write(script, command, wait).await?;
         let reply = ScriptReply::parse(&value)?;
         let server_time = reply.server_time;
         connection.offset.learn(server_time, sent, connection.server.now());

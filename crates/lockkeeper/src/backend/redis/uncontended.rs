@@ -14,7 +14,7 @@
 
 use redis::Value;
 
-use super::connection::Connection;
+use super::connection::{Connection, PipelinedWait};
 use super::refusal::server_refused;
 use super::reply::{ScriptReply, not_understood, number};
 use crate::backend::recipes::calls::Window;
@@ -30,6 +30,7 @@ pub(super) async fn acquire(
     step: &Acquire,
     window: Window,
     sent: Moment,
+    wait: Option<&PipelinedWait<'_>>,
 ) -> Result<Option<Answer>, StepError> {
     let contention = &connection.server.contention;
     let name = &step.target.name;
@@ -45,7 +46,7 @@ pub(super) async fn acquire(
     let Some((script, command)) = calls_of(step.target.spec).acquire_uncontended(step, window) else {
         return Ok(None);
     };
-    let reply = connection.evaluate(script, &command).await?;
+    let reply = connection.evaluate_write(script, &command, wait).await?;
 
     let now = connection.server.now();
     match reply {
@@ -75,7 +76,7 @@ pub(super) async fn release(connection: &Connection, step: &Release) -> Result<O
     // only directly after `ASKING`, so the pipeline of three commands would not work.
     if !step.may_skip_general_script()
         || server.config.asking
-        || server.contention.affects_release(&step.target.name, sent)
+        || server.contention.is_contended(&step.target.name, sent)
     {
         return Ok(None);
     }

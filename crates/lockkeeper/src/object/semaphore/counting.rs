@@ -29,7 +29,8 @@ use crate::service::waiting::Polling;
 /// can also starve a call for several permits.
 ///
 /// # Failover
-/// Changes that the promoted replica had not received are lost.
+/// Redis's replicas [confirm](crate::guide::failover#replica-confirmation) each grant, `release` and `add_permits`. A
+/// failover can undo other changes, including the return of the permits of a call that was cancelled or has failed.
 ///
 /// # Examples
 /// ```
@@ -179,8 +180,9 @@ impl CountingSemaphore {
     /// [`release_if_exists`](Self::release_if_exists).
     ///
     /// # Errors
-    /// The errors of [`try_set_permits`](Self::try_set_permits). Check [`Error::effect`] before you retry, because the
-    /// number of permits may have changed.
+    /// [`Error::Unconfirmed`] if too few replicas confirm it, and the errors of
+    /// [`try_set_permits`](Self::try_set_permits). Check [`Error::effect`] before you retry, because the number of
+    /// permits may have changed.
     ///
     /// # Cancel safety
     /// The permits may or may not have been released.

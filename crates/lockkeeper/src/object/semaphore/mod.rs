@@ -309,8 +309,9 @@ impl Semaphore {
     /// The number of available permits may become negative. A semaphore that does not exist starts at zero.
     ///
     /// # Errors
-    /// The errors of [`try_set_permits`](Self::try_set_permits). Check [`Error::effect`] before you retry, because the
-    /// number of permits may have changed.
+    /// [`Error::Unconfirmed`] if too few replicas confirm it, and the errors of
+    /// [`try_set_permits`](Self::try_set_permits). Check [`Error::effect`] before you retry, because the number of
+    /// permits may have changed.
     ///
     /// # Cancel safety
     /// The permits may or may not have been added.

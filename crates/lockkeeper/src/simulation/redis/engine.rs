@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -235,7 +236,7 @@ impl Engine for ModelEngine {
         };
 
         Box::pin(async move {
-            let request = Box::pin(self.perform_step(step.clone(), timeout));
+            let request = Box::pin(self.perform_step(step.clone(), timeout).map_ok(|answer| (answer, None)));
             confirmed(&connection, &step, Instant::now() + timeout, request).await
         })
     }

@@ -4,9 +4,10 @@
 //! with the Lua scripts. In a keeper, the model's [`engine`] replaces the real Redis engine, and [`subscriptions`]
 //! replaces the signal connection. A server can have a [`replica`].
 //!
-//! The model's engine differs from the real one in four ways:
+//! The model's engine differs from the real one in five ways:
 //!
 //! - It never sends a step again on a second connection (hedging).
+//! - It sends `WAIT` only after a step's reply.
 //! - Its requests can overtake each other.
 //! - It knows the server's time exactly.
 //! - It does not remember which names are contended.

@@ -14,24 +14,38 @@ use super::server::ModelServer;
 use crate::backend::recipes::store::keyspace::Keyspace;
 use crate::backend::redis::Confirmation;
 use crate::backend::redis::confirmation::{
-    Census, Confirmer, IN_TOUCH_WITHIN, MasterConnection, POLL_INTERVAL, Rounds, Verdict, Wait,
+    Census, CensusDetail, Confirmer, IN_TOUCH_WITHIN, KnownReplica, ListedReplica, MasterConnection, Objection,
+    POLL_INTERVAL, ReplicaLink, Rounds, Verdict, Wait, Warning, Warnings,
 };
+use crate::backend::redis::reply::HostAndPort;
 use crate::base::clock::{Clock, Moment};
 use crate::engine::StepError;
 use crate::simulation::network::{Call, CallKind, Link, connection_reset};
 
-/// How often a sentinel pings the master.
+/// How often a sentinel pings each server, and a replica acknowledges.
 const PING_PERIOD: Duration = Duration::from_secs(1);
 
 /// How often a blocked `WAIT` looks at the replica.
 const WAIT_TICK: Duration = Duration::from_millis(20);
 
+/// The times are those of the network, at which the state began.
 pub(super) enum Replica {
     Following,
     /// The master still lists it, but it has only these keys.
-    Stalled(Keyspace),
+    Stalled(Keyspace, Duration),
+    /// Its link was reset, and it has only these keys. The sentinels still reach it.
+    Disconnected(Keyspace, Duration),
     /// Only the sentinels remember it.
-    Dead,
+    Dead(Duration),
+}
+
+fn replica_address() -> HostAndPort {
+    ("replica".to_owned(), 6379)
+}
+
+/// The time from `since` to `now` by a clock that counts whole seconds, as a server reports it.
+const fn whole_seconds_between(since: Duration, now: Duration) -> Duration {
+    Duration::from_secs(now.as_secs() - since.as_secs())
 }
 
 /// Replication. The server has no replica until a test adds one.
@@ -43,15 +57,17 @@ impl ModelServer {
 
     /// Stops the replica from receiving writes. The master does not notice that.
     pub fn stall_replica(&self) {
+        let now = self.network().now();
         let mut state = self.state();
         if let Some(Replica::Following) = state.replica {
-            state.replica = Some(Replica::Stalled(state.keyspace.clone()));
+            state.replica = Some(Replica::Stalled(state.keyspace.clone(), now));
         }
     }
 
     /// Kills the replica, which the master notices at once.
     pub fn kill_replica(&self) {
-        self.state().replica = Some(Replica::Dead);
+        let now = self.network().now();
+        self.state().replica = Some(Replica::Dead(now));
     }
 
     /// Cuts the server off from its replica and its sentinels, until the next failover. Keepers still reach it.
@@ -61,16 +77,27 @@ impl ModelServer {
         self.state().cut_off_at.get_or_insert(now);
     }
 
+    /// Like [`cut_off`](Self::cut_off), but the master and its replica notice at once that their link is down.
+    pub fn cut_off_with_reset(&self) {
+        self.cut_off();
+        let mut state = self.state();
+        state.replica = match state.replica.take() {
+            Some(Replica::Stalled(keyspace, since)) => Some(Replica::Disconnected(keyspace, since)),
+            other => other,
+        };
+    }
+
     /// Promotes the replica, which takes this server's place in the network. The old master becomes a dead replica.
     ///
     /// # Panics
     /// If there is no living replica.
     pub fn fail_over(&self) {
+        let now = self.network().now();
         let mut state = self.state();
-        match state.replica.replace(Replica::Dead) {
+        match state.replica.replace(Replica::Dead(now)) {
             Some(Replica::Following) => {}
-            Some(Replica::Stalled(keyspace)) => state.keyspace = keyspace,
-            Some(Replica::Dead) | None => panic!("there is no replica to promote"),
+            Some(Replica::Stalled(keyspace, _) | Replica::Disconnected(keyspace, _)) => state.keyspace = keyspace,
+            Some(Replica::Dead(_)) | None => panic!("there is no replica to promote"),
         }
         state.cut_off_at = None;
         drop(state);
@@ -83,8 +110,21 @@ impl ModelServer {
         self.state().replica.is_some()
     }
 
-    fn listed_replicas(&self) -> u32 {
-        matches!(self.state().replica, Some(Replica::Following | Replica::Stalled(_))).into()
+    fn listed_replica(&self, detail: CensusDetail) -> Option<ListedReplica> {
+        let now = self.network().now();
+        let lag = match self.state().replica.as_ref()? {
+            Replica::Following => Duration::ZERO,
+            // Its last acknowledgement may be a whole period older than the stall.
+            Replica::Stalled(_, since) => whole_seconds_between(since.saturating_sub(PING_PERIOD), now),
+            Replica::Disconnected(..) | Replica::Dead(_) => return None,
+        };
+        Some(ListedReplica {
+            address: Some(replica_address()),
+            link: match detail {
+                CensusDetail::Presence => ReplicaLink::Online,
+                CensusDetail::Links => ReplicaLink::Acknowledged { lag },
+            },
+        })
     }
 
     fn confirming_replicas(&self) -> u32 {
@@ -96,10 +136,22 @@ impl ModelServer {
         let last_contact = self.state().cut_off_at.unwrap_or(now);
         let last_ping = PING_PERIOD.mul_f64(last_contact.div_duration_f64(PING_PERIOD).floor());
         let heard = now.saturating_sub(last_ping);
-        Verdict {
-            is_in_touch: heard <= IN_TOUCH_WITHIN,
-            heard: Some(heard),
-            linked: self.listed_replicas(),
+        if heard > IN_TOUCH_WITHIN {
+            return Verdict::Against(Objection::OutOfTouch);
+        }
+
+        let missing_for = match self.state().replica {
+            Some(Replica::Disconnected(_, since)) => Some(whole_seconds_between(since, now)),
+            Some(Replica::Dead(since)) => now.checked_sub(since + PING_PERIOD),
+            _ => None,
+        };
+        let replica = KnownReplica {
+            addresses: vec![replica_address()],
+            missing_for,
+        };
+        Verdict::Vouched {
+            heard,
+            replicas: vec![replica],
         }
     }
 }
@@ -113,6 +165,7 @@ pub(super) struct ModelConnection {
     options: ModelOptions,
     confirmer: Confirmer,
     rounds: Rounds,
+    warnings: Warnings,
 }
 
 impl ModelConnection {
@@ -125,6 +178,7 @@ impl ModelConnection {
             options,
             confirmer: Confirmer::new(Confirmation::of(options.replicas), options.response_timeout),
             rounds: Rounds::on(Handle::current()),
+            warnings: Warnings::new(),
         })
     }
 
@@ -162,10 +216,10 @@ impl MasterConnection for ModelConnection {
         Moment::of(&*self.clock)
     }
 
-    fn census(&self) -> BoxFuture<'_, Result<Census, StepError>> {
-        let known_to_voters = self.options.has_sentinels.into();
+    fn census(&self, detail: CensusDetail) -> BoxFuture<'_, Result<Census, StepError>> {
+        let known_to_voters = Ok(self.options.has_sentinels.into());
         self.ask(CallKind::Census, self.options.response_timeout, move |server| Census {
-            listed: server.listed_replicas(),
+            listed: server.listed_replica(detail).into_iter().collect(),
             known_to_voters,
         })
     }
@@ -189,17 +243,17 @@ impl MasterConnection for ModelConnection {
         })
     }
 
-    fn poll_voters(&self) -> BoxFuture<'_, Result<Verdict, StepError>> {
+    fn poll_voters(&self) -> BoxFuture<'_, Verdict> {
         Box::pin(async move {
             if !self.options.has_sentinels {
-                return Ok(Verdict::UNOPPOSED);
+                return Verdict::NoVoters;
             }
             let verdict = self.ask(CallKind::Poll, POLL_INTERVAL, ModelServer::verdict_of_sentinels);
-            Ok(verdict.await.unwrap_or(Verdict::AGAINST))
+            verdict.await.unwrap_or(Verdict::Against(Objection::OutOfTouch))
         })
     }
 
-    fn warn_of_refusal(&self, error: StepError) {
-        unreachable!("the model refuses no command: {error:?}");
+    fn warn(&self, warning: Warning) {
+        self.warnings.log(self.options.address, warning);
     }
 }

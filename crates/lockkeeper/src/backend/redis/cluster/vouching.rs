@@ -10,20 +10,23 @@ use redis::Value;
 use tokio::time::Instant;
 
 use crate::backend::redis::RedisEngine;
-use crate::backend::redis::confirmation::{IN_TOUCH_WITHIN, POLL_INTERVAL, Verdict, heard_by, unless_refused_by};
+use crate::backend::redis::confirmation::{
+    IN_TOUCH_WITHIN, KnownReplica, Objection, POLL_INTERVAL, Question, Sighting, Verdict, heard_by, unless_refused_by,
+};
 use crate::backend::redis::refusal::server_refused;
-use crate::backend::redis::reply::{text, time_reply};
+use crate::backend::redis::reply::{HostAndPort, text, time_reply};
 use crate::base::task::join_all;
-use crate::engine::StepError;
+
+const OUT_OF_TOUCH: Verdict = Verdict::Against(Objection::OutOfTouch);
 
 /// Asks all masters how they see each other. Fails if half of them refuse.
-pub(super) async fn views_of(masters: Vec<Arc<RedisEngine>>) -> Result<Vec<NodeView>, StepError> {
+pub(super) async fn views_of(masters: Vec<Arc<RedisEngine>>) -> Result<Vec<NodeView>, Question> {
     let replies = join_all(masters.iter().map(|master| view_of(master))).await;
     unless_refused_by(masters.len().div_ceil(2), replies)
 }
 
 /// Returns `None` if the master has no answer, and an error if it refuses.
-async fn view_of(master: &RedisEngine) -> Option<Result<NodeView, StepError>> {
+async fn view_of(master: &RedisEngine) -> Option<Result<NodeView, Question>> {
     let until = Instant::now() + POLL_INTERVAL;
     let mut commands = redis::pipe();
     commands.cmd("CLUSTER").arg("NODES").cmd("TIME");
@@ -32,7 +35,7 @@ async fn view_of(master: &RedisEngine) -> Option<Result<NodeView, StepError>> {
     match &connection.request_all(&commands, until).await.ok()?[..] {
         [Value::ServerError(error), ..] => {
             let error = server_refused(&master.server.config, error);
-            (!error.is_transient()).then_some(Err(error))
+            (!error.is_transient()).then_some(Err("CLUSTER NODES"))
         }
         [nodes, time] => NodeView::parse(nodes, time).map(Ok),
         _ => None,
@@ -43,7 +46,10 @@ async fn view_of(master: &RedisEngine) -> Option<Result<NodeView, StepError>> {
 #[derive(Debug)]
 struct NodeLine {
     id: String,
+    address: HostAndPort,
     flags: String,
+    /// The id of a replica's master.
+    master: String,
     /// When the oldest unanswered ping was sent.
     ping_sent: Duration,
     pong_received: Duration,
@@ -56,8 +62,8 @@ struct NodeLine {
 impl NodeLine {
     fn parse(line: &str) -> Option<Self> {
         let words: Vec<_> = line.split(' ').collect();
-        let ([id, _address, flags, _master, ping_sent, pong_received, epoch, link], slots) =
-            words.split_first_chunk()?;
+        let ([id, address, flags, master, ping_sent, pong_received, epoch, link], slots) = words.split_first_chunk()?;
+        let (host, port) = address.split(['@', ',']).next()?.rsplit_once(':')?;
 
         // A slot that is being moved is also listed in brackets, which this leaves out.
         let range = |word: &&str| {
@@ -66,7 +72,9 @@ impl NodeLine {
         };
         Some(Self {
             id: (*id).to_owned(),
+            address: (host.to_owned(), port.parse().ok()?),
             flags: (*flags).to_owned(),
+            master: (*master).to_owned(),
             ping_sent: Duration::from_millis(ping_sent.parse().ok()?),
             pong_received: Duration::from_millis(pong_received.parse().ok()?),
             epoch: epoch.parse().ok()?,
@@ -134,28 +142,47 @@ impl NodeView {
         if line.has_flag("myself") {
             return Some(Duration::ZERO);
         }
-        let is_overdue = !line.ping_sent.is_zero() && self.now.saturating_sub(line.ping_sent) > IN_TOUCH_WITHIN;
+        let is_overdue = self.unanswered_for(line) > Some(IN_TOUCH_WITHIN);
         (line.is_connected && !is_overdue).then(|| self.now.saturating_sub(line.pong_received))
+    }
+
+    fn replicas_of(&self, id: &str) -> impl Iterator<Item = Sighting<'_>> {
+        self.lines
+            .iter()
+            .filter(move |line| line.master == id)
+            .map(|line| Sighting {
+                id: &line.id,
+                address: &line.address,
+                missing_for: self.unanswered_for(line),
+            })
+    }
+
+    /// For how long a node has left a ping of this one unanswered.
+    fn unanswered_for(&self, line: &NodeLine) -> Option<Duration> {
+        (!line.ping_sent.is_zero()).then(|| self.now.saturating_sub(line.ping_sent))
     }
 }
 
 /// Judges the master `id` by the `views` of those masters that have replied, which must include its own.
-pub(super) fn verdict(id: &str, views: &[NodeView]) -> Verdict {
+///
+/// The views may have been shared, and are `age` old.
+pub(super) fn verdict(id: &str, views: &[NodeView], age: Duration) -> Verdict {
     let mut own_lines = views.iter().filter_map(NodeView::own_line);
     let Some(master) = own_lines.find(|line| line.id == id && line.has_flag("master")) else {
-        return Verdict::AGAINST;
+        return OUT_OF_TOUCH;
     };
     if views.iter().any(|view| view.has_veto(master)) {
-        return Verdict::AGAINST;
+        return OUT_OF_TOUCH;
     }
 
     let voters = |view: &NodeView| view.lines.iter().filter(|line| line.is_voter()).count();
     let majority = views.iter().map(voters).max().unwrap_or(0) / 2 + 1;
-    let heard = heard_by(majority, views.iter().filter_map(|view| view.heard_from(id)));
-    Verdict {
-        is_in_touch: heard.is_some(),
-        heard,
-        linked: 0,
+    let Some(heard) = heard_by(majority, views.iter().filter_map(|view| view.heard_from(id))) else {
+        return OUT_OF_TOUCH;
+    };
+    Verdict::Vouched {
+        heard: heard + age,
+        replicas: KnownReplica::all_of(views.iter().flat_map(|view| view.replicas_of(id))),
     }
 }
 
@@ -178,6 +205,14 @@ mod tests {
         NodeView::parse(&nodes, &time).unwrap()
     }
 
+    /// How long ago the voters have heard from `a`, if they vouch for it.
+    fn heard(views: &[NodeView]) -> Option<Duration> {
+        match verdict("a", views, Duration::ZERO) {
+            Verdict::Vouched { heard, .. } => Some(heard),
+            _ => None,
+        }
+    }
+
     fn own_view() -> NodeView {
         view("a", "master - 0 0 1 connected 0-99 [5->-b]", B_AND_C)
     }
@@ -190,29 +225,28 @@ mod tests {
             ("master - 97500 93000 1 connected 0-99", None),
             ("master - 0 99900 1 disconnected 0-99", None),
         ] {
-            let verdict = verdict("a", &[own_view(), view("b", shown, B_AND_C)]);
-            assert_eq!(verdict.heard, heard_ms.map(Duration::from_millis), "{shown}");
-            assert_eq!(verdict.is_in_touch, heard_ms.is_some(), "{shown}");
+            let heard = heard(&[own_view(), view("b", shown, B_AND_C)]);
+            assert_eq!(heard, heard_ms.map(Duration::from_millis), "{shown}");
         }
     }
 
     #[test]
     fn a_master_vouches_for_itself_only_if_it_is_the_only_one() {
-        assert_eq!(verdict("a", &[own_view()]), Verdict::AGAINST);
+        assert_eq!(heard(&[own_view()]), None);
 
         let alone = view(
             "a",
             "master - 0 0 1 connected 0-16383",
             "r h:2 slave,fail a 1 1 1 disconnected",
         );
-        assert_eq!(verdict("a", &[alone]), Verdict::UNOPPOSED);
+        assert_eq!(heard(&[alone]), Some(Duration::ZERO));
     }
 
     #[test]
     fn a_master_without_slots_has_no_vote() {
         let others = format!("{B_AND_C}\nd h:4 master - 0 99000 0 connected");
         let empty = view("d", "master - 0 99900 1 connected 0-99", &others);
-        assert_eq!(verdict("a", &[own_view(), empty]), Verdict::AGAINST);
+        assert_eq!(heard(&[own_view(), empty]), None);
     }
 
     #[test]
@@ -233,8 +267,26 @@ mod tests {
         ] {
             let vouching = view("b", "master - 0 99900 1 connected 0-99", B_AND_C);
             let doubting = view("c", shown, &format!("{B_AND_C}\n{owner}"));
-            let verdict = verdict("a", &[own_view(), vouching, doubting]);
-            assert_eq!(verdict.is_in_touch, !is_veto, "{shown}");
+            assert_eq!(heard(&[own_view(), vouching, doubting]).is_none(), is_veto, "{shown}");
+        }
+    }
+
+    #[test]
+    fn a_replica_is_missing_only_for_as_long_as_every_master_says() {
+        let seeing = |own, ping_sent| {
+            let others = format!("{B_AND_C}\nr ::1:4@14,name slave a {ping_sent} 80000 1 disconnected");
+            view(own, "master - 0 99900 1 connected 0-99", &others)
+        };
+        for (ping_sent, missing_ms) in [(97_000, Some(3_000)), (0, None)] {
+            let views = [seeing("a", 90_000), seeing("b", ping_sent)];
+            let Verdict::Vouched { replicas, .. } = verdict("a", &views, Duration::ZERO) else {
+                panic!("the masters vouch")
+            };
+            let [replica] = &replicas[..] else {
+                panic!("{replicas:?}")
+            };
+            assert_eq!(replica.addresses[0], ("::1".to_owned(), 4));
+            assert_eq!(replica.missing_for, missing_ms.map(Duration::from_millis));
         }
     }
 }

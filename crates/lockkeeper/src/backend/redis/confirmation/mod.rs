@@ -1,20 +1,24 @@
 //! Confirmation by replicas: a grant, a renewal or a job's mark counts only once the master's replicas have it.
 //!
-//! A replica is *excused* only while the *voters* vouch for the master. They are those who decide on a failover: the
-//! sentinels, or the masters of a cluster. A *census* counts the replicas, and a *poll* gets the voters' *verdict*.
+//! A missing replica is *excused* only while the *voters* vouch for the master. They are those who decide on a
+//! failover: the sentinels, or the masters of a cluster.
 //!
-//! - [`rule`] decides how many replicas must confirm.
+//! - [`rule`] decides how many replicas must confirm, and what to ask next.
+//! - [`evidence`] decides which replicas can be excused, from a [`census`] of them and the voters' [`verdict`].
 //! - [`round`] sends one `WAIT` for all steps of a connection that wait, and asks what the rule needs to know.
-//! - [`poll`] lets callers share a poll, and [`verdict`] is its result.
+//! - [`poll`] lets callers share a poll of the voters.
 //!
 //! Requests go through a [`MasterConnection`], so the simulation runs this same code.
 
+mod census;
+mod evidence;
 mod poll;
 mod round;
 mod rule;
 #[cfg(test)]
 mod tests;
 mod verdict;
+mod warning;
 
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -23,12 +27,15 @@ use futures_util::TryFutureExt;
 use futures_util::future::{BoxFuture, join};
 use tokio::time::{Instant, timeout, timeout_at};
 
+pub(crate) use self::census::{Census, CensusDetail, ListedReplica, ReplicaLink};
 pub(crate) use self::poll::{POLL_INTERVAL, SharedPoll, unless_refused_by};
-pub(crate) use self::round::Rounds;
-use self::round::{next_round, take_census};
-pub(crate) use self::rule::{Census, Wait};
-use self::rule::{Rule, Writes};
-pub(crate) use self::verdict::{IN_TOUCH_WITHIN, Verdict, heard_by};
+pub(crate) use self::round::{Rounds, unless_question_refused};
+use self::round::{next_round, note_wait, take_census};
+use self::rule::Rule;
+pub(crate) use self::rule::{Wait, WaitReply};
+pub(crate) use self::verdict::{IN_TOUCH_WITHIN, KnownReplica, Objection, Question, Sighting, Verdict, heard_by};
+use self::warning::LateConfirmations;
+pub(crate) use self::warning::{Warning, Warnings};
 use super::config::Confirmation;
 use crate::base::clock::Moment;
 use crate::base::lock;
@@ -42,22 +49,22 @@ pub(crate) trait MasterConnection: Send + Sync + 'static {
 
     fn now(&self) -> Moment;
 
-    fn census(&self) -> BoxFuture<'_, Result<Census, StepError>>;
+    fn census(&self, detail: CensusDetail) -> BoxFuture<'_, Result<Census, StepError>>;
 
     /// Sends `WAIT`, and returns how many replicas have all earlier writes of this connection.
     fn wait(&self, wait: Wait) -> BoxFuture<'_, Result<u32, StepError>>;
 
     /// Asks all voters, and waits for each of them for at most [`POLL_INTERVAL`].
-    fn poll_voters(&self) -> BoxFuture<'_, Result<Verdict, StepError>>;
+    fn poll_voters(&self) -> BoxFuture<'_, Verdict>;
 
-    /// Tells the user that writes are not confirmed, because of this error.
-    fn warn_of_refusal(&self, error: StepError);
+    fn warn(&self, warning: Warning);
 }
 
 /// The state of confirmation on one master, which all connections to it share.
 pub(crate) struct Confirmer {
     rule: Mutex<Rule>,
-    poll: SharedPoll<()>,
+    inquiry: SharedPoll<()>,
+    late_confirmations: LateConfirmations,
     /// The connection of the latest unconfirmed grant, until a round succeeds. It has a write that some replica lacks.
     lagging: Mutex<Option<Weak<dyn MasterConnection>>>,
 }
@@ -66,7 +73,8 @@ impl Confirmer {
     pub(crate) fn new(mode: Confirmation, response_timeout: Duration) -> Self {
         Self {
             rule: Mutex::new(Rule::new(mode, response_timeout / 2)),
-            poll: SharedPoll::new(),
+            inquiry: SharedPoll::new(),
+            late_confirmations: LateConfirmations::default(),
             lagging: Mutex::default(),
         }
     }
@@ -76,20 +84,25 @@ impl Confirmer {
         lock(&self.rule).has_replicas()
     }
 
+    /// The `WAIT` to send together with a step. `None` unless all replicas are expected to confirm at once.
+    pub(crate) fn wait_to_pipeline(&self) -> Option<Wait> {
+        lock(&self.rule).wait_to_pipeline()
+    }
+
     /// Notes that there are at least this many replicas, before any census.
     pub(crate) fn expect_replicas(&self, replicas: u32) {
         lock(&self.rule).expect_replicas(replicas);
     }
 
     /// Notes the replies to a census that was sent at `asked`.
-    pub(crate) fn note_census(&self, census: Census, asked: Moment) {
+    pub(crate) fn note_census(&self, census: &Census, asked: Moment) {
         lock(&self.rule).note_census(census, asked);
     }
 
     /// Why writes do not count, if the latest `WAIT` has fallen short.
     pub(crate) fn shortfall(&self, now: Moment) -> Option<Cause> {
         let rule = lock(&self.rule);
-        rule.has_shortfall().then(|| rule.unconfirmed(now))
+        rule.shortfall(now).map(|_| rule.unconfirmed(now))
     }
 
     /// Fails if the replicas still lack a write that they have failed to confirm. It writes nothing itself.
@@ -100,36 +113,43 @@ impl Confirmer {
             return Ok(());
         };
 
-        match timeout(within, next_round(connection, Writes::Overdue)).await {
-            Ok(Err(cause @ Cause::Unconfirmed { .. })) => Err(StepError::none(cause)),
-            _ => Ok(()),
-        }
+        let shortfall = match timeout(within, next_round(Arc::clone(&connection))).await {
+            Ok(outcome) => outcome.err().filter(|cause| matches!(cause, Cause::Unconfirmed { .. })),
+            Err(_) => self.shortfall(connection.now()),
+        };
+        shortfall.map_or(Ok(()), |cause| Err(StepError::none(cause)))
     }
 }
 
 /// Whether this step can make a write that replicas must confirm.
 ///
-/// Of the operations, only the write of a job's mark does. If a failover lost the mark, the job would run again.
+/// That includes the operations whose loss nothing would repair. A job would run again without its mark, a released
+/// permit would be gone for good, and a latch would never open.
 pub(crate) fn may_need_confirmation(step: &Step) -> bool {
     match step {
         Step::Acquire(_) => true,
         Step::Renew(entries) => entries.iter().any(|entry| entry.ttl != NewTtl::Unchanged),
-        Step::Operate(operation) => matches!(operation.action, Action::RaiseMark { .. }),
+        Step::Operate(operation) => matches!(
+            operation.action,
+            Action::RaiseMark { .. } | Action::AddPermits { .. } | Action::CountDown
+        ),
         _ => false,
     }
 }
 
 /// Runs `request`, which sends `step` on `connection`, and has its writes confirmed before `until`.
 ///
+/// `request` also returns the reply to a `WAIT` that was pipelined behind the command which gave its answer, if any.
+///
 /// An unconfirmed grant is an error although the master has stored it. Its owner id is then marked for revocation.
 pub(crate) async fn confirmed(
     connection: &Arc<impl MasterConnection>,
     step: &Step,
     until: Instant,
-    request: impl Future<Output = Result<Answer, StepError>> + Unpin,
+    request: impl Future<Output = Result<(Answer, Option<WaitReply>), StepError>> + Unpin,
 ) -> Result<Answer, StepError> {
     if !may_need_confirmation(step) {
-        return request.await;
+        return Ok(request.await?.0);
     }
 
     let rule = &connection.confirmer().rule;
@@ -142,20 +162,16 @@ pub(crate) async fn confirmed(
     };
 
     let mut unconfirmed = UnconfirmedGrant(None);
-    let request = request.inspect_ok(|answer| unconfirmed.0 = has_written(&answer.reply).then_some(step));
+    let request = request.inspect_ok(|(answer, _)| unconfirmed.0 = has_written(&answer.reply).then_some(step));
 
     // The census travels right behind the step, so it costs no round trip. If it fails, the round takes another.
-    let mut answer = if needs_census {
+    let (mut answer, pipelined) = if needs_census {
         join(request, take_census(&**connection)).await.0?
     } else {
         request.await?
     };
 
-    let is_settled = {
-        let rule = lock(rule);
-        !rule.has_replicas() && !rule.needs_census(sent)
-    };
-    let outcome = if is_settled || !has_written(&answer.reply) {
+    let outcome = if !has_written(&answer.reply) || is_settled(&**connection, pipelined, sent) {
         Ok(())
     } else {
         confirm(Arc::clone(connection) as _, until).await
@@ -177,6 +193,19 @@ pub(crate) async fn confirmed(
         *result = Err(StepError::possible(cause.clone()));
     }
     Ok(answer)
+}
+
+/// Whether the write of a step that began at `sent` counts without a round.
+///
+/// Only a step that has written may ask. Without a write, `WAIT` can count replicas that are frozen.
+fn is_settled(connection: &impl MasterConnection, pipelined: Option<WaitReply>, sent: Moment) -> bool {
+    if let Some(reply) = pipelined {
+        note_wait(connection, reply);
+    }
+
+    let rule = lock(&connection.confirmer().rule);
+    let is_confirmed = pipelined.is_some_and(|reply| reply.confirmed >= rule.wanted(connection.now()));
+    (is_confirmed || !rule.has_replicas()) && !rule.needs_census(sent)
 }
 
 fn has_written(reply: &Reply) -> bool {
@@ -206,10 +235,9 @@ fn confirm(connection: Arc<dyn MasterConnection>, until: Instant) -> BoxFuture<'
         let rule = &connection.confirmer().rule;
         let give_up = until - until.saturating_duration_since(Instant::now()) / 8;
 
-        let mut writes = Writes::New;
         loop {
-            match timeout_at(give_up, next_round(Arc::clone(&connection), writes)).await {
-                Ok(Err(Cause::Unconfirmed { .. })) if lock(rule).is_automatic() => writes = Writes::Overdue,
+            match timeout_at(give_up, next_round(Arc::clone(&connection))).await {
+                Ok(Err(Cause::Unconfirmed { .. })) if lock(rule).is_automatic() => {}
                 Ok(outcome) => return outcome,
                 Err(_) => return Err(lock(rule).unconfirmed(connection.now())),
             }

@@ -6,10 +6,10 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::SetOnce;
 
+use super::verdict::Question;
 use crate::base::clock::Moment;
 use crate::base::lock;
 use crate::base::task::spawn;
-use crate::engine::StepError;
 
 /// The pause between two polls of the voters, and the time that each voter has to reply.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -51,8 +51,8 @@ impl<T: Send + Sync + 'static> SharedPoll<T> {
 /// The views of the voters that have replied. Fails if `too_many` have refused, so that the others cannot vouch.
 pub(crate) fn unless_refused_by<V>(
     too_many: usize,
-    replies: impl IntoIterator<Item = Option<Result<V, StepError>>>,
-) -> Result<Vec<V>, StepError> {
+    replies: impl IntoIterator<Item = Option<Result<V, Question>>>,
+) -> Result<Vec<V>, Question> {
     let mut views = Vec::new();
     let mut refusals = 0;
     for reply in replies.into_iter().flatten() {

@@ -1,17 +1,18 @@
-//! Decides which replicas of one master must confirm a write. It does no I/O, and reads no clock.
+//! Decides how many replicas of one master must confirm a write, and what a round does next. It does no I/O, and reads
+//! no clock.
 //!
-//! `WAIT` returns only a count, so the rule counts replicas, and does not tell them apart. With `replicas=N` it always
-//! requires N. By default it requires all, and makes these exceptions:
+//! `WAIT` returns only a count, so the rule counts replicas. With `replicas=N` it always requires N. By default it
+//! requires all, apart from an [`Excuse`]:
 //!
-//! - After a `WAIT` has fallen short, the missing replicas are excused once the voters have heard from the master
-//!   *since then*. A master that was just cut off has been heard from recently too, but never again.
-//! - A replica that neither the master lists nor a sentinel shows as linked is excused without such a `WAIT`.
-//! - Either excuse applies only while the voters are in touch with the master.
-//! - A replica is required again once it confirms a write quickly.
+//! - It arises when a `WAIT` has fallen short, and the [evidence](super::evidence) allows it.
+//! - It applies only while the voters vouch for the master.
+//! - It ends when the replica confirms a write quickly, or when the keeper has been idle.
 
 use std::time::Duration;
 
-use super::verdict::Verdict;
+use super::census::Census;
+use super::evidence::{Evidence, Shortfall};
+use super::verdict::{Objection, Verdict};
 use crate::backend::redis::config::Confirmation;
 use crate::base::clock::Moment;
 use crate::engine::{Cause, StepError};
@@ -20,7 +21,7 @@ use crate::error::Refusal;
 /// How long a census, a verdict or a shortfall describes the present.
 const GOOD_FOR: Duration = Duration::from_secs(2);
 
-/// The timeout of a `WAIT` that only checks whether a missing replica is back.
+/// The timeout of a `WAIT` within which healthy replicas confirm.
 const BRIEF_WAIT: Duration = Duration::from_millis(200);
 
 /// How long an excuse lasts without a write. The replica may have come back unnoticed, and be promoted.
@@ -31,22 +32,6 @@ const EXCUSE_LAPSES_AFTER: Duration = Duration::from_secs(15);
 /// How long a keeper works without confirmation after a refusal, before it tries again.
 const REFUSAL_LAPSES_AFTER: Duration = Duration::from_secs(30);
 
-const STRICT: &str = "with replicas=N in the URL, nothing is granted or renewed until the missing ones are back";
-const NOT_VOUCHED_FOR: &str = "a replica is missing, and too few sentinels or masters of the cluster vouch for the \
-    master, as during a failover, so nothing is granted or renewed; with replicas=0 in the URL, locks go on but a \
-    failover can lose them";
-const NOT_EXCUSED_YET: &str = "a slow or missing replica is excused only after a pause; with replicas=0 in the URL, \
-    there is no pause but a failover can lose locks";
-
-/// How many replicas a master has.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Census {
-    /// The replicas that the master lists as online, which includes silent ones.
-    pub(crate) listed: u32,
-    /// The replicas that the voters know, dead or alive.
-    pub(crate) known_to_voters: u32,
-}
-
 /// The arguments of a `WAIT`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Wait {
@@ -54,107 +39,365 @@ pub(crate) struct Wait {
     pub(crate) timeout: Duration,
 }
 
-/// Whether the writes that a `WAIT` covers have been waited for before.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Writes {
-    Overdue,
-    New,
-}
-
-/// Whether the voters must be polled before the next `WAIT`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum PollNeed {
-    None,
-    /// The verdict is about to expire. The `WAIT` need not wait for the next.
-    Soon,
-    Now,
-}
-
-/// A series of `WAIT`s that too few replicas have confirmed.
+/// The reply to a `WAIT`.
 #[derive(Clone, Copy, Debug)]
-struct Shortfall {
-    since: Moment,
-    latest: Moment,
-    confirmed: u32,
+pub(crate) struct WaitReply {
+    pub(crate) wait: Wait,
+    pub(crate) confirmed: u32,
+    pub(crate) sent: Moment,
+    pub(crate) received: Moment,
+}
+
+/// What a round has done last. It only moves down this list, and skips what it does not need.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Stage {
+    Begun,
+    Counted,
+    /// It has replaced outdated evidence.
+    Refreshed,
+    /// It has given the excused replicas a chance to come back.
+    OfferedReturn,
+    WaitedBriefly,
+    InquiredOnce,
+    WaitedFully,
+    InquiredTwice,
+}
+
+/// What a round does next, and the stage that it then has reached.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Next {
+    Census(Stage),
+    Inquiry(Stage),
+    /// An inquiry for later rounds, for which this one does not wait.
+    BackgroundInquiry(Stage),
+    Wait(Wait, Stage),
+    Confirmed,
+    Unconfirmed(Cause),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mode {
+    /// The URL has set the number of replicas.
+    Fixed,
+    Automatic,
+    /// The master has refused a command that the automatic mode needs, so nothing is confirmed for a while.
+    Suspended {
+        since: Moment,
+    },
+}
+
+/// The result of the latest `WAIT`.
+#[derive(Clone, Copy, Debug)]
+enum Progress {
+    Confirmed { at: Moment },
+    Short(Shortfall),
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ReplicaCount {
+    /// The replicas that `WAIT` can count.
+    online: u32,
+    /// All replicas. A write that this many have confirmed needs no voter.
+    known: u32,
+    /// When the latest census was sent.
+    counted: Option<Moment>,
+}
+
+/// Lets fewer than all replicas confirm.
+#[derive(Clone, Copy, Debug)]
+struct Excuse {
+    required: u32,
+    last_used: Moment,
+    /// When the excused replicas last had their chance to come back.
+    last_chance: Moment,
 }
 
 /// What a keeper knows about the replicas of one master.
 #[derive(Clone, Debug)]
 pub(super) struct Rule {
-    mode: Confirmation,
+    mode: Mode,
     full_wait: Duration,
-    counted: Option<Moment>,
-    listed: u32,
-    /// All replicas. A write that this many have confirmed needs no voter.
-    known: u32,
-    /// The replicas that are not excused.
-    required: u32,
-    shortfall: Option<Shortfall>,
-    /// The latest verdict, and when the voters were asked for it.
-    verdict: Option<(Verdict, Moment)>,
-    last_write: Moment,
-    /// When an excused replica last had its chance to confirm.
-    last_chance: Moment,
-    /// When a server refused a command that the default mode needs. Nothing is confirmed while this is set.
-    refused: Option<Moment>,
+    replicas: ReplicaCount,
+    progress: Progress,
+    excuse: Option<Excuse>,
+    evidence: Option<Evidence>,
     /// Whether a replica has ever confirmed a write.
     has_worked: bool,
 }
 
 impl Rule {
-    /// `full_wait` is how long the replicas have to confirm a new write.
-    pub(super) const fn new(mode: Confirmation, full_wait: Duration) -> Self {
+    /// `full_wait` is how long a round waits for replicas that have missed the brief `WAIT`.
+    pub(super) const fn new(confirmation: Confirmation, full_wait: Duration) -> Self {
         Self {
-            mode,
+            mode: match confirmation {
+                Confirmation::Automatic => Mode::Automatic,
+                Confirmation::Strict(_) | Confirmation::Off => Mode::Fixed,
+            },
             full_wait,
-            counted: None,
-            listed: 0,
-            known: mode.strict_count(),
-            required: mode.strict_count(),
-            shortfall: None,
-            verdict: None,
-            last_write: Moment::ZERO,
-            last_chance: Moment::ZERO,
-            refused: None,
+            replicas: ReplicaCount {
+                online: confirmation.strict_count(),
+                known: confirmation.strict_count(),
+                counted: None,
+            },
+            progress: Progress::Confirmed { at: Moment::ZERO },
+            excuse: None,
+            evidence: None,
             has_worked: false,
         }
     }
 
+    /// Says what a round does next. `confirmed` replicas have its writes so far.
+    pub(super) fn next(&mut self, stage: Stage, confirmed: u32, now: Moment) -> Next {
+        if stage == Stage::Begun {
+            self.use_excuse(now);
+            if self.needs_census(now) {
+                return Next::Census(Stage::Counted);
+            }
+        }
+
+        self.apply_evidence(now);
+        if stage < Stage::Refreshed
+            && let Some(inquiry) = self.refresh(now)
+        {
+            return inquiry;
+        }
+        if stage < Stage::OfferedReturn
+            && let Some(chance) = self.take_chance_to_return(now)
+        {
+            return Next::Wait(chance, Stage::OfferedReturn);
+        }
+
+        let wanted = self.wanted(now);
+        let full = Wait {
+            replicas: wanted,
+            timeout: self.full_wait,
+        };
+        match stage {
+            _ if confirmed >= wanted => Next::Confirmed,
+            // A series of brief ones could never confirm a distant replica while new writes keep coming.
+            _ if stage < Stage::WaitedBriefly && self.shortfall(now).is_none() => {
+                Next::Wait(self.brief_wait(wanted.min(self.replicas.online)), Stage::WaitedBriefly)
+            }
+            Stage::WaitedBriefly if self.is_automatic() => Next::Inquiry(Stage::InquiredOnce),
+            _ if stage < Stage::WaitedFully => Next::Wait(full, Stage::WaitedFully),
+            Stage::WaitedFully if self.is_automatic() => Next::Inquiry(Stage::InquiredTwice),
+            _ => Next::Unconfirmed(self.unconfirmed(now)),
+        }
+    }
+
+    /// The `WAIT` to send together with a step. `None` unless all replicas are expected to confirm at once.
+    pub(super) fn wait_to_pipeline(&self) -> Option<Wait> {
+        let ReplicaCount { online, known, .. } = self.replicas;
+        let is_healthy = matches!(self.progress, Progress::Confirmed { .. }) && self.excuse.is_none();
+        (is_healthy && self.has_replicas() && online >= known).then(|| self.brief_wait(known))
+    }
+
+    fn brief_wait(&self, replicas: u32) -> Wait {
+        Wait {
+            replicas,
+            timeout: BRIEF_WAIT.min(self.full_wait),
+        }
+    }
+
     pub(super) fn is_automatic(&self) -> bool {
-        self.mode == Confirmation::Automatic && self.refused.is_none()
+        self.mode == Mode::Automatic
     }
 
     /// Whether writes need a confirmation, as far as is known.
     pub(super) const fn has_replicas(&self) -> bool {
-        self.known > 0 && self.refused.is_none()
+        self.replicas.known > 0 && !matches!(self.mode, Mode::Suspended { .. })
     }
 
+    /// How many replicas must have a write for it to count.
+    pub(super) fn wanted(&self, now: Moment) -> u32 {
+        match self.excuse {
+            _ if !self.has_replicas() => 0,
+            Some(excuse) if self.is_vouched_for(now) => excuse.required,
+            _ => self.replicas.known,
+        }
+    }
+
+    // Counting.
+
     pub(super) fn needs_census(&self, now: Moment) -> bool {
-        self.is_automatic() && self.counted.is_none_or(|counted| now.since(counted) >= GOOD_FOR)
+        self.is_automatic() && (self.replicas.counted).is_none_or(|counted| now.since(counted) >= GOOD_FOR)
     }
 
     /// Notes the replies to a census that was sent at `asked`.
-    pub(super) fn note_census(&mut self, census: Census, asked: Moment) {
-        if self.is_automatic() && self.counted <= Some(asked) {
-            self.counted = Some(asked);
-            self.listed = census.listed;
-            self.set_known(census.listed.max(census.known_to_voters));
+    pub(super) fn note_census(&mut self, census: &Census, asked: Moment) {
+        if self.is_automatic() && self.replicas.counted <= Some(asked) {
+            // Without the voters' count, a replica that a partition has disconnected would be forgotten.
+            let known_to_voters = census.known_to_voters.unwrap_or(self.replicas.known);
+            self.replicas.counted = Some(asked);
+            self.replicas.online = census.online();
+            self.set_known(census.online().max(known_to_voters));
         }
     }
 
     /// Notes that there are at least this many replicas, which does not replace a census.
     pub(super) fn expect_replicas(&mut self, replicas: u32) {
         if self.is_automatic() {
-            self.set_known(self.known.max(replicas));
+            self.set_known(self.replicas.known.max(replicas));
         }
     }
 
     /// A new replica is required. One that is forgotten is taken to be one of the excused.
     fn set_known(&mut self, known: u32) {
-        let added = known.saturating_sub(self.known);
-        self.required = known.min(self.required + added);
-        self.known = known;
+        let added = known.saturating_sub(self.replicas.known);
+        self.replicas.known = known;
+        if let Some(excuse) = self.excuse {
+            self.require(excuse.required + added);
+        }
     }
+
+    // Waiting.
+
+    /// Notes the reply to a `WAIT` behind a write. The replicas that have confirmed are required from now on.
+    pub(super) fn note_wait(&mut self, reply: WaitReply) {
+        let confirmed = reply.confirmed;
+        self.has_worked |= confirmed > 0;
+        self.require(confirmed);
+        if confirmed >= self.wanted(reply.received) {
+            self.progress = Progress::Confirmed { at: reply.received };
+            return;
+        }
+
+        let has_timed_out = confirmed < reply.wait.replicas;
+        let blocked = if has_timed_out {
+            reply.wait.timeout
+        } else {
+            Duration::ZERO
+        };
+        let mut shortfall = Shortfall {
+            since: reply.received.minus(blocked),
+            until: reply.sent.plus(blocked),
+            confirmed,
+        };
+        match (self.progress, self.shortfall(reply.sent)) {
+            // Another connection may have had a later write confirmed before this reply was noted.
+            (Progress::Confirmed { at }, _) => shortfall.since = shortfall.since.max(at),
+            // If a further replica is missing, the master may have been cut off only now.
+            (_, Some(earlier)) if earlier.confirmed <= confirmed => {
+                shortfall.since = earlier.since;
+                shortfall.until = shortfall.until.max(earlier.until);
+            }
+            _ => {}
+        }
+        self.progress = Progress::Short(shortfall);
+    }
+
+    pub(super) fn shortfall(&self, now: Moment) -> Option<Shortfall> {
+        match self.progress {
+            Progress::Short(shortfall) if now.since(shortfall.until) < GOOD_FOR => Some(shortfall),
+            _ => None,
+        }
+    }
+
+    /// Why a write does not count yet.
+    pub(super) fn unconfirmed(&self, now: Moment) -> Cause {
+        let detail = match self.verdict(now) {
+            _ if self.mode == Mode::Fixed => {
+                "with replicas=N in the URL, nothing is granted or renewed until the missing ones are back".to_owned()
+            }
+            Some(Verdict::Against(objection)) => format!(
+                "a replica is missing, and {}, so nothing is granted or renewed; with replicas=0 in the URL, locks go \
+                 on but a failover can lose them",
+                explain(*objection)
+            ),
+            _ => "a slow or missing replica is excused only after a pause; with replicas=0 in the URL, there is no \
+                  pause but a failover can lose locks"
+                .to_owned(),
+        };
+
+        Cause::Unconfirmed {
+            confirmed: self.shortfall(now).map_or(0, |shortfall| shortfall.confirmed),
+            wanted: self.wanted(now).max(1),
+            detail,
+        }
+    }
+
+    // Excusing.
+
+    pub(super) fn note_evidence(&mut self, evidence: Evidence) {
+        self.note_census(&evidence.census, evidence.asked);
+        if (self.evidence.as_ref()).is_none_or(|earlier| earlier.asked <= evidence.asked) {
+            self.evidence = Some(evidence);
+        }
+    }
+
+    fn verdict(&self, now: Moment) -> Option<&Verdict> {
+        let evidence = self.evidence.as_ref()?;
+        let is_current = evidence.verdict == Verdict::NoVoters || now.since(evidence.asked) < GOOD_FOR;
+        is_current.then_some(&evidence.verdict)
+    }
+
+    fn is_vouched_for(&self, now: Moment) -> bool {
+        matches!(self.verdict(now), Some(Verdict::Vouched { .. } | Verdict::NoVoters))
+    }
+
+    /// The inquiry that an excuse or a shortfall needs before the next `WAIT`.
+    fn refresh(&self, now: Moment) -> Option<Next> {
+        let asked = self.evidence.as_ref().map_or(Moment::ZERO, |evidence| evidence.asked);
+        let is_unexplained = self.shortfall(now).is_some_and(|shortfall| asked < shortfall.since);
+        let is_ageing = self.excuse.is_some() && now.since(asked) >= GOOD_FOR / 2;
+
+        if !self.is_automatic() || !(is_unexplained || is_ageing) {
+            None
+        } else if is_unexplained || now.since(asked) >= GOOD_FOR || !self.is_vouched_for(now) {
+            Some(Next::Inquiry(Stage::Refreshed))
+        } else {
+            Some(Next::BackgroundInquiry(Stage::Refreshed))
+        }
+    }
+
+    /// During a shortfall, excuses the replicas that the evidence allows. If those were all, the shortfall ends.
+    fn apply_evidence(&mut self, now: Moment) {
+        let Some(shortfall) = self.shortfall(now) else { return };
+
+        if self.is_vouched_for(now)
+            && let Some(required) = self.evidence.as_ref().and_then(|all| all.required(&shortfall))
+            && required < self.wanted(now)
+        {
+            self.excuse = Some(Excuse {
+                required,
+                last_used: now,
+                last_chance: now,
+            });
+        }
+        if shortfall.confirmed >= self.wanted(now) {
+            self.progress = Progress::Confirmed { at: now };
+        }
+    }
+
+    /// Lets an excuse require at least this many replicas, which ends it if those are all.
+    fn require(&mut self, replicas: u32) {
+        self.excuse.take_if(|excuse| {
+            excuse.required = excuse.required.max(replicas);
+            excuse.required >= self.replicas.known
+        });
+    }
+
+    fn use_excuse(&mut self, now: Moment) {
+        (self.excuse).take_if(|excuse| now.since(excuse.last_used) >= EXCUSE_LAPSES_AFTER);
+        if let Some(excuse) = &mut self.excuse {
+            excuse.last_used = now;
+        }
+    }
+
+    /// The `WAIT` that lets an excused replica come back, if one is due. A silent replica would only delay the locks.
+    fn take_chance_to_return(&mut self, now: Moment) -> Option<Wait> {
+        let chance = self.brief_wait(self.evidence.as_ref()?.responsive());
+        let wanted = self.wanted(now);
+        let excuse = self.excuse.as_mut()?;
+        if wanted >= chance.replicas || now.since(excuse.last_chance) < GOOD_FOR {
+            return None;
+        }
+
+        excuse.last_chance = now;
+        Some(chance)
+    }
+
+    // Refusals of the master.
 
     /// Stops confirming for a while if `error` means that a command is not available, and returns whether it does.
     ///
@@ -162,146 +405,37 @@ impl Rule {
     /// proxy may report a failing master in that way.
     pub(super) fn note_error(&mut self, error: &StepError, now: Moment) -> bool {
         let is_refusal = match error.cause {
-            _ if self.mode != Confirmation::Automatic => false,
+            _ if self.mode == Mode::Fixed => false,
             Cause::Refused(Refusal::Other, _) => !self.has_worked,
             _ => !error.is_transient(),
         };
         if is_refusal {
-            self.refused = Some(now);
+            self.mode = Mode::Suspended { since: now };
+            self.excuse = None;
         }
         is_refusal
     }
 
     /// Forgets an old refusal, because an operator may have allowed the command. Each step begins with this.
     pub(super) fn begin_step(&mut self, now: Moment) {
-        if self
-            .refused
-            .take_if(|at| now.since(*at) >= REFUSAL_LAPSES_AFTER)
-            .is_some()
-        {
-            self.counted = None;
+        if matches!(self.mode, Mode::Suspended { since } if now.since(since) >= REFUSAL_LAPSES_AFTER) {
+            self.mode = Mode::Automatic;
+            self.replicas.counted = None;
         }
     }
+}
 
-    /// Forgets what an idle time has outdated. Each round begins with this.
-    pub(super) fn begin_round(&mut self, now: Moment) {
-        self.shortfall.take_if(|short| now.since(short.latest) >= GOOD_FOR);
-        if now.since(self.last_write) >= EXCUSE_LAPSES_AFTER {
-            self.required = self.known;
+fn explain(objection: Objection) -> String {
+    match objection {
+        Objection::OutOfTouch => {
+            "too few sentinels or masters of the cluster vouch for the master, as during a failover".to_owned()
         }
-        self.last_write = now;
-    }
-
-    pub(super) fn poll_need(&self, now: Moment) -> PollNeed {
-        let is_complete = self.listed.min(self.required) == self.known;
-        if is_complete || !self.is_automatic() {
-            return PollNeed::None;
-        }
-
-        match self.verdict {
-            Some((_, asked)) if now.since(asked) < GOOD_FOR / 2 => PollNeed::None,
-            Some(_) if self.is_vouched_for(now) => PollNeed::Soon,
-            _ => PollNeed::Now,
-        }
-    }
-
-    /// Notes the verdict of a poll that began at `asked`, and excuses the replicas that it allows.
-    pub(super) fn note_verdict(&mut self, verdict: Verdict, asked: Moment) {
-        if self.verdict.is_some_and(|(_, later)| later > asked) {
-            return;
-        }
-        self.verdict = Some((verdict, asked));
-        if !verdict.is_in_touch {
-            return;
-        }
-
-        self.required = self.required.min(self.listed.max(verdict.linked));
-
-        let has_heard_since = |short: &mut Shortfall| verdict.heard.is_some_and(|age| short.since.plus(age) <= asked);
-        if let Some(short) = self.shortfall.take_if(has_heard_since) {
-            self.required = self.required.min(short.confirmed);
-            self.last_chance = asked;
-        }
-    }
-
-    fn is_vouched_for(&self, now: Moment) -> bool {
-        self.verdict
-            .is_some_and(|(verdict, asked)| verdict.is_in_touch && now.since(asked) < GOOD_FOR)
-    }
-
-    /// How many replicas must have a write for it to count.
-    pub(super) fn wanted(&self, now: Moment) -> u32 {
-        match (self.refused.is_some(), self.is_vouched_for(now)) {
-            (true, _) => 0,
-            (false, true) => self.required,
-            (false, false) => self.known,
-        }
-    }
-
-    /// The `WAIT` that lets a listed but excused replica come back, if one is due.
-    pub(super) fn take_chance_to_return(&mut self, now: Moment) -> Option<Wait> {
-        if self.wanted(now) >= self.listed || now.since(self.last_chance) < GOOD_FOR {
-            return None;
-        }
-
-        self.last_chance = now;
-        Some(Wait {
-            replicas: self.listed,
-            timeout: BRIEF_WAIT.min(self.full_wait),
-        })
-    }
-
-    /// The `WAIT` that decides on these writes. It is brief only for old ones, which a distant replica has by now.
-    pub(super) fn wait_for(&self, writes: Writes, now: Moment) -> Wait {
-        let timeout = match (writes, self.shortfall) {
-            (Writes::Overdue, Some(_)) => BRIEF_WAIT.min(self.full_wait),
-            _ => self.full_wait,
-        };
-        Wait {
-            replicas: self.wanted(now),
-            timeout,
-        }
-    }
-
-    /// Notes that this many replicas have confirmed a write. They are required from now on.
-    pub(super) fn note_confirmed(&mut self, confirmed: u32, now: Moment) {
-        self.has_worked |= confirmed > 0;
-        self.required = self.required.max(confirmed).min(self.known);
-        if confirmed >= self.wanted(now) {
-            self.shortfall = None;
-        }
-    }
-
-    /// Notes that a `WAIT` from [`wait_for`](Self::wait_for) has timed out.
-    pub(super) fn note_shortfall(&mut self, confirmed: u32, now: Moment) {
-        // If a further replica is missing, the master may have been cut off only now.
-        let earlier = self.shortfall.filter(|earlier| earlier.confirmed <= confirmed);
-        self.shortfall = Some(Shortfall {
-            since: earlier.map_or(now, |earlier| earlier.since),
-            latest: now,
-            confirmed,
-        });
-    }
-
-    pub(super) const fn has_shortfall(&self) -> bool {
-        self.shortfall.is_some()
-    }
-
-    /// Why a write does not count yet.
-    pub(super) fn unconfirmed(&self, now: Moment) -> Cause {
-        let is_disowned = self
-            .verdict
-            .is_some_and(|(verdict, asked)| !verdict.is_in_touch && now.since(asked) < GOOD_FOR);
-        let detail = match self.mode {
-            Confirmation::Strict(_) => STRICT,
-            _ if is_disowned => NOT_VOUCHED_FOR,
-            _ => NOT_EXCUSED_YET,
-        };
-
-        Cause::Unconfirmed {
-            confirmed: self.shortfall.map_or(0, |short| short.confirmed),
-            wanted: self.wanted(now).max(1),
-            detail,
+        Objection::DeadPeers => "too few sentinels vouch for the master, because most of those that they remember are \
+            silent (if these are gone for good, see SENTINEL RESET under \"Replacing sentinels or members\" in the \
+            guide)"
+            .to_owned(),
+        Objection::Refused(question) => {
+            format!("it cannot be excused while {question} is refused (`lockkeeper doctor` names the permissions)")
         }
     }
 }

@@ -2,30 +2,30 @@
 
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-use redis::{Value, cmd};
+use futures_util::future::{BoxFuture, join};
+use redis::{Cmd, Value, cmd};
 use tokio::time::Instant;
 
 use super::Connection;
-use crate::backend::redis::confirmation::{Census, Confirmer, MasterConnection, Rounds, Verdict, Wait};
+use crate::backend::redis::confirmation::{
+    Census, CensusDetail, Confirmer, ListedReplica, MasterConnection, Objection, Question, ReplicaLink, Rounds,
+    Verdict, Wait, Warning, unless_question_refused,
+};
 use crate::backend::redis::refusal::server_refused;
-use crate::backend::redis::reply::{listed_replicas, not_understood, number, role_name, text};
+use crate::backend::redis::reply::{
+    host_and_port, info_field, listed_replicas, not_understood, number, role_name, text,
+};
 use crate::base::clock::Moment;
 use crate::base::lease::whole_milliseconds;
-use crate::base::lock;
-use crate::base::timeouts::{MAX_REQUEST_TIMEOUT, NO_REPLY_AFTER};
+use crate::base::timeouts::MAX_REQUEST_TIMEOUT;
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
 impl Connection {
-    /// Until when a `WAIT` explains that the connection is silent. `None` if it does not.
-    pub(in crate::backend::redis) fn blocked_until(&self) -> Option<Instant> {
-        lock(&self.blocked_until).filter(|until| *until > Instant::now())
-    }
-
     /// The error for a step that has timed out behind a `WAIT` for replicas that are known to be missing.
     pub(in crate::backend::redis) fn blockage(&self) -> Option<Cause> {
-        self.blocked_until().and(self.confirmer().shortfall(self.now()))
+        let is_blocked = self.rounds.silent_since() > Instant::now();
+        self.confirmer().shortfall(self.now()).filter(|_| is_blocked)
     }
 
     /// Notes the reply to the handshake's `ROLE`, which was sent at `sent`.
@@ -35,9 +35,30 @@ impl Connection {
 
         // In a cluster, a census also needs the node's id, which the handshake has only just brought.
         if self.server.config.of_cluster {
-            confirmer.expect_replicas(census.listed);
+            confirmer.expect_replicas(census.online());
         } else {
-            confirmer.note_census(census, sent);
+            confirmer.note_census(&census, sent);
+        }
+    }
+
+    /// Warns if the voters refuse a question, which would otherwise show only once a replica is missing.
+    ///
+    /// Of a cluster it asks only this master, so that it opens no connection.
+    pub(in crate::backend::redis) async fn try_questions(&self) {
+        let verdict = async {
+            if !self.server.config.of_cluster {
+                return self.poll_voters().await;
+            }
+            match self
+                .request(cmd("CLUSTER").arg("NODES"), until_after(Duration::ZERO))
+                .await
+            {
+                Err(error) if !error.is_transient() => Verdict::Against(Objection::Refused("CLUSTER NODES")),
+                _ => Verdict::NoVoters,
+            }
+        };
+        if let (Ok(census), verdict) = join(self.census(CensusDetail::Presence), verdict).await {
+            unless_question_refused(self, &census, verdict);
         }
     }
 
@@ -51,16 +72,32 @@ impl Connection {
             return Err(StepError::refused(Refusal::ReadOnly, detail));
         }
 
+        let online = |replica| ListedReplica {
+            address: host_and_port(replica),
+            link: ReplicaLink::Online,
+        };
+        let listed = listed_replicas(role).ok_or_else(not_understood)?;
         Ok(Census {
-            listed: count(listed_replicas(role))?,
-            known_to_voters: self.server.sentinels().map_or(Ok(0), |all| all.known_replicas())?,
+            listed: listed.iter().map(online).collect(),
+            known_to_voters: self.server.sentinels().map_or(Ok(0), |all| all.known_replicas()),
         })
     }
 
     /// The node's id. `None` outside a cluster.
-    fn own_id(&self) -> Result<Option<&str>, StepError> {
-        let parse = |reply| text(self.unless_refused(reply)?).ok_or_else(not_understood);
+    fn own_id(&self) -> Result<Option<&str>, Question> {
+        let parse = |reply| text(reply).ok_or("CLUSTER MYID");
         self.node_id.as_ref().map(parse).transpose()
+    }
+
+    /// Parses a reply to `CLUSTER REPLICAS`. The outer error is transient.
+    fn known_to_cluster(&self, reply: &Value) -> Result<Result<u32, Question>, StepError> {
+        match self.unless_refused(reply) {
+            Err(error) if error.is_transient() => Err(error),
+            _ => {
+                let count = reply.as_sequence().and_then(|replicas| replicas.len().try_into().ok());
+                Ok(count.ok_or("CLUSTER REPLICAS"))
+            }
+        }
     }
 
     fn unless_refused<'a>(&self, reply: &'a Value) -> Result<&'a Value, StepError> {
@@ -71,13 +108,42 @@ impl Connection {
     }
 }
 
-fn count(replicas: Option<&[Value]>) -> Result<u32, StepError> {
-    let count = replicas.and_then(|replicas| replicas.len().try_into().ok());
+/// Parses a master's reply to `INFO replication`. `None` for an error, or if any replica is in an unknown form.
+fn replica_links(info: &Value) -> Option<Vec<ListedReplica>> {
+    let count: usize = info_field(info, "connected_slaves")?.parse().ok()?;
+    let parse = |index| {
+        let line = info_field(info, &format!("slave{index}"))?;
+        let field = |name| {
+            line.split(',')
+                .find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+        };
+        let lag = Duration::from_secs(field("lag")?.parse().ok()?);
+        let link = match field("state")? {
+            "online" if field("offset")? == "0" => ReplicaLink::Unacknowledged { lag },
+            "online" => ReplicaLink::Acknowledged { lag },
+            _ => ReplicaLink::Synchronizing,
+        };
+
+        let address = Some((field("ip")?.to_owned(), field("port")?.parse().ok()?));
+        Some(ListedReplica { address, link })
+    };
+    (0..count).map(parse).collect()
+}
+
+pub(super) fn wait_command(wait: Wait) -> Cmd {
+    // A timeout of 0 would wait forever.
+    let timeout = whole_milliseconds(wait.timeout).max(1);
+    cmd("WAIT").arg(wait.replicas).arg(timeout).take()
+}
+
+/// Parses a reply to `WAIT`.
+pub(super) fn confirmations(reply: &Value) -> Result<u32, StepError> {
+    let count = number(reply).and_then(|count| count.try_into().ok());
     count.ok_or_else(not_understood)
 }
 
 /// When a request that may block for this long times out. The steps that wait for it have timeouts of their own.
-fn until_after(blocking: Duration) -> Instant {
+pub(super) fn until_after(blocking: Duration) -> Instant {
     Instant::now() + blocking + MAX_REQUEST_TIMEOUT
 }
 
@@ -94,63 +160,87 @@ impl MasterConnection for Connection {
         self.server.now()
     }
 
-    fn census(&self) -> BoxFuture<'_, Result<Census, StepError>> {
+    fn census(&self, detail: CensusDetail) -> BoxFuture<'_, Result<Census, StepError>> {
         Box::pin(async move {
             let mut commands = redis::pipe();
             commands.cmd("ROLE");
-            if let Some(id) = self.own_id()? {
+            if let Ok(Some(id)) = self.own_id() {
                 commands.cmd("CLUSTER").arg("REPLICAS").arg(id);
             }
+            if detail == CensusDetail::Links {
+                commands.cmd("INFO").arg("replication");
+            }
 
-            let replies = self.request_beside(&commands, until_after(Duration::ZERO)).await?;
-            let (role, of_cluster) = replies.split_first().ok_or_else(not_understood)?;
-            let mut census = self.census_from(role)?;
-            if let [known] = of_cluster {
-                census.known_to_voters = count(self.unless_refused(known)?.as_sequence())?;
+            let mut replies = self.request_beside(&commands, until_after(Duration::ZERO)).await?;
+            let info = replies.pop_if(|_| detail == CensusDetail::Links);
+            let mut census = self.census_from(replies.first().ok_or_else(not_understood)?)?;
+            if let Some(listed) = info.as_ref().and_then(replica_links) {
+                census.listed = listed;
+            }
+
+            if let Err(question) = self.own_id() {
+                census.known_to_voters = Err(question);
+            } else if let Some(known) = replies.get(1) {
+                census.known_to_voters = self.known_to_cluster(known)?;
             }
             Ok(census)
         })
     }
 
     fn wait(&self, wait: Wait) -> BoxFuture<'_, Result<u32, StepError>> {
-        Box::pin(async move {
-            // A timeout of 0 would wait forever.
-            let mut command = cmd("WAIT");
-            command.arg(wait.replicas).arg(whole_milliseconds(wait.timeout).max(1));
-
-            *lock(&self.blocked_until) = Some(Instant::now() + wait.timeout + NO_REPLY_AFTER);
-            let reply = self.request(&command, until_after(wait.timeout)).await;
-            let confirmed = reply.and_then(|reply| {
-                let count = number(&reply).and_then(|count| count.try_into().ok());
-                count.ok_or_else(not_understood)
-            });
-
-            // A `WAIT` that has run out still explains why the requests behind it are late.
-            if !confirmed.as_ref().is_ok_and(|count| *count < wait.replicas) {
-                *lock(&self.blocked_until) = None;
-            }
-            confirmed
-        })
+        Box::pin(async move { confirmations(&self.request(&wait_command(wait), until_after(wait.timeout)).await?) })
     }
 
-    fn poll_voters(&self) -> BoxFuture<'_, Result<Verdict, StepError>> {
+    fn poll_voters(&self) -> BoxFuture<'_, Verdict> {
         Box::pin(async move {
-            if let Some(sentinels) = self.server.sentinels() {
-                sentinels.poll(&self.endpoint.config).await
-            } else if let Some((masters, id)) = self.server.cluster_voters.as_ref().zip(self.own_id()?) {
-                masters(id.to_owned()).await
-            } else {
-                Ok(Verdict::UNOPPOSED)
+            match (self.server.sentinels(), &self.server.cluster_voters, self.own_id()) {
+                (Some(sentinels), ..) => sentinels.poll(&self.endpoint.config).await,
+                (_, _, Err(question)) => Verdict::Against(Objection::Refused(question)),
+                (_, Some(masters), Ok(Some(id))) => masters(id.to_owned()).await,
+                _ => Verdict::NoVoters,
             }
         })
     }
 
-    fn warn_of_refusal(&self, error: StepError) {
-        self.server.confirmation_warning.call_once(|| {
-            tracing::warn!(
-                server = %self.server.config.server(), reason = %error.into_nameless_error("waiting for replicas"),
-                "cannot wait for replicas, so a failover can give a lock two holders; run `lockkeeper doctor`, or set replicas=0"
-            );
-        });
+    fn warn(&self, warning: Warning) {
+        (self.server.confirmation_warnings).log(&self.server.config.server(), warning);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn links(lines: &str) -> Option<Vec<ReplicaLink>> {
+        let info = Value::BulkString(format!("# Replication\r\nrole:master\r\n{lines}").into());
+        Some(replica_links(&info)?.iter().map(|replica| replica.link).collect())
+    }
+
+    #[test]
+    fn the_masters_list_tells_the_state_of_each_link() {
+        let lines = "connected_slaves:3\r\n\
+            slave0:ip=a,port=1,state=online,offset=70,lag=9\r\n\
+            slave1:ip=b,port=0,state=online,offset=0,lag=0\r\n\
+            slave2:ip=::1,port=3,state=wait_bgsave,offset=0,lag=0,type=replica\r\n";
+        let expected = [
+            ReplicaLink::Acknowledged {
+                lag: Duration::from_secs(9),
+            },
+            ReplicaLink::Unacknowledged { lag: Duration::ZERO },
+            ReplicaLink::Synchronizing,
+        ];
+        assert_eq!(links(lines).unwrap(), expected);
+    }
+
+    /// A replica that is left out would need no excuse.
+    #[test]
+    fn a_list_in_another_form_is_no_evidence() {
+        for lines in [
+            "",
+            "connected_slaves:1\r\n",
+            "connected_slaves:1\r\nslave0:ip=a,port=1,state=online,lag=0\r\n",
+        ] {
+            assert_eq!(links(lines), None, "{lines}");
+        }
     }
 }

@@ -37,7 +37,7 @@ use std::sync::atomic::Ordering;
 
 use redis::Value;
 
-use super::{Connection, is_script_missing};
+use super::{Connection, FollowUps, is_script_missing};
 use crate::backend::recipes::script::{Script, ScriptCall};
 use crate::backend::redis::refusal::server_refused;
 use crate::engine::{Cause, StepError};
@@ -118,7 +118,9 @@ impl Connection {
         let follow_ups: Vec<_> = finds.chain([probe_call(&key, &key, "remove").1]).collect();
 
         let (script, write) = probe_call(&key, &key, "write");
-        let (_, replies) = self.evaluate_with(script, &write, &follow_ups).await?;
+        let (_, replies) = self
+            .evaluate_with(script, &write, FollowUps::Commands(&follow_ups))
+            .await?;
         if replies.iter().all(|reply| *reply == FOUND) {
             return Ok(Sharding::None);
         }

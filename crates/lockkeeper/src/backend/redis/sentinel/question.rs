@@ -7,10 +7,12 @@ use redis::{Pipeline, PushInfo, Value};
 use tokio::time::{sleep, timeout};
 
 use super::Sentinels;
+use super::instance::{distinct_replicas, number_field};
 use crate::backend::redis::config::{Confirmation, RedisConfig};
+use crate::backend::redis::confirmation::Question;
 use crate::backend::redis::endpoint::{DriverConnection, PushHandler, connect};
 use crate::backend::redis::refusal::{not_connected, note_sentinel_login, server_refused};
-use crate::backend::redis::reply::{HostAndPort, field, host_and_port, not_understood, text};
+use crate::backend::redis::reply::{HostAndPort, host_and_port, not_understood, text};
 use crate::base::dns::lookup_note;
 use crate::base::task::join_all;
 use crate::base::timeouts::{CONNECT_INTERVAL, NO_REPLY_AFTER};
@@ -53,7 +55,7 @@ pub(super) struct SentinelReply {
     pub(super) epoch: Option<u64>,
     pub(super) quorum: SentinelQuorum,
     /// How many replicas the sentinel knows, or 0 if it was not asked. The error is its refusal to say.
-    pub(super) replicas: Result<u32, StepError>,
+    pub(super) replicas: Result<u32, Question>,
 }
 
 impl Sentinels {
@@ -91,6 +93,9 @@ impl Sentinels {
         if self.has_one_address() {
             self.add_command(commands, "CKQUORUM");
         }
+        if self.config.replicas == Confirmation::Automatic {
+            self.add_command(commands, "REPLICAS");
+        }
 
         // The address comes last, so that it is never older than the epoch. `SENTINEL MASTER` has an address too, but
         // the sentinel that leads a failover shows the old one there, beside the new epoch.
@@ -104,26 +109,29 @@ impl Sentinels {
     fn parse(&self, replies: &[Value]) -> Result<SentinelReply, StepError> {
         let (address, earlier) = replies.split_last().ok_or_else(not_understood)?;
         let details = earlier.first();
-        let number = |name| field(details?, name)?.parse::<u64>().ok();
+        let quorum = earlier.get(1).filter(|_| self.has_one_address());
 
-        let replicas = number("num-slaves").and_then(|count| count.try_into().ok());
-        let refusal = details.and_then(|details| self.refusal_of_command(details));
+        // Only the reply to `REPLICAS` is a list.
+        let replicas = earlier.last().and_then(Value::as_sequence).unwrap_or_default();
         Ok(SentinelReply {
             master: self.unless_refused(address).map(host_and_port),
-            epoch: number("config-epoch"),
-            quorum: earlier.get(1).map_or(SentinelQuorum::Unknown, SentinelQuorum::of),
-            replicas: refusal.map_or(Ok(replicas.unwrap_or(0)), Err),
+            epoch: details.and_then(|details| number_field(details, "config-epoch")),
+            quorum: quorum.map_or(SentinelQuorum::Unknown, SentinelQuorum::of),
+            replicas: match details {
+                Some(details) if self.refuses_command(details) => Err("SENTINEL MASTER"),
+                Some(details) => Ok(distinct_replicas(details, replicas).unwrap_or(0)),
+                None => Ok(0),
+            },
         })
     }
 
-    /// The error if the sentinel forbids or lacks the command, as opposed to knowing no master of this name.
-    pub(super) fn refusal_of_command(&self, reply: &Value) -> Option<StepError> {
-        let error = self.unless_refused(reply).err()?;
+    /// Whether the sentinel forbids or lacks the command, as opposed to knowing no master of this name.
+    pub(super) fn refuses_command(&self, reply: &Value) -> bool {
+        let cause = self.unless_refused(reply).map_err(|error| error.cause);
         matches!(
-            error.cause,
-            Cause::Refused(Refusal::Permission | Refusal::Unsupported, _)
+            cause,
+            Err(Cause::Refused(Refusal::Permission | Refusal::Unsupported, _))
         )
-        .then_some(error)
     }
 
     fn unless_refused<'a>(&self, reply: &'a Value) -> Result<&'a Value, StepError> {

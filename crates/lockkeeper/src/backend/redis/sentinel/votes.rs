@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use tokio::time::Instant;
 
 use crate::backend::redis::config::SentinelConfig;
+use crate::backend::redis::confirmation::Question;
 use crate::backend::redis::reply::HostAndPort;
 use crate::engine::{Cause, StepError};
 
@@ -14,7 +15,7 @@ pub(super) enum Vote {
     For {
         master: HostAndPort,
         /// How many replicas the sentinel knows, or its refusal to say.
-        replicas: Result<u32, StepError>,
+        replicas: Result<u32, Question>,
         until: Instant,
     },
     /// The sentinel knows no master of this name.
@@ -23,7 +24,7 @@ pub(super) enum Vote {
 }
 
 impl Vote {
-    const fn replicas(&self) -> Option<&Result<u32, StepError>> {
+    const fn replicas(&self) -> Option<&Result<u32, Question>> {
         match self {
             Self::For { replicas, .. } => Some(replicas),
             _ => None,
@@ -72,14 +73,14 @@ impl Votes {
     }
 
     /// How many replicas the sentinels know. Fails if a majority refuses to say.
-    pub(super) fn known_replicas(&self) -> Result<u32, StepError> {
+    pub(super) fn known_replicas(&self) -> Result<u32, Question> {
         let mut refusals = self
             .by_member
             .values()
             .filter_map(|vote| vote.replicas()?.as_ref().err());
         refusals
             .nth(self.majority - 1)
-            .cloned()
+            .copied()
             .map_or(Ok(self.known_replicas), Err)
     }
 

@@ -1,10 +1,8 @@
 //! Grants that replicas must confirm, step by step.
 
 use lockkeeper_testkit::{Matcher, Proxy, ReplicatedGroup, assert_in_time, wait_until};
-use tokio::time::Instant;
 
 use super::*;
-use crate::backend::redis::confirmation::{MasterConnection, Wait};
 use crate::engine::Cause;
 
 struct Replicated {
@@ -91,7 +89,6 @@ async fn a_retry_on_another_connection_is_no_confirmation() {
     }
 }
 
-/// A renewal has waited behind a `WAIT`, and its time ends before the connection that replaces the blocked one replies.
 #[test(timed)]
 async fn a_renewal_that_times_out_behind_a_wait_names_the_replicas() {
     let server = RedisServer::start();
@@ -117,17 +114,81 @@ async fn a_renewal_that_times_out_behind_a_wait_names_the_replicas() {
     assert_in_time!(error.is_unconfirmed(), "{error:?}");
 }
 
-/// The replies to the requests behind a `WAIT` come only after its own.
+/// Behind a command that has not written, `WAIT` counts a frozen replica from Redis 7.2 on.
 #[test(timed)]
-async fn a_wait_that_has_run_out_still_explains_a_short_silence() {
-    let redis = EngineOnRedis::new().await;
-    let until = Instant::now() + LONG_TIMEOUT;
-    let connection = redis.engine.background.connection(until).await.unwrap();
-    let timeout = Duration::from_millis(1);
+async fn only_a_wait_behind_the_write_confirms() {
+    for is_script_missing in [true, false] {
+        let redis = Replicated::new().await;
+        let acquire = asking(&target(Layout::Redisson, "a"), &owner());
+        // Loads both scripts. The small one declines a name that is held, and the general one grants it again.
+        for _ in 0..2 {
+            wait_until("a grant", LONG_TIMEOUT, async || redis.acquire(&acquire).await).await;
+        }
+        redis.engine.forget_contention();
 
-    assert_eq!(connection.wait(Wait { replicas: 1, timeout }).await, Ok(0));
-    assert_in_time!(connection.blocked_until().is_some());
+        redis.group.cut_link(1);
+        if is_script_missing {
+            let () = redis.group.nodes()[0].query(::redis::cmd("SCRIPT").arg("FLUSH")).await;
+        }
 
-    assert_eq!(connection.wait(Wait { replicas: 0, timeout }).await, Ok(0));
-    assert_eq!(connection.blocked_until(), None);
+        let outcome = redis.acquire(&acquire).await;
+        assert_in_time!(is_unconfirmed(&outcome), "{outcome:?}");
+    }
+}
+
+/// An engine whose master has a replica, and is behind the proxy.
+async fn behind_proxy() -> (EngineOnRedis, Proxy, RedisServer) {
+    let master = RedisServer::builder().config("repl-diskless-sync-delay", "0").start();
+    let source = format!("127.0.0.1 {}", master.address().port());
+    let replica = RedisServer::builder().config("replicaof", &source).start();
+    let proxy = Proxy::start(master.address());
+    let redis = EngineOnRedis::through(master, &format!("{}?replicas=1", proxy.url()), |config| config).await;
+
+    let first = asking(&target(Layout::Redisson, "first"), &owner());
+    wait_until("a grant", LONG_TIMEOUT, async || redis.acquire(&first).await).await;
+    (redis, proxy, replica)
+}
+
+#[test(timed)]
+async fn an_acquire_travels_with_its_wait_unless_the_name_was_just_busy() {
+    let (redis, proxy, _replica) = behind_proxy().await;
+    let target = target(Layout::Redisson, "a");
+
+    let waits = proxy.requests_of("WAIT");
+    let delay = proxy.on(Matcher::scripts()).hold_replies();
+    let before_the_reply = async {
+        wait_until("a WAIT", LONG_TIMEOUT, async || proxy.requests_of("WAIT") > waits).await;
+        delay.remove();
+    };
+    let acquire = asking(&target, &owner());
+    tokio::join!(redis.granted(&acquire), before_the_reply);
+
+    redis.busy(&target).await;
+    let waits = proxy.requests_of("WAIT");
+    redis.busy(&target).await;
+    assert_in_time!(proxy.requests_of("WAIT") == waits);
+}
+
+#[test(long, multi_thread)]
+async fn callers_that_queue_get_a_few_more_connections_for_a_while() {
+    let (redis, proxy, _replica) = behind_proxy().await;
+    // The keeper's runtime has three connections, and the test's has one.
+    let have = async |count: usize| match proxy.open_connections() {
+        open if open == count => Ok(()),
+        open => Err(open),
+    };
+    wait_until("the usual connections", LONG_TIMEOUT, async || have(4).await).await;
+
+    let _distance = proxy.on(Matcher::any()).delay_replies(Duration::from_millis(10));
+    let call_for = async |caller: u64| {
+        for call in 0..100 {
+            tokio::time::sleep(Duration::from_millis((caller + call) % 7)).await;
+            let name = format!("{caller}:{call}");
+            redis.granted(&asking(&target(Layout::Redisson, &name), &owner())).await;
+        }
+    };
+    futures_util::future::join_all((0..32).map(call_for)).await;
+    assert_in_time!(have(7).await.is_ok(), "{}", proxy.open_connections());
+
+    wait_until("the end of the spares", 4 * LONG_TIMEOUT, async || have(4).await).await;
 }

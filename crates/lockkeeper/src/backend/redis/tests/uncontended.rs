@@ -355,7 +355,7 @@ async fn an_unknown_error_for_hdel_is_not_taken_for_a_lost_hold() {
 
 /// `WAIT` would block while a replica is missing, even though the script wrote nothing.
 #[test(wire, paused)]
-async fn a_busy_name_waits_for_no_replica() {
+async fn a_name_that_was_just_busy_waits_for_no_replica() {
     let _stopped = stop_timers();
     let redis = warm_engine().await;
     let step = asking(&target(Layout::Redisson, "a"), &owner());
@@ -363,10 +363,21 @@ async fn a_busy_name_waits_for_no_replica() {
 
     let url = format!("{}?replicas=1", redis.server.url());
     let config = RedisConfig::from_url(&url).unwrap();
-    let engine = RedisEngine::connect(config, Arc::new(SystemClock), tokio::runtime::Handle::current()).await;
+    let engine = RedisEngine::connect(
+        config,
+        Arc::new(HandClock::default()),
+        tokio::runtime::Handle::current(),
+    )
+    .await;
     let engine: &dyn Engine = &*engine.unwrap();
 
-    let refused = engine.ask(StepOrigin::Background, asking(&step.target, &owner()), 6 * LONG_TIMEOUT);
-    assert!(matches!(refused.await.unwrap().reply, Acquired::Busy(_)));
-    assert_eq!(redis.server.calls("wait").await, 0);
+    let assert_busy = async || {
+        let refused = engine.ask(StepOrigin::Caller, asking(&step.target, &owner()), 6 * LONG_TIMEOUT);
+        assert!(matches!(refused.await.unwrap().reply, Acquired::Busy(_)));
+    };
+    assert_busy().await;
+    let waits = redis.server.calls("wait").await;
+
+    assert_busy().await;
+    assert_eq!(redis.server.calls("wait").await, waits);
 }

@@ -11,8 +11,8 @@ use crate::backend::tests::clocked_engine::{ClockedEngine, Side, renewal};
 use crate::base::lease::whole_milliseconds;
 use crate::base::name::Name;
 use crate::engine::{
-    Acquire, Acquired, Action, JOB, NewTtl, ObjectSpec, Operation, READER, Renew, Renewed, SEMAPHORE, Target,
-    TypedStep, WRITER, all_specs,
+    Acquire, Acquired, Action, COUNTING_SEMAPHORE, JOB, LATCH, NewTtl, ObjectSpec, Operation, READER, Renew, Renewed,
+    SEMAPHORE, Target, TypedStep, WRITER, all_specs,
 };
 
 const LEASE: u64 = 3_000;
@@ -167,4 +167,19 @@ fn every_write_of_a_mark_changes_the_data() {
     assert_writes(&engine, &raise(6_000, LEASE));
 
     assert_eq!(engine.dump(), stored, "a lower mark leaves the value and the TTL");
+}
+
+#[test(wire)]
+fn every_release_of_permits_and_count_down_changes_the_data() {
+    let engine = ClockedEngine::on(Side::Redis);
+    let operation = |spec, name, action| Operation::new(&named(spec, name), action, &engine.owner());
+    engine.reply(operation(&LATCH, "latch", Action::SetCount(1))).unwrap();
+
+    // The second finds the latch open.
+    assert_writes(&engine, &operation(&LATCH, "latch", Action::CountDown));
+    assert_writes(&engine, &operation(&LATCH, "latch", Action::CountDown));
+    for if_there in [true, false] {
+        let release = Action::AddPermits { permits: 1, if_there };
+        assert_writes(&engine, &operation(&COUNTING_SEMAPHORE, "seats", release));
+    }
 }

@@ -2,11 +2,11 @@
 
 use futures_util::future::join_all;
 use lockkeeper::HoldState;
-use lockkeeper::simulation::{CallKind, Matcher};
+use lockkeeper::simulation::{CallKind, Matcher, ModelServer};
 use tokio::time::sleep;
 
 use super::{DEFAULT, STRICT, assert_unconfirmed, client, replicated, waits};
-use crate::fixture::{ROUND_TRIP, acquires, duration_of, locking, ms, secs, timed};
+use crate::fixture::{ROUND_TRIP, Warnings, acquires, duration_of, locking, ms, secs, timed};
 
 #[test(paused)]
 async fn grants_share_one_wait_and_a_busy_reply_needs_none() {
@@ -45,9 +45,10 @@ async fn a_healthy_master_needs_no_voter_and_an_idle_keeper_asks_nothing() {
 }
 
 #[test(paused)]
-async fn a_dead_replica_is_excused_without_a_pause() {
+async fn a_replica_that_has_been_dead_for_a_while_is_excused_without_a_pause() {
     let redis = replicated();
     redis.server().kill_replica();
+    sleep(secs(4)).await;
     let client = client(&redis, DEFAULT);
 
     for _ in 0..50 {
@@ -56,7 +57,76 @@ async fn a_dead_replica_is_excused_without_a_pause() {
         guard.unwrap().unlock().await.unwrap();
         sleep(ms(700)).await;
     }
-    assert_eq!(client.link.count(&waits()), 0);
+    assert_eq!(client.link.count(&waits()), 1);
+}
+
+#[test(paused)]
+async fn a_new_keeper_does_not_wait_long_for_a_replica_that_has_been_silent() {
+    let redis = replicated();
+    redis.server().stall_replica();
+    sleep(secs(5)).await;
+
+    let (guard, took) = timed(client(&redis, DEFAULT).mutex("a").try_lock()).await;
+    drop(guard.unwrap());
+    assert!(took <= ms(250), "{took:?}");
+}
+
+#[test(paused)]
+async fn a_try_outlasts_the_pause() {
+    for fault in [ModelServer::stall_replica, ModelServer::kill_replica] {
+        for fault_at in (5_000..6_000).step_by(130) {
+            let redis = replicated();
+            sleep(ms(fault_at)).await;
+            fault(redis.server());
+
+            let (guard, took) = timed(client(&redis, DEFAULT).mutex("a").try_lock()).await;
+            drop(guard.unwrap());
+            assert!(secs(2) <= took && took <= ms(2_500), "{took:?}");
+        }
+    }
+}
+
+/// Each keeper waits for the replica while it has the lock, so their pauses would add up.
+#[test(paused)]
+async fn a_fleet_on_one_mutex_keeps_its_rate_beside_a_silent_replica() {
+    let redis = replicated();
+    redis.server().stall_replica();
+
+    let run = async |number: u64| {
+        let mutex = client(&redis, DEFAULT).mutex("a").max_wait(secs(10));
+        let mut waits = Vec::new();
+        sleep(ms(number * 5_000 / 16)).await;
+        for _ in 0..10 {
+            let next_call = sleep(secs(5));
+            let (guard, waited) = timed(mutex.lock()).await;
+            sleep(ms(100)).await;
+            guard.unwrap().unlock().await.unwrap();
+            waits.push(waited);
+            next_call.await;
+        }
+        waits
+    };
+
+    for waits in join_all((0..16).map(run)).await {
+        assert!(waits[3..].iter().all(|waited| *waited <= ms(150)), "{waits:?}");
+    }
+}
+
+#[test(paused)]
+async fn a_replica_that_keeps_confirming_late_causes_one_warning() {
+    let warnings = Warnings::collect();
+    let redis = replicated();
+    let client = client(&redis, DEFAULT);
+
+    for late in 1..=8 {
+        redis.server().stall_replica();
+        let locking = locking(&client.mutex("a"));
+        sleep(ms(700)).await;
+        redis.server().connect_replica();
+        drop(locking.await.unwrap().unwrap());
+
+        assert_eq!(warnings.count("confirms slowly"), usize::from(late >= 5));
+    }
 }
 
 #[test(paused)]

@@ -18,10 +18,12 @@ enum Fault {
     CrashWithLag,
     /// The sentinels replace a master that its clients still reach.
     CutOff,
+    /// The same, but the master and the sentinels see at once that the replica's link is down.
+    CutOffWithReset,
 }
 
 impl Fault {
-    const ALL: [Self; 2] = [Self::CrashWithLag, Self::CutOff];
+    const ALL: [Self; 3] = [Self::CrashWithLag, Self::CutOff, Self::CutOffWithReset];
 
     /// Starts the fault, and returns the time until the failover.
     fn begin(self, redis: &SimulatedRedis) -> Duration {
@@ -32,6 +34,10 @@ impl Fault {
             }
             Self::CutOff => {
                 redis.server().cut_off();
+                secs(8)
+            }
+            Self::CutOffWithReset => {
+                redis.server().cut_off_with_reset();
                 secs(8)
             }
         }
@@ -75,8 +81,8 @@ async fn a_failover_loses_no_granted_lock() {
 }
 
 /// The sentinels ping once a second, so the cut may come at any moment between two pings.
-#[test(paused)]
-async fn a_master_that_is_cut_off_grants_nothing_to_a_new_idle_or_busy_keeper() {
+#[test(paused, model = [Fault::CutOff, Fault::CutOffWithReset])]
+async fn a_master_that_is_cut_off_grants_nothing_to_a_new_idle_or_busy_keeper(fault: Fault) {
     for cut_at in (20_000..21_000).step_by(70) {
         let redis = replicated();
         let [new, idle, busy] = [DEFAULT; 3].map(|replicas| client(&redis, replicas));
@@ -92,7 +98,7 @@ async fn a_master_that_is_cut_off_grants_nothing_to_a_new_idle_or_busy_keeper() 
             sleep(ms(cut_at / 20)).await;
         }
 
-        redis.server().cut_off();
+        fault.begin(&redis);
         let lock = async |(keeper, name): (&Client, _)| keeper.mutex(name).max_wait(secs(70)).lock().await;
         for result in join_all([(&new, "a"), (&idle, "b"), (&busy, "c")].map(lock)).await {
             super::assert_unconfirmed(&result.unwrap_err());
@@ -138,5 +144,31 @@ async fn a_job_does_not_run_again_because_its_mark_was_lost() {
         let again = async |_| Ok::<_, Error>(runs.fetch_add(1, Ordering::Relaxed));
         hourly(&client(&redis, replicas), "report").run(again).await.unwrap();
         assert_eq!(runs.load(Ordering::Relaxed), expected, "{replicas:?}");
+    }
+}
+
+#[test(paused)]
+async fn a_failover_undoes_neither_a_release_of_permits_nor_a_count_down() {
+    for (replicas, permits, count) in [(DEFAULT, 1, 1), (STRICT, 1, 1), (OFF, 0, 2)] {
+        let redis = replicated();
+        let client = client(&redis, replicas);
+        let seats = client.counting_semaphore("seats");
+        let latch = client.latch("imports");
+        seats.try_set_permits(1).await.unwrap();
+        seats.acquire().await.unwrap();
+        latch.try_set_count(2).await.unwrap();
+
+        redis.server().stall_replica();
+        let failover = async {
+            sleep(ms(500)).await;
+            redis.server().fail_over();
+            redis.server().connect_replica();
+        };
+        let (released, counted, ()) = tokio::join!(seats.release(1), latch.count_down(), failover);
+
+        released.unwrap();
+        assert_eq!(counted.unwrap(), 1);
+        assert_eq!(seats.available_permits().await.unwrap(), permits, "{replicas:?}");
+        assert_eq!(latch.count().await.unwrap(), count, "{replicas:?}");
     }
 }

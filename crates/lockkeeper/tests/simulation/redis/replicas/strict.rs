@@ -18,7 +18,7 @@ const OUTAGE: Duration = secs(15);
 #[test(paused)]
 async fn each_call_gives_up_at_its_own_time_and_names_the_replicas() {
     for (wait, earliest, latest) in [
-        (Some(Duration::ZERO), secs(1), RESPONSE_TIMEOUT),
+        (Some(Duration::ZERO), RESPONSE_TIMEOUT, 2 * RESPONSE_TIMEOUT),
         (Some(ms(300)), ms(300), ms(300)),
         (Some(secs(40)), secs(40), secs(40)),
         (None, UNREACHABLE_AFTER, UNREACHABLE_AFTER + secs(2)),

@@ -13,41 +13,49 @@ use redis::Value;
 use tokio::time::timeout;
 
 use super::Sentinels;
+use super::instance::{Instance, number_field};
 use crate::backend::redis::config::RedisConfig;
-use crate::backend::redis::confirmation::{IN_TOUCH_WITHIN, POLL_INTERVAL, Verdict, heard_by, unless_refused_by};
-use crate::backend::redis::reply::{HostAndPort, field, not_understood};
+use crate::backend::redis::confirmation::{
+    IN_TOUCH_WITHIN, KnownReplica, Objection, POLL_INTERVAL, Question, Sighting, Verdict, heard_by, unless_refused_by,
+};
+use crate::backend::redis::reply::HostAndPort;
 use crate::base::lock;
 use crate::base::task::join_all;
-use crate::engine::StepError;
+
+const QUESTIONS: [Question; 3] = ["SENTINEL REPLICAS", "SENTINEL SENTINELS", "SENTINEL MASTER"];
 
 /// How long the news of a forced failover may take to reach the other sentinels. It usually takes up to a second.
 const NEWS_DELAY: Duration = Duration::from_secs(2);
 
 impl Sentinels {
-    /// Asks all sentinels about `master`. Fails if so many refuse the questions that the others cannot vouch.
-    pub(in crate::backend::redis) async fn poll(&self, master: &RedisConfig) -> Result<Verdict, StepError> {
-        let (host, port) = master.host_and_port().ok_or_else(not_understood)?;
+    /// Asks all sentinels about `master`.
+    pub(in crate::backend::redis) async fn poll(&self, master: &RedisConfig) -> Verdict {
+        let Some((host, port)) = master.host_and_port() else {
+            return Verdict::Against(Objection::OutOfTouch);
+        };
         let ask = |member| async move { timeout(POLL_INTERVAL, self.view_of(member)).await.ok()? };
 
         let replies = join_all((0..self.members.len()).map(ask)).await;
-        let views = unless_refused_by(self.group.majority(), replies)?;
-        Ok(verdict(&(host.to_owned(), port), &views, self.members.len()))
+        match unless_refused_by(self.group.majority(), replies) {
+            Ok(views) => verdict(&(host.to_owned(), port), &views, self.members.len()),
+            Err(question) => Verdict::Against(Objection::Refused(question)),
+        }
     }
 
     /// Asks one sentinel, on the connection of its watch. Returns `None` if it has no answer.
-    async fn view_of(&self, member: usize) -> Option<Result<SentinelView, StepError>> {
+    async fn view_of(&self, member: usize) -> Option<Result<SentinelView, Question>> {
         let mut connection = lock(&self.connections[member]).clone()?;
         let mut commands = redis::pipe();
-        for subcommand in ["REPLICAS", "SENTINELS", "MASTER"] {
-            self.add_command(&mut commands, subcommand);
+        for question in QUESTIONS {
+            self.add_command(&mut commands, question.trim_start_matches("SENTINEL "));
         }
 
         let replies = connection
             .send_packed_commands(&commands, 0, commands.len())
             .await
             .ok()?;
-        if let Some(refusal) = replies.iter().find_map(|reply| self.refusal_of_command(reply)) {
-            return Some(Err(refusal));
+        if let Some(refused) = replies.iter().position(|reply| self.refuses_command(reply)) {
+            return Some(Err(QUESTIONS[refused]));
         }
 
         let [replicas, peers, master] = replies.first_chunk()?;
@@ -56,54 +64,9 @@ impl Sentinels {
             master: Instance::parse(master)?,
             epoch: number_field(master, "config-epoch")?,
             replicas: all(replicas)?,
+            replica_count: number_field(master, "num-slaves")?.try_into().ok()?,
             peers: all(peers)?,
         }))
-    }
-}
-
-fn number_field(map: &Value, name: &str) -> Option<u64> {
-    field(map, name)?.parse().ok()
-}
-
-/// A master, a replica or a peer, as one sentinel sees it.
-#[derive(Clone, Debug)]
-struct Instance {
-    address: HostAndPort,
-    flags: String,
-    /// How long ago it has last replied to a ping. `None` if it has not replied since the sentinel has learnt of it.
-    heard: Option<Duration>,
-    /// Whether it has reported a working link to its master.
-    is_linked: bool,
-    calls_itself_master: bool,
-}
-
-impl Instance {
-    fn parse(entry: &Value) -> Option<Self> {
-        let age = |name| number_field(entry, name).map(Duration::from_millis);
-
-        // A sentinel that restarts or is reset counts as a reply. The instance then has no id, or else a ping that has
-        // been unanswered for just as long.
-        let heard = age("last-ok-ping-reply")?;
-        let unanswered = age("last-ping-sent")?;
-        let has_replied = !field(entry, "runid")?.is_empty()
-            && (unanswered.is_zero() || unanswered + Duration::from_millis(1) < heard);
-
-        Some(Self {
-            address: (field(entry, "ip")?.to_owned(), field(entry, "port")?.parse().ok()?),
-            flags: field(entry, "flags")?.to_owned(),
-            heard: has_replied.then_some(heard),
-            is_linked: field(entry, "master-link-status") == Some("ok"),
-            calls_itself_master: field(entry, "role-reported") == Some("master"),
-        })
-    }
-
-    fn has_flag(&self, wanted: &str) -> bool {
-        self.flags.split(',').any(|flag| flag == wanted)
-    }
-
-    /// The flag `disconnected` would not do, because a promotion closes the sentinels' connections for a moment.
-    fn is_up(&self) -> bool {
-        self.heard.is_some_and(|age| age <= IN_TOUCH_WITHIN)
     }
 }
 
@@ -113,6 +76,8 @@ struct SentinelView {
     master: Instance,
     epoch: u64,
     replicas: Vec<Instance>,
+    /// It includes the replicas that the sentinel hides.
+    replica_count: usize,
     peers: Vec<Instance>,
 }
 
@@ -122,12 +87,18 @@ impl SentinelView {
     /// The leader of a failover shows the new master as a promoted replica until the other replicas have synchronized,
     /// which can take minutes.
     fn heard_from(&self, master: &HostAndPort) -> Option<Duration> {
-        let is_master =
-            |shown: &&Instance| shown.address == *master && ["master", "slave,promoted"].contains(&&*shown.flags);
-        std::iter::once(&self.master)
-            .chain(&self.replicas)
-            .find(is_master)?
+        let shown = self.server_at(master)?;
+        shown
             .heard
+            .filter(|_| ["master", "slave,promoted"].contains(&&*shown.flags))
+    }
+
+    fn servers(&self) -> impl Iterator<Item = &Instance> {
+        std::iter::once(&self.master).chain(&self.replicas)
+    }
+
+    fn server_at(&self, address: &HostAndPort) -> Option<&Instance> {
+        self.servers().find(|server| server.address == *address)
     }
 
     /// `epoch` is the highest of the sentinels that vouch.
@@ -140,13 +111,20 @@ impl SentinelView {
         }
     }
 
-    /// A replica that calls itself a master counts too, because it may just have been promoted.
-    fn linked(&self, master: &HostAndPort) -> usize {
-        let replicas = self.replicas.iter();
-        replicas
-            .filter(|replica| replica.address != *master && replica.is_up())
-            .filter(|replica| replica.is_linked || replica.calls_itself_master)
-            .count()
+    /// All servers but `master`. One of them may be the master in this sentinel's outdated view.
+    fn replicas_of(&self, master: &HostAndPort) -> impl Iterator<Item = Sighting<'_>> {
+        let id = self
+            .server_at(master)
+            .map(|shown| &*shown.run_id)
+            .filter(|id| !id.is_empty());
+        let others = (self.servers()).filter(move |server| server.address != *master && Some(&*server.run_id) != id);
+        others.map(Instance::as_replica)
+    }
+
+    /// Whether the sentinel hears from the master, but from fewer than half of its group.
+    fn has_dead_peers(&self, master: &HostAndPort) -> bool {
+        let live = 1 + self.peers.iter().filter(|peer| peer.is_up()).count();
+        self.heard_from(master).is_some_and(|age| age <= IN_TOUCH_WITHIN) && 2 * live < self.group_size()
     }
 
     /// How many sentinels this one knows, including itself.
@@ -169,7 +147,7 @@ fn verdict(master: &HostAndPort, views: &[SentinelView], listed: usize) -> Verdi
     let vouching = views.iter().filter(|view| view.heard_from(master).is_some());
     let epoch = vouching.map(|view| view.epoch).max().unwrap_or(0);
     if views.iter().any(|view| view.has_veto(master, epoch)) {
-        return Verdict::AGAINST;
+        return Verdict::Against(Objection::OutOfTouch);
     }
 
     // If the URL lists only some sentinels, half of those may be too few to prevent a failover.
@@ -180,13 +158,23 @@ fn verdict(master: &HostAndPort, views: &[SentinelView], listed: usize) -> Verdi
         heard_by(all.div_ceil(2), by_all),
         heard_by(listed.div_ceil(2), by_listed),
     ];
-    let heard = heard.into_iter().flatten().min();
+    let Some(heard) = heard.into_iter().flatten().min().filter(|age| *age <= IN_TOUCH_WITHIN) else {
+        // If only a minority of the listed ones says so, it is more likely to be cut off.
+        let with_dead_peers = views.iter().filter(|view| view.has_dead_peers(master)).count();
+        return Verdict::Against(if 2 * with_dead_peers > listed {
+            Objection::DeadPeers
+        } else {
+            Objection::OutOfTouch
+        });
+    };
+
+    let mut replicas = KnownReplica::all_of(views.iter().flat_map(|view| view.replicas_of(master)));
+    let hidden = (views.iter()).map(|view| view.replica_count.saturating_sub(view.replicas.len()));
+    replicas.resize(replicas.len() + hidden.max().unwrap_or(0), KnownReplica::default());
 
     let news_delay = if views.len() < all { NEWS_DELAY } else { Duration::ZERO };
-    let linked = views.iter().map(|view| view.linked(master)).max().unwrap_or(0);
-    Verdict {
-        is_in_touch: heard.is_some_and(|age| age <= IN_TOUCH_WITHIN),
-        heard: heard.map(|age| age.max(news_delay)),
-        linked: linked.try_into().unwrap_or(u32::MAX),
+    Verdict::Vouched {
+        heard: heard.max(news_delay),
+        replicas,
     }
 }
