@@ -18,7 +18,7 @@ use super::acquisition::{Acquired, Release, acquire};
 use super::contention::AcquireError;
 use super::request::LockRequest;
 use super::server::REPLY_TIMEOUT;
-use super::timeouts::{CLEANUP_TIMEOUT, SEND_TIMEOUT, connect_within};
+use super::timeouts::{CLEANUP_TIMEOUT, connect_within};
 use super::{print_error, print_verbose};
 use crate::arguments::{Server, Verbosity};
 use crate::exit::Exit;
@@ -195,9 +195,9 @@ async fn serve(server: Server, mut acquisition: Acquisition, waker: Waker, mut o
         let acquired = match acquired {
             Ok(acquired) => acquired,
             Err(failure) => {
-                let exit = failure.exit;
+                let (exit, overrun) = (failure.exit, failure.cleanup_timeout);
                 drop(acquisition.granted.fulfil(Err(failure)));
-                return close_after_failure(&keeper, deadline, exit).await;
+                return close_after_failure(&keeper, deadline, exit, overrun).await;
             }
         };
 
@@ -230,12 +230,11 @@ fn report_grant(verbosity: Verbosity, locks: &[HeldName], waited: Duration) -> S
     names.join("\", \"")
 }
 
-async fn close_after_failure(keeper: &Keeper, deadline: Option<Instant>, exit: Exit) {
+async fn close_after_failure(keeper: &Keeper, deadline: Option<Instant>, exit: Exit, overrun: Duration) {
     match exit {
         // A skipped job may have acquired the lock to read the mark. The other replicas are waiting for its release.
         Exit::Success => drop(keeper.close_within(RELEASE_TIMEOUT).await),
-        Exit::Unreachable => close_after_wait(keeper, deadline, SEND_TIMEOUT).await,
-        _ => close_after_wait(keeper, deadline, CLEANUP_TIMEOUT).await,
+        _ => close_after_wait(keeper, deadline, overrun).await,
     }
 }
 

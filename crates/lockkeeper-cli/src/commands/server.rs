@@ -12,6 +12,9 @@ use crate::runtime::block_on_and_shut_down;
 /// Timeout for one reply from the server.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long a single attempt waits for Redis's replicas. It covers the pause before a missing one is excused.
+pub(super) const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// How long connecting may take without `--wait`. It matches the library's default for an unreachable server.
 pub(super) const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -63,7 +66,9 @@ pub(super) async fn connect_eventually(server: &Server) -> Result<Keeper, Error>
 /// If `wait` is zero, they give up after the timeout for one reply.
 pub(super) async fn connect_for(server: &Server, wait: Option<Duration>) -> Result<Keeper, Error> {
     let settings = match wait {
-        Some(Duration::ZERO) => settings(server).unreachable_after(REPLY_TIMEOUT),
+        Some(Duration::ZERO) => settings(server)
+            .unreachable_after(REPLY_TIMEOUT)
+            .confirmation_timeout(CONFIRMATION_TIMEOUT),
         Some(wait) => settings(server).unreachable_after(wait),
         None => settings(server),
     };
@@ -72,7 +77,8 @@ pub(super) async fn connect_for(server: &Server, wait: Option<Duration>) -> Resu
 
 /// Creates a keeper without connecting. Its first call connects, and retries if the server is down.
 pub(super) fn connect_lazily(server: &Server) -> Result<Keeper, Error> {
-    settings(server).connect_lazy(server.holder_url().reveal())
+    let settings = settings(server).confirmation_timeout(CONFIRMATION_TIMEOUT);
+    settings.connect_lazy(server.holder_url().reveal())
 }
 
 /// A builder with the server's password.
