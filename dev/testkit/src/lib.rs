@@ -10,6 +10,7 @@
 //! | [`server`] | start, kill, freeze, restart and inspect a Redis or Valkey server |
 //! | [`replicated`] | a master with replicas and sentinels: fail over, cut replication, find the master |
 //! | [`cluster`] | start, kill, freeze and inspect a cluster of masters and replicas |
+//! | [`one_replica`] | each deployment in which a master has one replica, and the ways in which that can be missing |
 //! | [`independent`] | independent masters for a quorum |
 //! | [`managed`] | stand-ins for managed Redis: proxies, checked slots and withheld commands |
 //! | [`ensemble`] | start, kill, freeze and isolate etcd and ZooKeeper servers |
@@ -45,6 +46,7 @@ pub mod lanes;
 pub mod managed;
 mod movable_name;
 pub mod network;
+pub mod one_replica;
 pub mod port;
 pub mod postgres;
 pub mod process;

@@ -347,6 +347,12 @@ async fn of_master<T: FromRedisValue>(sentinel: &RedisServer, what: &str) -> Opt
     try_query(sentinel, cmd("SENTINEL").arg(what).arg(MASTER_NAME)).await
 }
 
+/// Sets how often a sentinel asks each healthy node for `INFO`. Versions before Redis 7 stay at ten seconds.
+pub async fn set_info_period(sentinel: &RedisServer, period: Duration) {
+    let milliseconds = period.as_millis().try_into().unwrap_or(u64::MAX);
+    set_periods(sentinel, &[("INFO-PERIOD", milliseconds)]).await;
+}
+
 /// Sets a sentinel's timer periods. Versions before Redis 7 refuse this and stay slower.
 async fn set_periods(sentinel: &RedisServer, periods: &[(&str, u64)]) {
     let mut command = cmd("SENTINEL");

@@ -12,6 +12,10 @@ pub enum RedisFeature {
     SentinelUsers,
     /// Sentinels can announce host names.
     SentinelHostNames,
+    /// The setting `replica-announced`.
+    HiddenReplicas,
+    /// `SENTINEL DEBUG`, which changes a sentinel's periods.
+    SentinelPeriods,
     /// `CLIENT PAUSE .. WRITE` and `CLIENT UNPAUSE`.
     PausingWrites,
     /// `CLIENT LIST` shows to which port a client has connected.
@@ -48,7 +52,7 @@ impl RedisFeature {
         let since = match self {
             Self::ChannelRules | Self::SentinelUsers | Self::PausingWrites | Self::ClientPorts => (6, 2, 0),
             Self::SentinelHostNames => (6, 2, 0),
-            Self::ReplicaMigrationSetting => (6, 2, 2),
+            Self::ReplicaMigrationSetting | Self::HiddenReplicas => (6, 2, 2),
             Self::MinReplicasInScripts if version.at_least(6, 2) => (6, 2, 7),
             Self::MinReplicasInScripts => (6, 0, 20),
             Self::ReplayAsDefault if version.kind == ServerKind::Redis && version.at_least(8, 6) => return false,
@@ -56,6 +60,7 @@ impl RedisFeature {
             Self::DatabaseRules if version.kind == ServerKind::Redis => return false,
             Self::DatabaseRules => (9, 1, 0),
             Self::SubcommandRules
+            | Self::SentinelPeriods
             | Self::PermissionQueries
             | Self::ClientProtocols
             | Self::ClusterHostNames

@@ -118,6 +118,20 @@ impl RedisServer {
         let _: u64 = self.query(cmd("CLIENT").arg(&["KILL", "TYPE", "normal"])).await;
     }
 
+    /// Closes the links of this master's replicas. They connect again by themselves.
+    pub async fn disconnect_replicas(&self) {
+        let _: u64 = self.query(cmd("CLIENT").arg(&["KILL", "TYPE", "replica"])).await;
+    }
+
+    /// Changes a setting until the server restarts.
+    ///
+    /// # Panics
+    ///
+    /// As [`query`](Self::query).
+    pub async fn set_config(&self, name: &str, value: &str) {
+        let () = self.query(cmd("CONFIG").arg(&["SET", name, value])).await;
+    }
+
     /// All connected clients, including this query's connection.
     ///
     /// # Panics

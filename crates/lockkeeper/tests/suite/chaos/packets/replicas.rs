@@ -3,6 +3,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use lockkeeper_testkit::one_replica::{
+    Absence, Deployment, Servers, SilentReplica, url_of_sentinels, wait_for_replication_info,
+};
 use lockkeeper_testkit::{Network, RedisServer};
 use tokio::time::sleep;
 
@@ -11,10 +14,7 @@ use self::Reach::{All, MastersSide};
 use self::Side::{MasterAlone, MasterAndSentinel, ShardMaster};
 use crate::faults::redis::replicas::Setting;
 use crate::faults::redis::replicas::callers::Callers;
-use crate::faults::redis::replicas::missing::{Absence, assert_locks_go_on};
-use crate::faults::redis::replicas::servers::{
-    Deployment, Servers, SilentReplica, url_of_sentinels, wait_for_replication_info,
-};
+use crate::faults::redis::replicas::missing::assert_locks_go_on;
 
 /// How long the calls go on after the failover. That is longer than the pause before a replica is excused.
 const AFTERMATH: Duration = Duration::from_secs(6);

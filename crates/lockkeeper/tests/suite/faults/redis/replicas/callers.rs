@@ -7,13 +7,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lockkeeper::{Error, Keeper, Lease, MutexGuard};
+use lockkeeper_testkit::one_replica::TAG;
 use lockkeeper_testkit::wait_until;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::Setting;
-use super::servers::TAG;
 use crate::fixture::{HOUR, LONG_TIMEOUT, hourly, ms, runs, succeeding};
 
 /// No hold ends by itself, so a name that is free after a failover was lost in it.

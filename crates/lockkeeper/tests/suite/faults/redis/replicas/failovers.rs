@@ -1,26 +1,24 @@
 //! Failovers under Sentinel that promote a replica which lacks the latest writes.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use lockkeeper_testkit::replicated::MASTER_NAME;
 use lockkeeper_testkit::{ReplicatedGroup, lanes, wait_until};
-use redis::cmd;
 use tokio::time::sleep;
 
 use super::Setting;
 use super::callers::Callers;
+use crate::fixture::sentinel::shown_instances;
 use crate::fixture::{LONG_TIMEOUT, ms};
 
 /// A replica is excused only after a `WAIT` of one second has fallen short. From then on, a crash may lose locks.
-const BEFORE_ANY_EXCUSE: Duration = ms(900);
+pub(super) const BEFORE_ANY_EXCUSE: Duration = ms(900);
 
 /// Long enough for the sentinels to leave a proxied link alone until the test has cut it.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Node 1 lags, and is promoted.
 #[derive(Clone, Copy, Debug)]
-enum Lagging {
+pub(super) enum Lagging {
     OnlyReplica,
     /// Another replica goes on confirming.
     PreferredReplica,
@@ -76,7 +74,7 @@ async fn a_forced_failover_loses_nothing(replicas: usize) {
     callers.assert_outcome(&group.nodes()[promoted].url()).await;
 }
 
-async fn start_with_proxied_links(lagging: Lagging) -> ReplicatedGroup {
+pub(super) async fn start_with_proxied_links(lagging: Lagging) -> ReplicatedGroup {
     let group = ReplicatedGroup::builder()
         .proxied_links()
         .down_after(ms(3_000))
@@ -94,13 +92,11 @@ async fn start_with_proxied_links(lagging: Lagging) -> ReplicatedGroup {
 
 /// Gives a replica the priority 0, and waits until all sentinels know that.
 async fn forbid_promotion(group: &ReplicatedGroup, node: usize) {
-    let setting = ["SET", "replica-priority", "0"];
-    let () = group.nodes()[node].query(cmd("CONFIG").arg(&setting)).await;
+    group.nodes()[node].set_config("replica-priority", "0").await;
 
     for sentinel in group.sentinels() {
         wait_until("the new priority", LONG_TIMEOUT, async || {
-            let replicas: Vec<BTreeMap<String, String>> =
-                sentinel.query(cmd("SENTINEL").arg("REPLICAS").arg(MASTER_NAME)).await;
+            let replicas = shown_instances(sentinel, "REPLICAS").await;
             replicas.iter().any(|replica| replica["slave-priority"] == "0")
         })
         .await;

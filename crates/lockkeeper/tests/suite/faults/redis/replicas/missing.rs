@@ -2,21 +2,17 @@
 
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
 use lockkeeper::{Error, HoldState};
-use lockkeeper_testkit::{RedisServer, wait_until};
-use redis::cmd;
+use lockkeeper_testkit::one_replica::{
+    Absence, Deployment, Servers, SilentReplica, TAG, url_of_sentinels, wait_for_confirmation,
+};
+use lockkeeper_testkit::wait_until;
 use tokio::time::sleep;
 
-use super::Setting;
 use super::callers::Callers;
-use super::servers::{
-    Deployment, Servers, SilentReplica, TAG, url_of_sentinels, wait_for_confirmation, wait_for_replication_info,
-};
+use super::{DEFAULT_LEASE, FULL_WAIT, Setting};
+use crate::fixture::LONG_TIMEOUT;
 use crate::fixture::sentinel::{Epoch, fixed_sentinel};
-use crate::fixture::{LONG_TIMEOUT, ms};
-
-const DEFAULT_LEASE: Duration = Duration::from_secs(30);
 
 /// Longer than a keeper trusts what the voters have said, which is two seconds.
 const OUTDATED: Duration = Duration::from_secs(4);
@@ -24,43 +20,12 @@ const OUTDATED: Duration = Duration::from_secs(4);
 /// Longer than the pause before a replica is excused.
 const BEYOND_THE_PAUSE: Duration = Duration::from_secs(8);
 
-/// A little less than the `WAIT` for a required replica, which is half of the response timeout.
-const FULL_WAIT: Duration = ms(900);
-
 const DEPLOYMENTS: [Deployment; 4] = [
     Deployment::Plain,
     Deployment::Sentinel,
     Deployment::Cluster(1),
     Deployment::Cluster(3),
 ];
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Absence {
-    Dead,
-    Silent,
-    Synchronizing,
-}
-
-impl Absence {
-    /// Runs a scenario for each absence. They run at once, because each only waits for a whole lease.
-    pub(crate) async fn run_each(scenario: impl AsyncFn(Self)) {
-        join_all([Self::Dead, Self::Silent, Self::Synchronizing].map(|absence| scenario(absence))).await;
-    }
-
-    pub(crate) async fn begin(self, master: &RedisServer, replica: &RedisServer) {
-        match self {
-            Self::Dead => replica.kill(),
-            Self::Silent => replica.freeze(),
-            Self::Synchronizing => {
-                for setting in [["repl-diskless-sync", "yes"], ["repl-diskless-sync-delay", "600"]] {
-                    let () = master.query(cmd("CONFIG").arg("SET").arg(&setting)).await;
-                }
-                replica.restart_empty();
-                wait_for_replication_info(master, "state=wait_bgsave").await;
-            }
-        }
-    }
-}
 
 /// Asserts that after `fault` an old keeper and a new one are served, and that a hold and a term outlast their lease.
 pub(crate) async fn assert_locks_go_on(url: &str, absence: Absence, fault: impl Future<Output = ()>) {

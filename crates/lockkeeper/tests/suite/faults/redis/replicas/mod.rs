@@ -4,10 +4,21 @@ pub(crate) mod callers;
 mod failovers;
 pub(crate) mod missing;
 mod one_address;
-pub(crate) mod servers;
+
+use std::time::Duration;
 
 use lockkeeper::Keeper;
 use lockkeeper_testkit::with_parameters;
+
+use crate::fixture::ms;
+
+const DEFAULT_LEASE: Duration = Duration::from_secs(30);
+
+/// A little less than the `WAIT` for a required replica, which is half of the response timeout.
+const FULL_WAIT: Duration = ms(900);
+
+/// This long after a replica has gone missing, the servers' own evidence excuses it.
+const PAUSE_ENDS_WITHIN: Duration = Duration::from_secs(12);
 
 /// Whether a keeper waits for replicas. A scenario's row with `ReplicasZero` shows that its fault can lose a lock.
 #[derive(Clone, Copy, Debug)]

@@ -1,10 +1,10 @@
 //! A plain `redis://`, behind which replicas come and go, and the master is demoted or is only a proxy.
 
 use lockkeeper::Keeper;
+use lockkeeper_testkit::one_replica::wait_for_confirmation;
 use lockkeeper_testkit::{ManagedRedis, Matcher, Proxy, RedisServer, ReplicatedGroup, Restriction, free_address};
 use redis::cmd;
 
-use super::servers::wait_for_confirmation;
 use crate::fixture::warnings::ServerWarnings;
 use crate::fixture::{HOUR, soon, spawn, wait_for};
 
@@ -21,7 +21,7 @@ const DEMOTIONS: [(Demotion, &str); 4] = [
     (Demotion::DuringWait, "?replicas=1"),
 ];
 
-async fn start_pair() -> ReplicatedGroup {
+pub(super) async fn start_pair() -> ReplicatedGroup {
     let group = ReplicatedGroup::builder().replicas(1).sentinels(0).proxied_links();
     group.start().await
 }

@@ -1,16 +1,21 @@
-//! Each deployment in which a master has one replica.
+//! Each deployment in which a master has one replica, and the ways in which a replica can be missing.
+
+mod absence;
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use lockkeeper_testkit::replicated::{GroupBuilder, MASTER_NAME};
-use lockkeeper_testkit::{RedisCluster, RedisServer, ReplicatedGroup, ServerBuilder, wait_until};
 use redis::{Client, cmd};
 
-use crate::fixture::LONG_TIMEOUT;
+pub use self::absence::Absence;
+use crate::replicated::{GroupBuilder, MASTER_NAME};
+use crate::{RedisCluster, RedisServer, ReplicatedGroup, ServerBuilder, wait_until};
+
+/// The timeout for a synchronization or an election.
+const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The hash tag of all names. Its slot is 3,300, which a cluster of three has on its first master.
-pub(crate) const TAG: &str = "{b}";
+pub const TAG: &str = "{b}";
 
 /// After this silence, the voters take a node for dead. It is longer than [`REPL_TIMEOUT_SECONDS`].
 const DOWN_AFTER: Duration = Duration::from_secs(8);
@@ -18,8 +23,9 @@ const DOWN_AFTER: Duration = Duration::from_secs(8);
 /// After this silence, a master drops its replica. The default of 60 seconds would only make the tests longer.
 const REPL_TIMEOUT_SECONDS: &str = "5";
 
+/// How clients find the master, and who decides on a failover.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Deployment {
+pub enum Deployment {
     /// A `redis://` URL of the master.
     Plain,
     /// Three sentinels.
@@ -30,8 +36,10 @@ pub(crate) enum Deployment {
 
 /// What a master does with a silent replica.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum SilentReplica {
+pub enum SilentReplica {
+    /// The master lists it for longer than any test runs.
     StaysListed,
+    /// The master closes its link after five seconds.
     IsDropped,
 }
 
@@ -47,13 +55,20 @@ impl SilentReplica {
 
 /// A running deployment. Its methods name the nodes by the roles that they had at the start.
 #[derive(Debug)]
-pub(crate) enum Servers {
+pub enum Servers {
+    /// One master, with or without sentinels.
     Group(ReplicatedGroup),
+    /// A cluster.
     Cluster(RedisCluster),
 }
 
 impl Servers {
-    pub(crate) async fn start(deployment: Deployment, silent_replica: SilentReplica) -> Self {
+    /// Starts the servers, and returns when the replica confirms writes.
+    ///
+    /// # Panics
+    ///
+    /// If a server does not start, or the deployment does not form.
+    pub async fn start(deployment: Deployment, silent_replica: SilentReplica) -> Self {
         let settings = silent_replica.settings();
         let group = ReplicatedGroup::builder().replicas(1).down_after(DOWN_AFTER);
         let group = settings
@@ -78,7 +93,9 @@ impl Servers {
         }
     }
 
-    pub(crate) fn url(&self) -> String {
+    /// The address for clients.
+    #[must_use]
+    pub fn url(&self) -> String {
         match self {
             Self::Group(group) if group.sentinels().is_empty() => self.master().url(),
             Self::Group(group) => group.url(),
@@ -87,21 +104,26 @@ impl Servers {
     }
 
     /// The master of the names with [`TAG`].
-    pub(crate) fn master(&self) -> &RedisServer {
+    #[must_use]
+    pub fn master(&self) -> &RedisServer {
         match self {
             Self::Group(group) => &group.nodes()[0],
             Self::Cluster(cluster) => cluster.master(0),
         }
     }
 
-    pub(crate) fn replica(&self) -> &RedisServer {
+    /// The replica of that master.
+    #[must_use]
+    pub fn replica(&self) -> &RedisServer {
         match self {
             Self::Group(group) => &group.nodes()[1],
             Self::Cluster(cluster) => cluster.replica(0),
         }
     }
 
-    pub(crate) fn sentinels(&self) -> &[RedisServer] {
+    /// The sentinels, if there are any.
+    #[must_use]
+    pub fn sentinels(&self) -> &[RedisServer] {
         match self {
             Self::Group(group) => group.sentinels(),
             Self::Cluster(_) => &[],
@@ -109,7 +131,8 @@ impl Servers {
     }
 
     /// All nodes and sentinels.
-    pub(crate) fn all(&self) -> Vec<&RedisServer> {
+    #[must_use]
+    pub fn all(&self) -> Vec<&RedisServer> {
         match self {
             Self::Group(group) => group.nodes().iter().chain(group.sentinels()).collect(),
             Self::Cluster(cluster) => cluster.nodes().collect(),
@@ -117,14 +140,19 @@ impl Servers {
     }
 }
 
-pub(crate) fn url_of_sentinels<'a>(sentinels: impl IntoIterator<Item = &'a RedisServer>) -> String {
+/// An address for clients that lists only these sentinels.
+pub fn url_of_sentinels<'a>(sentinels: impl IntoIterator<Item = &'a RedisServer>) -> String {
     let addresses = sentinels.into_iter().map(RedisServer::address);
     let hosts: Vec<_> = addresses.map(|address: SocketAddr| address.to_string()).collect();
     format!("redis+sentinel://{}/{MASTER_NAME}", hosts.join(","))
 }
 
 /// Waits until a replica confirms a write of this master.
-pub(crate) async fn wait_for_confirmation(master: &RedisServer) {
+///
+/// # Panics
+///
+/// If that does not happen.
+pub async fn wait_for_confirmation(master: &RedisServer) {
     let mut pipeline = redis::pipe();
     pipeline.cmd("SET").arg(format!("{TAG}:written")).arg("").ignore();
     pipeline.cmd("WAIT").arg(1).arg(100);
@@ -136,8 +164,12 @@ pub(crate) async fn wait_for_confirmation(master: &RedisServer) {
 }
 
 /// Waits until a node's `INFO replication` contains `text`. It asks through the unix socket, which no partition cuts.
-pub(crate) async fn wait_for_replication_info(node: &RedisServer, text: &str) {
-    let client = Client::open(node.unix_url()).unwrap();
+///
+/// # Panics
+///
+/// If that does not happen.
+pub async fn wait_for_replication_info(node: &RedisServer, text: &str) {
+    let client = Client::open(node.unix_url()).expect("the server's address is valid");
     let ask = async || -> redis::RedisResult<String> {
         let mut connection = client.get_multiplexed_async_connection().await?;
         cmd("INFO").arg("replication").query_async(&mut connection).await
