@@ -6,7 +6,9 @@ use std::time::Duration;
 use lockkeeper_testkit::one_replica::{
     Absence, Deployment, Servers, SilentReplica, url_of_sentinels, wait_for_replication_info,
 };
-use lockkeeper_testkit::{Network, RedisServer};
+use lockkeeper_testkit::replicated::set_info_period;
+use lockkeeper_testkit::{Network, RedisFeature, RedisServer};
+use redis::cmd;
 use tokio::time::sleep;
 
 use self::Client::{Active, Idle, New};
@@ -15,6 +17,8 @@ use self::Side::{MasterAlone, MasterAndSentinel, ShardMaster};
 use crate::faults::redis::replicas::Setting;
 use crate::faults::redis::replicas::callers::Callers;
 use crate::faults::redis::replicas::missing::assert_locks_go_on;
+use crate::faults::redis::replicas::voters::add_user_without_poll;
+use crate::fixture::ms;
 
 /// How long the calls go on after the failover. That is longer than the pause before a replica is excused.
 const AFTERMATH: Duration = Duration::from_secs(6);
@@ -122,15 +126,20 @@ async fn cut_master_off((side, reach, client): Cut, setting: Setting) {
     if matches!(reach, All) {
         callers.wait_until_served().await;
     }
+    assert_outcome_of_failover(&network, &servers, callers).await;
+}
+
+/// Ends the partition, and compares the callers' successes with what the promoted replica has.
+async fn assert_outcome_of_failover(network: &Network, servers: &Servers, mut callers: Callers) {
     callers.stop().await;
 
     // The sentinel that has missed the failover could otherwise undo it.
     servers.master().kill();
     network.heal();
 
-    let new_master = match side {
-        MasterAlone | MasterAndSentinel(_) => servers.replica().url(),
-        ShardMaster => format!("redis+cluster://{}", servers.replica().address()),
+    let new_master = match servers {
+        Servers::Group(_) => servers.replica().url(),
+        Servers::Cluster(_) => format!("redis+cluster://{}", servers.replica().address()),
     };
     callers.assert_outcome(&new_master).await;
 }
@@ -158,6 +167,57 @@ fn pids_and_ports(servers: &[&RedisServer]) -> Vec<(u32, u16)> {
         .iter()
         .map(|server| (server.pid(), server.address().port()))
         .collect()
+}
+
+const RESETS: [(Deployment, Client); 4] = [
+    (Deployment::Sentinel, Active),
+    (Deployment::Sentinel, New),
+    (Deployment::Cluster(3), Active),
+    (Deployment::Cluster(3), New),
+];
+
+/// Both ends report the broken link at once, while the voters' last contact with the master is still recent.
+#[test(multi_thread, packets = RESETS)]
+async fn a_partition_that_resets_the_replicas_link_loses_nothing((deployment, client): (Deployment, Client)) {
+    let network = Network::private();
+    let servers = Servers::start(deployment, SilentReplica::StaysListed).await;
+    let mut callers = Callers::new(&servers.url(), Setting::Default);
+    if matches!(client, Active) {
+        callers.wait_until_served().await;
+    }
+
+    // Whenever the partition begins, the sentinels' next `INFO` follows at once.
+    for sentinel in servers.sentinels() {
+        set_info_period(sentinel, ms(100)).await;
+    }
+    network.isolate(servers.master().pid());
+    servers.master().disconnect_replicas().await;
+    let _: u64 = servers
+        .replica()
+        .query(cmd("CLIENT").arg(("KILL", "TYPE", "master")))
+        .await;
+
+    let promotion = wait_for_replication_info(servers.replica(), "role:master");
+    callers.call_until(promotion).await;
+    callers.wait_until_served().await;
+
+    assert_outcome_of_failover(&network, &servers, callers).await;
+}
+
+#[test(multi_thread, packets = [Deployment::Sentinel, Deployment::Cluster(3)])]
+async fn a_master_that_is_cut_off_loses_nothing_if_the_poll_is_refused(deployment: Deployment) {
+    let network = Network::private();
+    RedisFeature::SubcommandRules.require();
+    let servers = Servers::start(deployment, SilentReplica::IsDropped).await;
+    let mut callers = Callers::new(&add_user_without_poll(&servers).await, Setting::Default);
+    callers.wait_until_served().await;
+
+    network.isolate(servers.master().pid());
+    let promotion = wait_for_replication_info(servers.replica(), "role:master");
+    callers.call_until(promotion).await;
+    callers.call_until(sleep(AFTERMATH)).await;
+
+    assert_outcome_of_failover(&network, &servers, callers).await;
 }
 
 /// The keeper still reaches that sentinel, which soon takes the master for dead.

@@ -4,6 +4,8 @@ pub(crate) mod callers;
 mod failovers;
 pub(crate) mod missing;
 mod one_address;
+mod promotions;
+pub(crate) mod voters;
 
 use std::time::Duration;
 
