@@ -1,8 +1,10 @@
 //! Replicas confirm locks by default. The cases that need a partition are in `chaos::packets::replicas`.
 
 pub(crate) mod callers;
+mod crowd;
 mod failovers;
 pub(crate) mod missing;
+mod newcomers;
 mod one_address;
 mod promotions;
 pub(crate) mod voters;
