@@ -7,6 +7,7 @@ pub(crate) mod missing;
 mod newcomers;
 mod one_address;
 mod promotions;
+mod releases;
 pub(crate) mod voters;
 
 use std::time::Duration;
