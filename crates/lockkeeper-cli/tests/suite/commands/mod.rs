@@ -8,6 +8,7 @@ mod kinds;
 mod messages;
 mod orphans;
 mod passwords;
+mod replicas;
 mod running;
 mod server_load;
 mod several;
