@@ -8,6 +8,7 @@ mod newcomers;
 mod one_address;
 mod promotions;
 mod releases;
+mod restarts;
 pub(crate) mod voters;
 
 use std::time::Duration;
