@@ -23,6 +23,13 @@ const SOON: Duration = Duration::from_secs(10);
 /// Each call is a new process, and meets the voters' pings in another phase.
 const CALLS: usize = 6;
 
+const ABSENCES: [Absence; 4] = [
+    Absence::Silent,
+    Absence::Synchronizing,
+    Absence::Loading,
+    Absence::Listening,
+];
+
 fn start_run(url: &str, wait: &'static str, name: String) -> JoinHandle<Output> {
     let url = url.to_owned();
     spawn_blocking(move || cli::run(&url, &["run", "--wait", wait, &name, "--", "true"]))
@@ -55,18 +62,11 @@ async fn a_wait_of_zero_gets_a_free_lock_without_the_replica(deployment: Deploym
         failures_of_runs(&servers, "0", absence).await
     };
 
-    let absences = [
-        Absence::Silent,
-        Absence::Synchronizing,
-        Absence::Loading,
-        Absence::Listening,
-    ];
-    let failures = join_all(absences.map(scenario)).await.concat();
+    let failures = join_all(ABSENCES.map(scenario)).await.concat();
 
     assert!(failures.is_empty(), "{failures:#?}");
 }
 
-/// A loading replica is left out. It is excused only after a whole `WAIT`, which is longer than this wait.
 #[test(long, multi_thread)]
 async fn a_short_wait_gets_a_free_lock_long_after_the_replica_has_gone_missing() {
     let scenario = async |absence: Absence| {
@@ -76,8 +76,7 @@ async fn a_short_wait_gets_a_free_lock_long_after_the_replica_has_gone_missing()
         failures_of_runs(&servers, "500ms", absence).await
     };
 
-    let absences = [Absence::Silent, Absence::Synchronizing, Absence::Listening];
-    let failures = join_all(absences.map(scenario)).await.concat();
+    let failures = join_all(ABSENCES.map(scenario)).await.concat();
 
     assert_in_time!(failures.is_empty(), "{failures:#?}");
 }
