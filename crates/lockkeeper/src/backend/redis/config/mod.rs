@@ -78,7 +78,7 @@ impl SentinelConfig {
     }
 }
 
-/// Which replicas must confirm a grant, a renewal or a job's mark. The URL's `replicas` sets it.
+/// Which replicas must confirm a grant, a renewal or a similar write. The URL's `replicas` sets it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Confirmation {
     /// The default: all replicas, except those that are excused while the voters vouch for the master.

@@ -1,4 +1,4 @@
-//! Confirmation by replicas: a grant, a renewal or a job's mark counts only once the master's replicas have it.
+//! Confirmation by replicas: a write that a failover must not undo counts only once the master's replicas have it.
 //!
 //! A missing replica is *excused* only while the *voters* vouch for the master. They are those who decide on a
 //! failover: the sentinels, or the masters of a cluster.
