@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use lockkeeper_testkit::RedisServer;
 
 use crate::contender::Contender;
-use crate::figure::{Figure, Figures};
+use crate::figure::{Figure, Figures, median};
 use crate::line::Line;
 use crate::load::Names;
 use crate::server::{Deployment, Server};
@@ -162,11 +162,13 @@ impl<'a> Arena<'a> {
         let mut pairs = 0.0;
         let mut rate = 0.0;
         let mut longest_wait = 0.0;
+        let mut median_waits = Vec::new();
         for worker in workers.iter_mut() {
             let outcome = worker.outcome().await;
             pairs += outcome.pairs_in_time + f64::from(line.load.tasks);
             rate += outcome.pairs_in_time / outcome.elapsed_ns * 1e9;
             longest_wait = outcome.longest_wait_ns.max(longest_wait);
+            median_waits.extend(outcome.median_wait_ns);
         }
         // Both rates are too low. One leaves out the pairs in progress, and the other waits for the slowest task.
         let rate = f64::max(rate, pairs / start.elapsed().as_secs_f64());
@@ -187,6 +189,7 @@ impl<'a> Arena<'a> {
             figures.insert(Figure::WakeTimeEach, longest_wait / 1e3 / f64::from(line.load.tasks));
         } else {
             figures.extend([(Figure::Rate, rate), (Figure::LongestWait, longest_wait / 1e6)]);
+            figures.extend(median(median_waits).map(|wait| (Figure::MedianWait, wait / 1e6)));
         }
 
         // Keys from this turn would slow the next contender down. What the flush frees also leaves out the buffers.

@@ -49,7 +49,9 @@ impl Contender {
             ],
             Deployment::Cluster => &[Self::Lockkeeper, Self::Plain, Self::Rslock, Self::Redisson],
             Deployment::Replicated => &[Self::Lockkeeper],
-            Deployment::Sentinel => &[Self::Lockkeeper, Self::ReplicasZero, Self::Redisson],
+            Deployment::Sentinel | Deployment::DistantSentinel => {
+                &[Self::Lockkeeper, Self::ReplicasZero, Self::Redisson]
+            }
             Deployment::Quorum => &[Self::Lockkeeper, Self::Rslock],
             Deployment::ChecksSlots => &[Self::Lockkeeper, Self::Plain, Self::Rslock],
             Deployment::Postgres => &[Self::Lockkeeper, Self::LongBudget, Self::Advisory, Self::LeaseRow],

@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Figure {
     Rate,
+    /// The median time from the call that acquires a lock until it returns.
+    MedianWait,
     LongestWait,
     /// The time from the call that opens a latch or barrier until its last waiter has returned.
     WakeTime,
@@ -41,6 +43,7 @@ impl Figure {
     pub(crate) const fn title(self) -> &'static str {
         match self {
             Self::Rate => "pairs/s",
+            Self::MedianWait => "median wait, ms",
             Self::LongestWait => "longest wait, ms",
             Self::WakeTime => "all awake, ms",
             Self::WakeTimeEach => "waking each, µs",
@@ -60,7 +63,7 @@ impl Figure {
 
     /// Whether it is the cost of one hold or waiter, which should not grow with their number.
     pub(crate) const fn is_cost(self) -> bool {
-        !matches!(self, Self::Rate | Self::LongestWait | Self::WakeTime)
+        !matches!(self, Self::Rate | Self::MedianWait | Self::LongestWait | Self::WakeTime)
     }
 
     /// The better of two values.

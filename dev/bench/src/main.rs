@@ -136,7 +136,7 @@ fn main() {
             let tables: String = tables.iter().map(|table| format!("{table}\n")).collect();
             print!("{tables}");
             if arguments.write && !tables.is_empty() {
-                readme::write_section(&part.section(deployment), &(tables + &provenance));
+                readme::write_section(part, deployment, &(tables + &provenance));
             }
         }
     }

@@ -1,10 +1,10 @@
 //! The workloads that compare each object on Redis with its peer. All clients of a library share one process.
 
 use crate::contender::Contender::{Redisson, Rslock};
-use crate::figure::Figure::{LongestWait, Rate, Scripts, ServerTime, WakeTime, WakeTimeEach};
+use crate::figure::Figure::{LongestWait, MedianWait, Rate, Scripts, ServerTime, WakeTime, WakeTimeEach};
 use crate::line::{Line, MANY_NAMES, NEW_NAMES, USUAL};
 use crate::load::{Load, Names, Object, Section};
-use crate::server::Deployment::{Cluster, Quorum, Redis, Replicated, Sentinel};
+use crate::server::Deployment::{Cluster, DistantSentinel, Quorum, Redis, Replicated, Sentinel};
 
 const CLIENT_PER_TASK: u32 = u32::MAX;
 
@@ -20,7 +20,7 @@ const fn one_name(tasks: u32, object: Object, section: Section) -> Load {
 }
 
 const UNCONTENDED: Line = Line {
-    deployments: &[Redis, Cluster, Sentinel],
+    deployments: &[Redis, Cluster, Sentinel, DistantSentinel],
     load: MANY_NAMES,
     peers: Some(&[Redisson]),
     figures: &[Rate, Scripts],
@@ -45,7 +45,7 @@ const OPENING: Line = Line {
 
 /// The usual work of a mutex, where replicas confirm by default.
 const CONFIRMED: Line = Line {
-    deployments: &[Sentinel],
+    deployments: &[Sentinel, DistantSentinel],
     load: NEW_NAMES,
     figures: &[Rate, Scripts, ServerTime],
     ..UNCONTENDED
@@ -64,7 +64,14 @@ pub(crate) const OBJECT_LINES: &[Line] = &[
     Line {
         name: "mutex",
         title: "mutex: 32 clients, 5 ms",
-        deployments: &[Redis, Cluster, Replicated, Sentinel],
+        deployments: &[Redis, Cluster, Replicated, Sentinel, DistantSentinel],
+        ..CONTENDED
+    },
+    Line {
+        name: "mutex-pauses",
+        title: "mutex: 8 clients, 5 ms, pauses of 40 ms",
+        deployments: CONFIRMED.deployments,
+        load: one_name(8, Object::Mutex, Section::WorkThenPause),
         ..CONTENDED
     },
     Line {
@@ -148,13 +155,20 @@ pub(crate) const OBJECT_LINES: &[Line] = &[
     Line {
         name: "free-mutex",
         title: "uncontended mutex: 64 callers on 64 names",
-        deployments: &[Redis, Cluster, Replicated, Sentinel],
+        deployments: &[Redis, Cluster, Replicated, Sentinel, DistantSentinel],
         peers: Some(&[Rslock, Redisson]),
         ..UNCONTENDED
     },
     Line {
         name: "new-mutexes",
         title: "uncontended mutex: 64 callers, always new names",
+        ..CONFIRMED
+    },
+    Line {
+        name: "8-callers",
+        title: "uncontended mutex: 8 callers, always new names",
+        load: Load { tasks: 8, ..NEW_NAMES },
+        figures: &[Rate, MedianWait, Scripts, ServerTime],
         ..CONFIRMED
     },
     Line {

@@ -44,6 +44,15 @@ impl Part {
             Self::ObjectChart => format!("Chart on {deployment:?}"),
         }
     }
+
+    /// The empty section that follows all others of this part.
+    const fn end(self) -> &'static str {
+        match self {
+            Self::Stores => "end of tables",
+            Self::Objects => "end of the objects",
+            Self::ObjectChart => "end of the chart",
+        }
+    }
 }
 
 pub(crate) fn read_section(section: &str) -> String {
@@ -51,8 +60,20 @@ pub(crate) fn read_section(section: &str) -> String {
     page[range(&page, section)].to_owned()
 }
 
-pub(crate) fn write_section(section: &str, tables: &str) {
-    replace(RESULTS, section, tables);
+pub(crate) fn write_section(part: Part, deployment: Deployment, tables: &str) {
+    let mut page = fs::read_to_string(RESULTS).expect("the results are readable");
+    put_section(&mut page, part, deployment, tables);
+    fs::write(RESULTS, page).expect("the results are writable");
+}
+
+/// Replaces a deployment's tables. A new deployment gets a section at the end of the part.
+fn put_section(page: &mut String, part: Part, deployment: Deployment, tables: &str) {
+    let section = part.section(deployment);
+    if !page.contains(&marker(&section)) {
+        let end = page.find(&marker(part.end())).expect("a marker after the part");
+        page.insert_str(end, &marker(&section));
+    }
+    page.replace_range(range(page, &section), tables);
 }
 
 pub(crate) fn write_summary(table: &str) {
@@ -69,8 +90,12 @@ fn replace(path: &str, section: &str, tables: &str) {
     fs::write(path, page).expect("the page is writable");
 }
 
+fn marker(section: &str) -> String {
+    format!("<!-- {section} -->\n")
+}
+
 fn range(page: &str, section: &str) -> Range<usize> {
-    let marker = format!("<!-- {section} -->\n");
+    let marker = marker(section);
     let start = page.find(&marker).expect("a marker before the tables") + marker.len();
     let length = page[start..].find("<!--").expect("a marker after the tables");
     start..start + length
@@ -96,15 +121,13 @@ mod tests {
 
     #[test]
     fn only_the_tables_of_one_section_are_replaced() {
+        let mut page = include_str!("../../../docs/benchmark-results.md").to_owned();
         let mut sections = BTreeSet::new();
         for part in [Part::Stores, Part::Objects, Part::ObjectChart] {
-            let deployments = part.lines().into_iter().flat_map(|line| line.deployments);
-            sections.extend(deployments.map(|&deployment| part.section(deployment)));
-        }
-
-        let mut page = include_str!("../../../docs/benchmark-results.md").to_owned();
-        for section in &sections {
-            page.replace_range(range(&page, section), "new\n");
+            for &deployment in part.lines().into_iter().flat_map(|line| line.deployments) {
+                put_section(&mut page, part, deployment, "new\n");
+                sections.insert(part.section(deployment));
+            }
         }
 
         assert!(page.starts_with("# Benchmark results\n"));

@@ -17,6 +17,7 @@ use tokio::task::{JoinSet, spawn_blocking, yield_now};
 
 use crate::contender::Contender;
 use crate::crowd::{Crowd, Members};
+use crate::figure::median;
 use crate::load::{
     FEW_PERMITS, LONGEST_PAUSE, LONGEST_SHORT_PAUSE, Load, Names, Object, PERMITS, SLEEP, Section, WORK,
 };
@@ -331,12 +332,17 @@ async fn run(clients: &[Client], url: &str, name: &str, length: Duration, load: 
 
     let ended = tasks.join_all().await;
     let pairs_in_time: u64 = ended.iter().map(|(pairs, _)| pairs).sum();
-    let longest_wait = ended.iter().map(|(_, wait)| *wait).max().unwrap_or_default();
-    format!("{pairs_in_time} {} {}", elapsed.as_nanos(), longest_wait.as_nanos())
+    let waits = ended.iter().flat_map(|(_, waits)| waits);
+    let longest_wait_ns = waits.clone().max().map_or(0, Duration::as_nanos);
+    let median_wait_ns = median(waits.map(|wait| wait.as_secs_f64() * 1e9)).unwrap_or_default();
+    format!(
+        "{pairs_in_time} {} {longest_wait_ns} {median_wait_ns}",
+        elapsed.as_nanos()
+    )
 }
 
-/// Returns the number of pairs that ended in time, which is all but the last, and the longest wait.
-async fn task(shared: Arc<Shared>, client: Client, number: u32, name: String) -> (u64, Duration) {
+/// Returns the number of pairs that ended in time, which is all but the last, and the waits that count.
+async fn task(shared: Arc<Shared>, client: Client, number: u32, name: String) -> (u64, Vec<Duration>) {
     let load = shared.load;
     let counter = format!("{name}:counter");
     let counts_holders = load.names == Names::One && load.object != Object::TwoOfTen;
@@ -352,7 +358,7 @@ async fn task(shared: Arc<Shared>, client: Client, number: u32, name: String) ->
     }
 
     let mut pairs = 0;
-    let mut longest_wait = Duration::ZERO;
+    let mut waits = Vec::new();
     loop {
         if load.names == Names::Fresh {
             lock = client.lock(object, format!("{name}:{pairs}"));
@@ -364,7 +370,7 @@ async fn task(shared: Arc<Shared>, client: Client, number: u32, name: String) ->
         let requested = Instant::now();
         lock.hold_during(async {
             if counts_waits {
-                longest_wait = longest_wait.max(requested.elapsed());
+                waits.push(requested.elapsed());
             }
             if counts_holders {
                 let others = shared.held_shares.fetch_add(shares(object), Ordering::AcqRel);
@@ -378,7 +384,7 @@ async fn task(shared: Arc<Shared>, client: Client, number: u32, name: String) ->
         .await;
 
         if shared.is_over.load(Ordering::Relaxed) {
-            return (pairs, longest_wait);
+            return (pairs, waits);
         }
         pairs += 1;
 
@@ -392,18 +398,18 @@ async fn task(shared: Arc<Shared>, client: Client, number: u32, name: String) ->
 }
 
 /// As [`task`], for an [`Object::BlockingMutex`].
-fn blocking_task(shared: &Shared, keeper: &Keeper, name: &str) -> (u64, Duration) {
+fn blocking_task(shared: &Shared, keeper: &Keeper, name: &str) -> (u64, Vec<Duration>) {
     let mut pairs = 0;
-    let mut longest_wait = Duration::ZERO;
+    let mut waits = Vec::new();
     loop {
         let mutex = keeper.mutex(format!("{name}:{pairs}"));
         let requested = Instant::now();
         let guard = mutex.blocking_lock().expect("the lock is granted");
-        longest_wait = longest_wait.max(requested.elapsed());
+        waits.push(requested.elapsed());
         guard.unlock().expect("the lock is released");
 
         if shared.is_over.load(Ordering::Relaxed) {
-            return (pairs, longest_wait);
+            return (pairs, waits);
         }
         pairs += 1;
     }

@@ -20,6 +20,9 @@ const INSTALLER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../.ci/stores")
 /// The default of Sentinel. A master that gets no core for a second must not be replaced.
 const DEFAULT_DOWN_AFTER: Duration = Duration::from_secs(30);
 
+/// The round trip to the master of [`Deployment::DistantSentinel`].
+const MASTER_DELAY: Duration = Duration::from_millis(1);
+
 /// A store and the arrangement of its servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Deployment {
@@ -33,6 +36,9 @@ pub(crate) enum Deployment {
     Replicated,
     /// A Redis master with one replica and three sentinels. The URL has no parameters.
     Sentinel,
+    /// The same, with the master a round trip of 1 ms from the clients and from its replica.
+    #[value(name = "sentinel-1ms")]
+    DistantSentinel,
     /// Three independent Redis masters, for Redlock.
     Quorum,
     /// One PostgreSQL server.
@@ -68,6 +74,7 @@ pub(crate) enum Server {
     Cluster(RedisCluster),
     Replicated(ReplicatedGroup),
     Sentinel(ReplicatedGroup),
+    DistantSentinel(ReplicatedGroup),
     /// Independent masters, and their URL.
     Quorum(Vec<RedisServer>, String),
     /// A server that syncs each commit to the disk, and the pooler that all clients use.
@@ -82,6 +89,7 @@ impl Server {
 
         // The default of Redis. A node that gets no core for a second must not count as failed.
         let configure = |node: ServerBuilder| node.config("cluster-node-timeout", "15000");
+        let watched_group = || ReplicatedGroup::builder().replicas(1).down_after(DEFAULT_DOWN_AFTER);
         match deployment {
             Deployment::Redis => Self::Redis(RedisServer::start()),
             Deployment::Cluster => Self::Cluster(RedisCluster::start_with(3, false, configure).await),
@@ -89,9 +97,9 @@ impl Server {
             Deployment::Replicated => {
                 Self::Replicated(ReplicatedGroup::builder().replicas(1).sentinels(0).start().await)
             }
-            Deployment::Sentinel => {
-                let group = ReplicatedGroup::builder().replicas(1).down_after(DEFAULT_DOWN_AFTER);
-                Self::Sentinel(group.start().await)
+            Deployment::Sentinel => Self::Sentinel(watched_group().start().await),
+            Deployment::DistantSentinel => {
+                Self::DistantSentinel(watched_group().distant_master(MASTER_DELAY).start().await)
             }
             Deployment::Quorum => {
                 let (masters, url) = independent_masters(3);
@@ -159,6 +167,7 @@ impl Server {
                 (Self::Redis(_), _) => "one server",
                 (Self::Replicated(_), _) => "a master with `replicas=1`",
                 (Self::Sentinel(_), _) => "Sentinel with one replica",
+                (Self::DistantSentinel(_), _) => "Sentinel with one replica, the master 1 ms away",
                 (Self::Quorum(..), _) => "Redlock on three nodes",
                 (_, 1) => "one address that checks slots",
                 _ => "cluster of three masters",
@@ -182,7 +191,7 @@ impl Server {
             (Self::Postgres(server, None), _) => PostgresServer::url_of(&[reach(server.address())]),
             (Self::Postgres(_, Some(pooler)), _) => PostgresServer::url_of(&[reach(pooler.address())]) + POOLED,
             (Self::Cluster(cluster), [_, _, ..]) => cluster.url(),
-            (Self::Sentinel(group), _) => group.url(),
+            (Self::Sentinel(group) | Self::DistantSentinel(group), _) => group.url(),
             (Self::Quorum(_, url), _) => url.clone(),
             (Self::Replicated(_), masters) => format!("redis://{}?replicas=1", reach(masters[0].address())),
             (_, masters) => format!("redis://{}", reach(masters[0].address())),
@@ -194,7 +203,7 @@ impl Server {
         match self {
             Self::Redis(server) => vec![server],
             Self::Cluster(cluster) => cluster.nodes().collect(),
-            Self::Replicated(group) | Self::Sentinel(group) => vec![&group.nodes()[0]],
+            Self::Replicated(group) | Self::Sentinel(group) | Self::DistantSentinel(group) => vec![&group.nodes()[0]],
             Self::Quorum(masters, _) => masters.iter().collect(),
             Self::Postgres(..) | Self::Ensemble(..) => Vec::new(),
         }
@@ -203,7 +212,7 @@ impl Server {
     /// What the servers have counted since their start, and what they store now.
     pub(crate) async fn totals(&self) -> Figures {
         let (ensemble, member) = match self {
-            Self::Redis(_) | Self::Cluster(_) | Self::Replicated(_) | Self::Sentinel(_) => {
+            Self::Redis(_) | Self::Cluster(_) | Self::Replicated(_) | Self::Sentinel(_) | Self::DistantSentinel(_) => {
                 return redis_totals(&self.masters(), 1).await;
             }
             Self::Quorum(masters, _) => return redis_totals(&self.masters(), masters.len()).await,
@@ -251,6 +260,7 @@ fn install_servers(deployment: Deployment) {
         | Deployment::ChecksSlots
         | Deployment::Replicated
         | Deployment::Sentinel
+        | Deployment::DistantSentinel
         | Deployment::Quorum => Some("--redis"),
         Deployment::ZooKeeper | Deployment::ZooKeeperThree => Some("--with-java"),
         _ => None,

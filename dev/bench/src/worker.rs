@@ -7,7 +7,7 @@
 //! - `connect URL CLIENTS` closes the clients, and makes new ones. Leases and sessions last 30 s. The worker for Go
 //!   always makes one.
 //! - `load NAME MILLISECONDS OBJECT TASKS NAMES SECTION` runs a [`Load`] on `NAME`, or on names that start with it. The
-//!   reply has the three numbers of an [`Outcome`].
+//!   reply has the numbers of an [`Outcome`].
 //! - `gather NAME MEMBERS SIZE` starts a [`Crowd`](crate::crowd::Crowd), and `disperse` ends it. Only the worker for
 //!   Lockkeeper has these.
 
@@ -32,6 +32,8 @@ pub(crate) struct Outcome {
     pub(crate) elapsed_ns: f64,
     /// For a latch or barrier, the median time until an opening had woken all tasks.
     pub(crate) longest_wait_ns: f64,
+    /// `None` for a latch or barrier, and from the worker for Go.
+    pub(crate) median_wait_ns: Option<f64>,
 }
 
 /// Builds a contender's worker if necessary. Prints a note and returns false if that fails.
@@ -115,13 +117,14 @@ impl Worker {
     pub(crate) async fn outcome(&mut self) -> Outcome {
         let reply = self.reply(self.load_length + REPLY_TIMEOUT).await;
         let numbers: Vec<_> = reply.split(' ').filter_map(|word| word.parse().ok()).collect();
-        let [pairs_in_time, elapsed_ns, longest_wait_ns] = numbers[..] else {
+        let [pairs_in_time, elapsed_ns, longest_wait_ns, ref optional @ ..] = numbers[..] else {
             panic!("unexpected reply from a worker: {reply:?}");
         };
         Outcome {
             pairs_in_time,
             elapsed_ns,
             longest_wait_ns,
+            median_wait_ns: optional.first().copied(),
         }
     }
 

@@ -9,6 +9,7 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.stream.LongStream;
 
 /** Runs the benchmark's loads, one thread per task. dev/bench/src/worker.rs describes the protocol. */
 abstract class Worker {
@@ -35,7 +36,7 @@ abstract class Worker {
 
     private record Load(String name, long milliseconds, String object, int tasks, String names, String section) {}
 
-    private record TaskResult(long pairsInTime, long longestWait) {}
+    private record TaskResult(long pairsInTime, LongStream waits) {}
 
     private final ExecutorService threads = Executors.newCachedThreadPool();
     private final AtomicInteger heldShares = new AtomicInteger();
@@ -86,10 +87,8 @@ abstract class Worker {
             times.add(wakeTime(load.name() + ":" + times.size(), load.tasks()));
         } while (System.nanoTime() - start < load.milliseconds() * 1_000_000);
 
-        times.sort(null);
-        int last = times.size() - 1;
-        long median = (times.get(last / 2) + times.get((last + 1) / 2)) / 2;
-        return last * load.tasks() + " " + (System.nanoTime() - start) + " " + median;
+        long median = median(times.stream().mapToLong(Long::longValue).sorted().toArray());
+        return (times.size() - 1) * load.tasks() + " " + (System.nanoTime() - start) + " " + median;
     }
 
     private long wakeTime(String name, int tasks) throws Exception {
@@ -132,12 +131,18 @@ abstract class Worker {
         isOver = true;
         long elapsed = System.nanoTime() - start;
         long pairs = 0;
-        long longestWait = 0;
+        LongStream.Builder allWaits = LongStream.builder();
         for (Future<TaskResult> result : results) {
             pairs += result.get().pairsInTime();
-            longestWait = Math.max(longestWait, result.get().longestWait());
+            result.get().waits().forEach(allWaits);
         }
-        return pairs + " " + elapsed + " " + longestWait;
+
+        long[] waits = allWaits.build().sorted().toArray();
+        return pairs + " " + elapsed + " " + waits[waits.length - 1] + " " + median(waits);
+    }
+
+    private static long median(long[] sorted) {
+        return (sorted[(sorted.length - 1) / 2] + sorted[sorted.length / 2]) / 2;
     }
 
     /** Decides whether a task reads or writes, if the load does both. */
@@ -173,7 +178,7 @@ abstract class Worker {
 
         String object = nextObject(load.object(), task);
         Lock lock = lock(task, object, name);
-        long longestWait = 0;
+        LongStream.Builder waits = LongStream.builder();
         for (long pair = 0; ; pair++) {
             if (isFresh) {
                 lock = lock(task, object, name + ":" + pair);
@@ -185,7 +190,7 @@ abstract class Worker {
             long requested = System.nanoTime();
             AutoCloseable held = lock.acquire();
             if (countsWaits) {
-                longestWait = Math.max(longestWait, System.nanoTime() - requested);
+                waits.add(System.nanoTime() - requested);
             }
             if (countsHolders && heldShares.addAndGet(shares(object)) > ALL_SHARES) {
                 throw new IllegalStateException("too many holders");
@@ -203,7 +208,7 @@ abstract class Worker {
             held.close();
 
             if (isOver) {
-                return new TaskResult(pair, longestWait);
+                return new TaskResult(pair, waits.build());
             }
             if (pauses) {
                 Thread.sleep(ThreadLocalRandom.current().nextInt(longestPause + 1));

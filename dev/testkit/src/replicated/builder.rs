@@ -1,10 +1,11 @@
 //! Configures and starts a replicated group.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::{MASTER_NAME, ReplicatedGroup};
 use crate::server::ServerBuilder;
-use crate::{Authority, Identity, Proxy, RedisServer};
+use crate::{Authority, Identity, Proxy, RedisServer, delayed};
 
 /// Options of a group that is about to start. Made by [`ReplicatedGroup::builder`].
 #[derive(Debug, Clone)]
@@ -15,6 +16,7 @@ pub struct GroupBuilder {
     down_after: Duration,
     failover_timeout: Duration,
     proxied_links: bool,
+    master_delay: Option<Duration>,
     password: Option<String>,
     sentinel_password: Option<String>,
     lines: Vec<(String, String)>,
@@ -33,6 +35,7 @@ impl GroupBuilder {
             down_after: Duration::from_millis(1500),
             failover_timeout: Duration::from_secs(10),
             proxied_links: false,
+            master_delay: None,
             password: None,
             sentinel_password: None,
             lines: Vec::new(),
@@ -75,6 +78,15 @@ impl GroupBuilder {
     /// Lets each replica reach the first master through a proxy, so that [`ReplicatedGroup::cut_link`] can cut it off.
     pub fn proxied_links(mut self) -> Self {
         self.proxied_links = true;
+        self
+    }
+
+    /// Puts the first master behind a [relay](delayed) that adds `delay` to each round trip.
+    ///
+    /// The replicas and the sentinels use the relay's address, and so does each client that asks the sentinels.
+    /// [`ReplicatedGroup::named_master`] does not recognise that address.
+    pub fn distant_master(mut self, delay: Duration) -> Self {
+        self.master_delay = Some(delay);
         self
     }
 
@@ -127,6 +139,9 @@ impl GroupBuilder {
     /// If a server does not start, or the group does not form.
     pub async fn start(self) -> ReplicatedGroup {
         let master = self.node().start();
+        let direct = master.address_for_peers();
+        let announced = self.master_delay.map_or(direct, |delay| delayed(direct, delay));
+
         let mut links = Vec::new();
         let mut nodes = vec![master];
         for _ in 0..self.replicas {
@@ -136,13 +151,13 @@ impl GroupBuilder {
                 links.push(link);
                 address
             } else {
-                nodes[0].address_for_peers()
+                announced
             };
             let source = format!("{} {}", upstream.ip(), upstream.port());
             nodes.push(self.node().config("replicaof", &source).start());
         }
 
-        let sentinels = (0..self.sentinels).map(|_| self.sentinel(&nodes[0])).collect();
+        let sentinels = (0..self.sentinels).map(|_| self.sentinel(announced)).collect();
         let group = ReplicatedGroup {
             nodes,
             sentinels,
@@ -174,15 +189,14 @@ impl GroupBuilder {
         builder
     }
 
-    fn sentinel(&self, master: &RedisServer) -> RedisServer {
-        let address = master.address_for_peers();
+    fn sentinel(&self, master: SocketAddr) -> RedisServer {
         let quorum = self.sentinels / 2 + 1;
         let of_master = |setting: &str, value: &str| format!("{setting} {MASTER_NAME} {value}");
         let milliseconds = |span: Duration| span.as_millis().to_string();
 
         let mut builder = self.all.clone().argument("--sentinel").config(
             "sentinel",
-            &format!("monitor {MASTER_NAME} {} {} {quorum}", address.ip(), address.port()),
+            &format!("monitor {MASTER_NAME} {} {} {quorum}", master.ip(), master.port()),
         );
         let down_after = of_master("down-after-milliseconds", &milliseconds(self.down_after));
         let failover_timeout = of_master("failover-timeout", &milliseconds(self.failover_timeout));
