@@ -3,7 +3,6 @@
 use lockkeeper_testkit::{ManagedRedis, RedisCluster, ReplicatedGroup, Restriction};
 
 use super::*;
-use crate::doctor::report::Finding;
 
 /// The findings that say that a failover can lose a lock although every replica is up.
 const UNCONFIRMED: [&str; 4] = [
@@ -12,12 +11,6 @@ const UNCONFIRMED: [&str; 4] = [
     "not-all-confirm",
     "old-master-goes-on",
 ];
-
-#[track_caller]
-fn finding<'a>(report: &'a Diagnosis, id: &str) -> &'a Finding {
-    assert!(severity(report, id).is_some(), "no {id}: {report:#?}");
-    report.findings.iter().find(|finding| finding.id == id).unwrap()
-}
 
 /// Asserts that the report promises the default confirmation and no more, and does not advise `replicas=N`.
 #[track_caller]
@@ -40,17 +33,6 @@ fn assert_cannot_confirm(report: &Diagnosis, refused: &str, rule: &str) {
     assert!(found.found.ends_with(&format!("refuses {refused}")), "{found:?}");
     assert!(found.remedy.contains(rule), "{found:?}");
     assert!(!report.guarantee.unwrap().deployment.contains("replicas confirm"));
-}
-
-async fn set_user(server: &RedisServer, rules: &str) {
-    let rules = format!("reset on >hunter2 ~* &* {rules}");
-    let () = server
-        .query(redis::cmd("ACL").arg(("SETUSER", "app", acl_rules(&rules))))
-        .await;
-}
-
-fn as_user(url: &str) -> String {
-    url.replace("://", "://app:hunter2@")
 }
 
 #[test(stores)]

@@ -9,7 +9,7 @@ use std::time::Duration;
 use lockkeeper_testkit::{RedisFeature, RedisServer, acl_rules, assert_invalid, wait_until};
 
 use super::*;
-use crate::doctor::report::Severity;
+use crate::doctor::report::{Finding, Severity};
 
 mod cluster;
 mod confirmation;
@@ -41,6 +41,23 @@ fn severity(diagnosis: &Diagnosis, id: &str) -> Option<Severity> {
     assert!(!found.why.is_empty());
     assert!(!found.remedy.is_empty());
     Some(found.severity)
+}
+
+#[track_caller]
+fn finding<'a>(report: &'a Diagnosis, id: &str) -> &'a Finding {
+    assert!(severity(report, id).is_some(), "no {id}: {report:#?}");
+    report.findings.iter().find(|finding| finding.id == id).unwrap()
+}
+
+async fn set_user(server: &RedisServer, rules: &str) {
+    let rules = format!("reset on >hunter2 ~* &* {rules}");
+    let () = server
+        .query(redis::cmd("ACL").arg(("SETUSER", "app", acl_rules(&rules))))
+        .await;
+}
+
+fn as_user(url: &str) -> String {
+    url.replace("://", "://app:hunter2@")
 }
 
 /// Findings that any test server may have: it has just started, and its version depends on the machine.

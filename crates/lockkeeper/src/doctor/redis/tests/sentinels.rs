@@ -1,10 +1,11 @@
 //! Diagnoses of a master behind sentinels.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use lockkeeper_testkit::{RedisFeature, RedisServer, ReplicatedGroup, wait_until};
+use lockkeeper_testkit::{RedisFeature, RedisServer, Relay, ReplicatedGroup, wait_until};
 
-use super::{Diagnosis, Severity, diagnosis, set, severity};
+use super::{Diagnosis, Severity, diagnosis, finding, ids, set, set_user, severity};
 
 /// The name by which the test kit's sentinels know their master.
 const MASTER_NAME: &str = "the-master";
@@ -266,8 +267,116 @@ async fn dead_sentinels_are_found_although_the_url_does_not_list_them() {
         sentinel.kill();
     }
 
-    wait_until("the finding", Duration::from_secs(30), async || {
-        severity(&diagnosis(&url_of(listed)).await, "sentinels-quorum") == Some(Severity::Serious)
-    })
-    .await;
+    wait_for_dead_peers(listed, 2).await;
+
+    let report = diagnosis(&url_of(listed)).await;
+
+    let dead = finding(&report, "dead-sentinels");
+    assert_eq!(dead.severity, Severity::Serious);
+    assert!(dead.why.contains("No failover"), "{dead:?}");
+    assert!(dead.why.contains("all locks stop"), "{dead:?}");
+    assert_eq!(findings_about_peers(&report), ["dead-sentinels"]);
+}
+
+/// Waits until each of these sentinels reports `count` peers as down.
+async fn wait_for_dead_peers(sentinels: &[RedisServer], count: usize) {
+    for sentinel in sentinels {
+        wait_until("peers that are down", Duration::from_secs(30), async || {
+            let peers = known_to(sentinel, "SENTINELS").await;
+            peers.iter().filter(|peer| peer["flags"].contains("s_down")).count() == count
+        })
+        .await;
+    }
+}
+
+async fn known_to(sentinel: &RedisServer, what: &str) -> Vec<BTreeMap<String, String>> {
+    sentinel.query(redis::cmd("SENTINEL").arg((what, MASTER_NAME))).await
+}
+
+fn findings_about_peers(report: &Diagnosis) -> Vec<&'static str> {
+    ids(report).into_iter().filter(|id| id.contains("sentinels")).collect()
+}
+
+#[test(stores)]
+async fn the_first_dead_sentinel_is_reported_once() {
+    let group = ReplicatedGroup::builder().replicas(0).sentinels(4).start().await;
+    let (live, gone) = group.sentinels().split_at(3);
+    gone[0].kill();
+    wait_for_dead_peers(live, 1).await;
+
+    for (url, id) in [(url_of(live), "dead-sentinels"), (group.url(), "sentinels-silent")] {
+        let report = diagnosis(&url).await;
+
+        let dead = finding(&report, id);
+        assert_eq!(dead.severity, Severity::Warning);
+        assert!(dead.found.ends_with(&gone[0].address().to_string()), "{dead:?}");
+        assert!(dead.remedy.contains("SENTINEL RESET"), "{dead:?}");
+        assert!(dead.remedy.contains("Replacing sentinels or members"), "{dead:?}");
+        assert_eq!(findings_about_peers(&report), [id]);
+    }
+}
+
+#[test(long)]
+async fn as_many_dead_sentinels_as_live_ones_prevent_only_the_failover() {
+    let group = ReplicatedGroup::builder().replicas(0).sentinels(4).start().await;
+    let (live, gone) = group.sentinels().split_at(2);
+    for sentinel in gone {
+        sentinel.kill();
+    }
+    wait_for_dead_peers(live, 2).await;
+
+    let report = diagnosis(&url_of(live)).await;
+
+    let dead = finding(&report, "dead-sentinels");
+    assert_eq!(dead.severity, Severity::Serious);
+    assert!(!dead.why.contains("all locks stop"), "{dead:?}");
+    assert_eq!(findings_about_peers(&report), ["dead-sentinels"]);
+
+    // The remedy removes the finding.
+    for sentinel in live {
+        let () = sentinel.query(redis::cmd("SENTINEL").arg(("RESET", MASTER_NAME))).await;
+    }
+    assert_eq!(severity(&diagnosis(&url_of(live)).await, "dead-sentinels"), None);
+}
+
+/// After a reset, each of these sentinels could lead a failover without the others.
+#[test(long)]
+async fn sentinels_that_cannot_log_in_to_each_other_are_not_taken_for_dead() {
+    RedisFeature::SentinelUsers.require();
+    let group = ReplicatedGroup::builder().replicas(0).start().await;
+    for sentinel in group.sentinels() {
+        set_user(sentinel, "+@all").await;
+        let () = sentinel
+            .query(redis::cmd("ACL").arg(("SETUSER", "default", "-ping")))
+            .await;
+    }
+    wait_for_dead_peers(group.sentinels(), 2).await;
+
+    let report = diagnosis(&format!("{}?sentinel-login=app:hunter2", group.url())).await;
+
+    assert_eq!(findings_about_peers(&report), ["sentinels-quorum"]);
+}
+
+#[test(long)]
+async fn a_replica_with_two_addresses_counts_once() {
+    let group = ReplicatedGroup::builder().replicas(1).start().await;
+    let replica = &group.nodes()[1];
+    let second_address = Relay::start(replica.address());
+    let port = second_address.address().port().to_string();
+    let () = replica.query(&set("replica-announce-port", &port)).await;
+    let () = replica
+        .query(redis::cmd("CLIENT").arg(("KILL", "TYPE", "master")))
+        .await;
+    for sentinel in group.sentinels() {
+        wait_until("both addresses", Duration::from_secs(60), async || {
+            let entries = known_to(sentinel, "REPLICAS").await;
+            entries.len() == 2 && entries[0]["runid"] == entries[1]["runid"]
+        })
+        .await;
+    }
+
+    let report = diagnosis(&(group.url() + "?replicas=1")).await;
+
+    assert_eq!(severity(&report, "absent-replicas"), None, "{report:#?}");
+    assert_eq!(report.guarantee.unwrap().id, "P5", "{report:#?}");
 }
