@@ -8,9 +8,9 @@ use std::fmt::Display;
 
 use super::facts::ServerFacts;
 use super::obstacles::Obstacle;
-use super::permissions::{ASKING_SENTINELS, confirming_commands};
+use super::permissions::{ASKING_A_CLUSTER, ASKING_SENTINELS, confirming_commands};
 use crate::backend::redis::Confirmation;
-use crate::doctor::report::Severity::{Note, Serious, Warning};
+use crate::doctor::report::Severity::{self, Note, Serious, Warning};
 use crate::doctor::report::{Findings, counted, follow};
 
 const TWO_HOLDERS: &str =
@@ -30,8 +30,11 @@ fn check_default(facts: &ServerFacts, out: &mut Findings) {
         return;
     }
 
-    for obstacle in &facts.obstacles {
+    if let Some(obstacle) = &facts.obstacle {
         report_obstacle(facts, obstacle, out);
+    }
+    if !facts.can_excuse() {
+        report_refused_questions(facts, out);
     }
 
     let has_voters = facts.config.has_sentinels() || facts.config.of_cluster;
@@ -58,11 +61,6 @@ fn report_obstacle(facts: &ServerFacts, obstacle: &Obstacle, out: &mut Findings)
             let cause = format!("the master refuses {}", commands.join(", "));
             (cause, follow("Requiring replicas", &goal))
         }
-        Obstacle::Sentinels(commands) => {
-            let goal = format!("Grant {} to the user in sentinel-login.", allowing(ASKING_SENTINELS));
-            let cause = format!("a sentinel refuses {}", commands.join(", "));
-            (cause, follow("Requiring replicas", &goal))
-        }
         Obstacle::ShardingProxy => (
             "a proxy may send WAIT to the wrong server".to_owned(),
             "Connect without the proxy, with redis+cluster:// if the servers form a cluster. Or set replicas=0, and \
@@ -71,16 +69,40 @@ fn report_obstacle(facts: &ServerFacts, obstacle: &Obstacle, out: &mut Findings)
         ),
     };
 
-    let (severity, why) = if facts.connected_replicas.is_some() && !facts.can_fail_over() {
+    let (severity, why) = unless_without_replicas(facts, TWO_HOLDERS);
+    let found = format!("a grant cannot wait for replicas, because {cause}");
+    out.add(severity, "cannot-confirm", &found).why(why).remedy(remedy);
+}
+
+fn report_refused_questions(facts: &ServerFacts, out: &mut Findings) {
+    let (voter, rules, user) = if facts.config.of_cluster {
+        ("the master", ASKING_A_CLUSTER, "this user")
+    } else {
+        ("a sentinel", ASKING_SENTINELS, "the user in sentinel-login")
+    };
+
+    let questions = facts.refused_questions.join(", ");
+    let found = format!("a missing replica cannot be excused, because {voter} refuses {questions}");
+    let (severity, why) = unless_without_replicas(
+        facts,
+        "Where grants wait for replicas, nothing is granted or renewed while one is missing, as after a failover.",
+    );
+    let goal = format!("Grant {} to {user}.", allowing(rules));
+    out.add(severity, "cannot-excuse", &found)
+        .why(why)
+        .remedy(follow("Requiring replicas", &goal));
+}
+
+/// A warning with this consequence, or a note if the master certainly has no replica.
+fn unless_without_replicas(facts: &ServerFacts, why: &'static str) -> (Severity, &'static str) {
+    if facts.connected_replicas.is_some() && !facts.can_fail_over() {
         (
             Note,
             "That is harmless while the master has no replica, but keepers may log a warning.",
         )
     } else {
-        (Warning, TWO_HOLDERS)
-    };
-    let found = format!("a grant cannot wait for replicas, because {cause}");
-    out.add(severity, "cannot-confirm", &found).why(why).remedy(remedy);
+        (Warning, why)
+    }
 }
 
 /// The ACL rules that allow these commands.

@@ -91,6 +91,14 @@ const WATCHED_REPLICAS: Guarantee = Guarantee {
     ..CONFIRMED_REPLICAS
 };
 
+/// A keeper whose questions are refused may not know of a replica that is disconnected.
+const UNEXCUSED_REPLICAS: Guarantee = Guarantee {
+    deployment: "a master whose replicas confirm each grant, and cannot be excused",
+    breaks: "a failover to a replica that is disconnected or has just returned; a restart of a node that does not sync \
+        every write, or whose user default lacks rights; or node clocks that differ",
+    ..WATCHED_REPLICAS
+};
+
 const UNWATCHED_REPLICAS: Guarantee = Guarantee {
     deployment: "a master whose replicas confirm each grant, unless one is missing",
     promise: "a lock is exclusive until the guard's deadline, even across a failover while all replicas confirm, if \
@@ -150,6 +158,14 @@ const WATCHED_CLUSTER: Guarantee = Guarantee {
     ..CLUSTER
 };
 
+const UNEXCUSED_CLUSTER: Guarantee = Guarantee {
+    deployment: "a cluster whose replicas confirm each grant, and cannot be excused",
+    breaks: "a failover to a replica that is disconnected or has just returned; a restart of a node that does not sync \
+        every write, or whose user default lacks rights; node clocks that differ; two slot moves at once; a failover \
+        during a move; or CLUSTER FAILOVER FORCE or TAKEOVER",
+    ..WATCHED_CLUSTER
+};
+
 pub(super) const fn of_quorum(nodes: usize) -> Guarantee {
     if nodes < 5 { QUORUM_OF_THREE } else { QUORUM_OF_FIVE }
 }
@@ -161,10 +177,12 @@ pub(super) fn of_cluster(reached: &[ServerFacts], masters: usize) -> Guarantee {
         CLUSTER
     } else if reached.iter().all(all_replicas_confirm) {
         CONFIRMED_CLUSTER
-    } else if reached.iter().all(confirms_as_a_shard) {
+    } else if !reached.iter().all(confirms_as_a_shard) {
+        CLUSTER
+    } else if reached.iter().any(ServerFacts::can_excuse) {
         WATCHED_CLUSTER
     } else {
-        CLUSTER
+        UNEXCUSED_CLUSTER
     }
 }
 
@@ -189,10 +207,12 @@ pub(super) fn of_server(facts: &ServerFacts) -> Option<Guarantee> {
     } else if all_replicas_confirm(facts) {
         CONFIRMED_REPLICAS
     } else if facts.confirms_by_default() && facts.can_fail_over() {
-        if facts.config.has_sentinels() {
+        if !facts.config.has_sentinels() {
+            UNWATCHED_REPLICAS
+        } else if facts.can_excuse() {
             WATCHED_REPLICAS
         } else {
-            UNWATCHED_REPLICAS
+            UNEXCUSED_REPLICAS
         }
     } else if facts.known_replicas() > 0 {
         let is_guarded = stops_when_isolated(facts.version(), &facts.settings.0);

@@ -35,6 +35,29 @@ fn assert_cannot_confirm(report: &Diagnosis, refused: &str, rule: &str) {
     assert!(!report.guarantee.unwrap().deployment.contains("replicas confirm"));
 }
 
+/// Asserts a warning that names `refused`, and a guarantee with confirmed grants.
+#[track_caller]
+fn assert_cannot_excuse(report: &Diagnosis, refused: &str, rule: &str) {
+    let found = finding(report, "cannot-excuse");
+    assert_eq!(found.severity, Severity::Warning, "{found:?}");
+    assert!(found.found.ends_with(&format!("refuses {refused}")), "{found:?}");
+    assert!(found.why.contains("nothing is granted or renewed"), "{found:?}");
+    assert!(found.remedy.contains(rule), "{found:?}");
+
+    assert_confirms_without_excuses(report);
+}
+
+#[track_caller]
+fn assert_confirms_without_excuses(report: &Diagnosis) {
+    let deployment = report.guarantee.unwrap().deployment;
+    assert!(deployment.contains("replicas confirm"), "{report:#?}");
+    assert!(deployment.contains("cannot be excused"), "{report:#?}");
+
+    for id in UNCONFIRMED {
+        assert_eq!(severity(report, id), None, "{report:#?}");
+    }
+}
+
 #[test(stores)]
 async fn a_master_without_sentinels_confirms_but_may_keep_its_clients() {
     let group = ReplicatedGroup::builder().replicas(1).sentinels(0).start().await;
@@ -49,6 +72,9 @@ async fn a_master_without_sentinels_confirms_but_may_keep_its_clients() {
         assert!(report.guarantee.unwrap().breaks.contains("keeps its clients"));
         assert_eq!(severity(&report, "no-voters"), Some(Severity::Note), "{report:#?}");
     }
+
+    let report = diagnosis(&as_user(&master.url())).await;
+    assert!(finding(&report, "state-hidden").why.contains("each new keeper pauses"));
 
     let unsynced = finding(&diagnosis(&master.url()).await, "unsynced-nodes").clone();
     assert!(unsynced.found.contains(&group.nodes()[1].address().to_string()));
@@ -89,18 +115,17 @@ async fn a_refusal_is_only_a_note_if_there_is_certainly_no_replica() {
 }
 
 #[test(stores)]
-async fn the_doctors_wait_does_not_need_a_replica_to_reply() {
+async fn a_silent_replica_is_neither_an_obstacle_nor_slow() {
     let group = ReplicatedGroup::builder().replicas(1).sentinels(0).proxied_links();
     let group = group.start().await;
     let master = &group.nodes()[0];
     group.cut_link(1);
-    let waits = master.calls("wait").await;
 
     let report = diagnosis(&master.url()).await;
 
-    assert_eq!(master.calls("wait").await, waits + 1);
     assert_eq!(master.info_field("clients", "blocked_clients").await, "0");
     assert_eq!(severity(&report, "cannot-confirm"), None, "{report:#?}");
+    assert_eq!(severity(&report, "slow-confirmation"), None, "{report:#?}");
 }
 
 #[test(stores)]
@@ -144,7 +169,7 @@ async fn sentinels_must_answer_each_question() {
 
         let report = diagnosis(&format!("{}?sentinel-login=app:hunter2", group.url())).await;
 
-        assert_cannot_confirm(&report, &format!("SENTINEL {}", question.to_uppercase()), all);
+        assert_cannot_excuse(&report, &format!("SENTINEL {}", question.to_uppercase()), all);
     }
 }
 
@@ -165,8 +190,8 @@ async fn a_cluster_must_answer_each_question() {
 
         let reports = diagnoses(&as_user(&cluster.url())).await.unwrap();
 
-        assert_eq!(reports[0].guarantee.unwrap().deployment, "a cluster");
-        assert_cannot_confirm(&reports[1], &format!("CLUSTER {}", question.to_uppercase()), all);
+        assert_confirms_without_excuses(&reports[0]);
+        assert_cannot_excuse(&reports[1], &format!("CLUSTER {}", question.to_uppercase()), all);
     }
 }
 
