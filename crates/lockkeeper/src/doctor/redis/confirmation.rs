@@ -24,6 +24,25 @@ pub(super) fn check(facts: &ServerFacts, out: &mut Findings) {
     }
 }
 
+/// Checks that no replica slows the grants down.
+pub(super) fn check_pace(facts: &ServerFacts, out: &mut Findings) {
+    let Some(slow) = &facts.slow_confirmation else { return };
+
+    let slowest = match &slow.slowest_replicas[..] {
+        [] => String::new(),
+        [replica] => format!("; the slowest is {replica}"),
+        replicas => format!("; the slowest are {}", replicas.join(", ")),
+    };
+    let milliseconds = slow.quickest.as_millis();
+    let found = format!("the replicas take at least {milliseconds} ms to confirm a write{slowest}");
+    out.add(Warning, "slow-confirmation", &found)
+        .why("Each grant and renewal waits that long, because the slowest replica sets the pace of every lock.")
+        .remedy(
+            "Check the load and the network of that replica. If it is a migration or backup tool, let it follow a \
+             replica instead of the master, or stop it.",
+        );
+}
+
 fn check_default(facts: &ServerFacts, out: &mut Findings) {
     // `server.rs` reports the address of a replica, which refuses `WAIT` whatever its permissions are.
     if facts.is_replica() {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use redis::Cmd;
+use redis::{Cmd, Value};
 
 use crate::backend::redis::connection::admin::AdminConnection;
 use crate::backend::redis::reply::any_text;
@@ -31,8 +31,10 @@ impl ReplyFields {
 
     /// Runs a command that replies with a map, or with `name:value` lines as `INFO` does.
     pub(super) async fn query(connection: &AdminConnection, command: &Cmd) -> Result<Self, Error> {
-        let reply = connection.request(command).await?;
+        connection.request(command).await.map(Self::parse)
+    }
 
+    pub(super) fn parse(reply: Value) -> Self {
         // Only one of the two loops finds anything, depending on the type of the reply.
         let mut fields = BTreeMap::new();
         for (name, value) in reply.as_map_iter().into_iter().flatten() {
@@ -42,7 +44,7 @@ impl ReplyFields {
         for (name, value) in lines.lines().filter_map(|line| line.split_once(':')) {
             fields.insert(name.to_owned(), value.to_owned());
         }
-        Ok(Self(fields))
+        Self(fields)
     }
 }
 

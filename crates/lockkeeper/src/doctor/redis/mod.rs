@@ -3,7 +3,8 @@
 //! - [`facts`] queries a server, and `sentinel_views` asks each sentinel what it knows about the master.
 //! - `durability` finds out what a restart does to locks, and `tokens` whether the fencing tokens are ahead of the
 //!   server's clock.
-//! - `obstacles` finds out what prevents a keeper from waiting for replicas.
+//! - `obstacles` finds out what prevents a keeper from waiting for replicas or excusing one, and `pace` times a
+//!   confirmation.
 //! - The checks in [`server`], [`confirmation`], [`replication`], [`sentinels`], [`clocks`] and [`versions`] turn these
 //!   facts into findings, without any I/O.
 //! - [`quorum`] and [`cluster`] check several masters together.
@@ -20,6 +21,7 @@ mod facts;
 mod fields;
 mod guarantee;
 mod obstacles;
+mod pace;
 pub(crate) mod permissions;
 mod quorum;
 mod replication;
@@ -50,6 +52,7 @@ const CHECKS: &[fn(&ServerFacts, &mut Findings)] = &[
     server::check_memory,
     replication::check_availability,
     confirmation::check,
+    confirmation::check_pace,
     replication::check_old_master,
     replication::check_restarts,
     sentinels::check,
@@ -69,9 +72,9 @@ pub(super) struct Diagnosed {
 
 /// Checks which guarantee a deployment gives, and what weakens it.
 ///
-/// This changes no lock and no setting. Its only write is the probe for a sharding proxy, which stores a key with a
-/// random name and removes it again (`backend/redis/connection/sharding.rs`). If the probe is interrupted, that key
-/// expires after five seconds.
+/// This changes no lock and no setting. It writes only to probe for a sharding proxy
+/// (`backend/redis/connection/sharding.rs`), and to time a confirmation (`pace.rs`). Each stores a key with a random
+/// name and removes it again. After an interruption, that key expires within five seconds.
 ///
 /// For a quorum or a cluster, the first diagnosis covers the whole deployment. A diagnosis of each master follows,
 /// including cluster masters that the URL does not name. An unreachable master is then a finding, not an error.

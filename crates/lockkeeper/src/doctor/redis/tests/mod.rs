@@ -16,6 +16,7 @@ mod confirmation;
 mod proxies;
 mod quorum;
 mod sentinels;
+mod slow_replicas;
 
 /// Diagnoses each server of a URL. The long timeout applies to replies too, so no stall of the machine makes it fail.
 async fn diagnoses(url: &str) -> Result<Vec<Diagnosis>, Error> {
