@@ -18,7 +18,7 @@ const MAX_SPARES: usize = 3;
 
 /// A spare is opened once so many batches have been delayed on the last connection.
 ///
-/// A few overlapping calls are not worth a handshake. Nor does a silent server get one, because its batches never end.
+/// A few overlapping calls are not worth a handshake. Nor does a silent server get one, because it confirms no batch.
 const DELAYS_PER_SPARE: u64 = 16;
 
 const CLOSE_UNUSED_AFTER: Duration = Duration::from_secs(10);

@@ -51,7 +51,7 @@ pub(crate) const BY_DEPLOYMENT: [DeploymentCommands; 5] = [
 ];
 
 /// The commands with which a keeper waits for replicas by default. It locks without them too, as with `replicas=0`.
-pub(crate) const CONFIRMING: &[&str] = &["role", "wait"];
+pub(crate) const CONFIRMING: &[&str] = &["role", "wait", "info"];
 
 /// What a cluster adds to [`CONFIRMING`]. Without them a keeper still waits for replicas, but excuses none.
 pub(crate) const ASKING_A_CLUSTER: &[&str] = &["cluster|myid", "cluster|nodes", "cluster|replicas"];

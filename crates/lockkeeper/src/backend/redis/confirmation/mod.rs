@@ -89,6 +89,11 @@ impl Confirmer {
         lock(&self.rule).wait_to_pipeline()
     }
 
+    /// Stops pipelining until a round has confirmed a write.
+    pub(crate) fn note_late_batch(&self) {
+        lock(&self.rule).note_late_batch();
+    }
+
     /// Notes that there are at least this many replicas, before any census.
     pub(crate) fn expect_replicas(&self, replicas: u32) {
         lock(&self.rule).expect_replicas(replicas);

@@ -170,6 +170,9 @@ pub(super) fn take_census(connection: &dyn MasterConnection) -> BoxFuture<'_, Re
         let asked = connection.now();
         if let Some(census) = unless_refused(connection, connection.census(CensusDetail::Presence).await)? {
             connection.confirmer().note_census(&census, asked);
+            if let Err(question) = census.known_to_voters {
+                connection.warn(Warning::CannotExcuse(question));
+            }
         }
         Ok(())
     })

@@ -89,7 +89,13 @@ enum Mode {
 /// The result of the latest `WAIT`.
 #[derive(Clone, Copy, Debug)]
 enum Progress {
-    Confirmed { at: Moment },
+    Confirmed {
+        at: Moment,
+    },
+    /// Since then a batch has been late. Its callers may have left or written nothing, so that is no evidence.
+    Doubtful {
+        confirmed_at: Moment,
+    },
     Short(Shortfall),
 }
 
@@ -99,6 +105,7 @@ struct ReplicaCount {
     online: u32,
     /// All replicas. A write that this many have confirmed needs no voter.
     known: u32,
+    known_to_voters: u32,
     /// When the latest census was sent.
     counted: Option<Moment>,
 }
@@ -137,6 +144,7 @@ impl Rule {
             replicas: ReplicaCount {
                 online: confirmation.strict_count(),
                 known: confirmation.strict_count(),
+                known_to_voters: 0,
                 counted: None,
             },
             progress: Progress::Confirmed { at: Moment::ZERO },
@@ -224,14 +232,24 @@ impl Rule {
     }
 
     /// Notes the replies to a census that was sent at `asked`.
+    ///
+    /// It forgets only replicas that are excused, or that the voters have forgotten. Otherwise a tool that the master
+    /// lists, and the voters do not know, could confirm in place of a replica that was cut off.
     pub(super) fn note_census(&mut self, census: &Census, asked: Moment) {
-        if self.is_automatic() && self.replicas.counted <= Some(asked) {
-            // Without the voters' count, a replica that a partition has disconnected would be forgotten.
-            let known_to_voters = census.known_to_voters.unwrap_or(self.replicas.known);
-            self.replicas.counted = Some(asked);
-            self.replicas.online = census.online();
-            self.set_known(census.online().max(known_to_voters));
+        let before = self.replicas;
+        if !self.is_automatic() || before.counted > Some(asked) {
+            return;
         }
+
+        let known_to_voters = census.known_to_voters.unwrap_or(before.known_to_voters);
+        let forgotten_by_voters = before.known_to_voters.saturating_sub(known_to_voters);
+        let remembered = before.known.saturating_sub(forgotten_by_voters);
+        let remembered = self.excuse.map_or(remembered, |excuse| excuse.required.min(remembered));
+
+        self.replicas.online = census.online();
+        self.replicas.known_to_voters = known_to_voters;
+        self.replicas.counted = Some(asked);
+        self.set_known(census.online().max(known_to_voters).max(remembered));
     }
 
     /// Notes that there are at least this many replicas, which does not replace a census.
@@ -241,7 +259,7 @@ impl Rule {
         }
     }
 
-    /// A new replica is required. One that is forgotten is taken to be one of the excused.
+    /// A new replica is required.
     fn set_known(&mut self, known: u32) {
         let added = known.saturating_sub(self.replicas.known);
         self.replicas.known = known;
@@ -275,7 +293,9 @@ impl Rule {
         };
         match (self.progress, self.shortfall(reply.sent)) {
             // Another connection may have had a later write confirmed before this reply was noted.
-            (Progress::Confirmed { at }, _) => shortfall.since = shortfall.since.max(at),
+            (Progress::Confirmed { at } | Progress::Doubtful { confirmed_at: at }, _) => {
+                shortfall.since = shortfall.since.max(at)
+            }
             // If a further replica is missing, the master may have been cut off only now.
             (_, Some(earlier)) if earlier.confirmed <= confirmed => {
                 shortfall.since = earlier.since;
@@ -284,6 +304,13 @@ impl Rule {
             _ => {}
         }
         self.progress = Progress::Short(shortfall);
+    }
+
+    /// Stops pipelining until a round has confirmed a write.
+    pub(super) const fn note_late_batch(&mut self) {
+        if let Progress::Confirmed { at } = self.progress {
+            self.progress = Progress::Doubtful { confirmed_at: at };
+        }
     }
 
     pub(super) fn shortfall(&self, now: Moment) -> Option<Shortfall> {

@@ -233,6 +233,43 @@ fn no_replica_is_forgotten_while_the_voters_refuse_to_count() {
 }
 
 #[test]
+fn a_tool_does_not_confirm_in_place_of_a_replica_that_was_cut_off() {
+    let mut rule = rule_with(2, 1);
+    rule.note_wait(reply(wait(2, BRIEF), 0, 1));
+    rule.note_evidence(evidence(200, &[HEALTHY], 500, &[known(1, None)]));
+    assert_eq!(
+        rule.next(Stage::InquiredOnce, 1, at(200)),
+        Next::Wait(wait(2, FULL), Stage::WaitedFully)
+    );
+}
+
+#[test]
+fn a_replica_is_forgotten_once_it_is_excused_or_the_voters_forget_it() {
+    // A tool has left.
+    let mut rule = rule_with(2, 1);
+    rule.note_wait(reply(wait(2, BRIEF), 0, 1));
+    rule.note_evidence(evidence_of_listed(200, &[HEALTHY], 500));
+    assert_eq!(rule.next(Stage::InquiredOnce, 1, at(200)), Next::Confirmed);
+    rule.note_census(&census(&[HEALTHY], 1), at(2_200));
+    assert_eq!(rule.wait_to_pipeline(), Some(wait(1, BRIEF)));
+
+    let mut rule = rule_with(1, 2);
+    rule.note_census(&census(&[HEALTHY], 1), at(2_000));
+    assert_eq!(rule.wait_to_pipeline(), Some(wait(1, BRIEF)));
+}
+
+#[test]
+fn a_late_batch_stops_the_pipelining_but_is_no_evidence() {
+    let mut rule = rule_with(1, 1);
+    rule.note_late_batch();
+    assert_eq!(rule.wait_to_pipeline(), None);
+    assert!(rule.shortfall(at(0)).is_none());
+
+    rule.note_wait(reply(wait(1, BRIEF), 0, 1));
+    assert_eq!(rule.wait_to_pipeline(), Some(wait(1, BRIEF)));
+}
+
+#[test]
 fn a_round_waits_briefly_inquires_and_then_waits_fully() {
     let mut rule = rule_with(1, 1);
     assert_eq!(

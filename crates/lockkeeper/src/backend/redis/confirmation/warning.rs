@@ -48,11 +48,11 @@ impl Warnings {
             Warning::CannotExcuse(command) => self.cannot_excuse.call_once(|| {
                 tracing::warn!(
                     %server, %command,
-                    "a command is refused, so all locks stop while a replica is missing; run `lockkeeper doctor`"
+                    "a command is refused, so all locks stop while a replica is missing; run `lockkeeper doctor` for the remedy"
                 );
             }),
             Warning::SlowReplica => self.slow_replica.call_once(|| {
-                tracing::warn!(%server, "a replica confirms slowly, and delays every lock; run `lockkeeper doctor`");
+                tracing::warn!(%server, "a replica confirms slowly, and delays every lock; run `lockkeeper doctor` to find it");
             }),
         }
     }

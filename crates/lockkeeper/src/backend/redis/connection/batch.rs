@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::Connection;
 use super::replicas::{confirmations, until_after, wait_command};
-use crate::backend::redis::confirmation::{Wait, WaitReply};
+use crate::backend::redis::confirmation::{MasterConnection, Wait, WaitReply};
 use crate::backend::redis::reply::not_understood;
 use crate::base::lock;
 use crate::base::task::spawn;
@@ -44,15 +44,13 @@ struct Batch {
 /// A step may need several calls, as when a script is missing or declines. Only the last one can have written.
 pub(in crate::backend::redis) struct PipelinedWait<'a> {
     connection: &'a Arc<Connection>,
-    wait: Wait,
     reply: Mutex<Option<WaitReply>>,
 }
 
 impl<'a> PipelinedWait<'a> {
-    pub(in crate::backend::redis) const fn new(connection: &'a Arc<Connection>, wait: Wait) -> Self {
+    pub(in crate::backend::redis) const fn new(connection: &'a Arc<Connection>) -> Self {
         Self {
             connection,
-            wait,
             reply: Mutex::new(None),
         }
     }
@@ -61,14 +59,21 @@ impl<'a> PipelinedWait<'a> {
         *lock(&self.reply)
     }
 
-    pub(super) async fn send(&self, command: &Cmd) -> Result<Value, StepError> {
+    /// Begins the step's next call. Returns its `WAIT`, or `None` if the call is to be sent alone.
+    pub(super) fn begin_call(&self) -> Option<Wait> {
+        // If a script has already run, it has declined, so the name is probably busy.
+        let has_declined = lock(&self.reply).take().is_some();
+        self.connection.confirmer().wait_to_pipeline().filter(|_| !has_declined)
+    }
+
+    pub(super) async fn send(&self, command: &Cmd, wait: Wait) -> Result<Value, StepError> {
         let connection = self.connection;
         let (sender, receiver) = oneshot::channel();
         let had_task = {
             let mut queue = lock(&connection.batches.0);
             let batch = queue.next.get_or_insert_with(|| Batch {
                 commands: Vec::new(),
-                wait: self.wait,
+                wait,
             });
             batch.commands.push((command.clone(), sender));
             std::mem::replace(&mut queue.has_task, true)
@@ -81,7 +86,7 @@ impl<'a> PipelinedWait<'a> {
 
         let runtime_ended = || StepError::possible(Cause::Unreachable("the connection has closed".to_owned()));
         let (value, reply) = receiver.await.map_err(|_| runtime_ended())??;
-        *lock(&self.reply) = reply;
+        *lock(&self.reply) = reply.filter(|_| !matches!(value, Value::ServerError(_)));
         Ok(value)
     }
 }
@@ -92,7 +97,7 @@ impl Connection {
         lock(&self.batches.0).in_flight
     }
 
-    /// How many batches have had to wait for the one before them.
+    /// How many batches have had to wait for one that was then confirmed.
     pub(in crate::backend::redis) fn delayed_batches(&self) -> u64 {
         lock(&self.batches.0).delayed
     }
@@ -132,13 +137,18 @@ async fn send_batches(connection: Arc<Connection>) {
             }
         }
 
+        if callers.is_empty() {
+            continue;
+        }
+
         // Without callers, this task must not keep a silent connection open.
         let result = tokio::select! {
             biased;
             result = connection.send_with_wait(pipeline, batch.wait) => result,
             () = all_have_left(&mut callers) => Ok((Vec::new(), None)),
         };
-        end_batch(&connection.batches);
+        let is_confirmed = matches!(result, Ok((_, Some(reply))) if reply.confirmed >= batch.wait.replicas);
+        end_batch(&connection, is_confirmed);
 
         match result {
             Ok((values, reply)) => {
@@ -168,8 +178,13 @@ fn begin_batch(batches: &Batches) -> Option<Batch> {
     queue.next.take()
 }
 
-fn end_batch(batches: &Batches) {
-    let mut queue = lock(&batches.0);
+fn end_batch(connection: &Connection, is_confirmed: bool) {
+    // Only a round can excuse a replica. Further batches would just pile up their `WAIT`s, and hide a dead connection.
+    if !is_confirmed {
+        connection.confirmer().note_late_batch();
+    }
+
+    let mut queue = lock(&connection.batches.0);
     queue.in_flight = None;
-    queue.delayed += u64::from(queue.next.is_some());
+    queue.delayed += u64::from(is_confirmed && queue.next.is_some());
 }

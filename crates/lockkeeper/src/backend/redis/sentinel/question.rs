@@ -86,15 +86,23 @@ impl Sentinels {
         self.parse(&self.send(driver, &commands).await?)
     }
 
+    /// Counts the sentinel's replicas, each once although it may know one under several addresses.
+    pub(super) async fn count_replicas(&self, driver: &mut DriverConnection) -> Option<u32> {
+        let mut commands = redis::pipe();
+        self.add_command(&mut commands, "MASTER");
+        self.add_command(&mut commands, "REPLICAS");
+
+        let replies = self.send(driver, &commands).await.ok()?;
+        let [master, replicas] = replies.first_chunk()?;
+        distinct_replicas(master, replicas.as_sequence()?)
+    }
+
     fn add_question(&self, commands: &mut Pipeline) {
         if self.has_one_address() || self.config.replicas == Confirmation::Automatic {
             self.add_command(commands, "MASTER");
         }
         if self.has_one_address() {
             self.add_command(commands, "CKQUORUM");
-        }
-        if self.config.replicas == Confirmation::Automatic {
-            self.add_command(commands, "REPLICAS");
         }
 
         // The address comes last, so that it is never older than the epoch. `SENTINEL MASTER` has an address too, but
@@ -109,18 +117,17 @@ impl Sentinels {
     fn parse(&self, replies: &[Value]) -> Result<SentinelReply, StepError> {
         let (address, earlier) = replies.split_last().ok_or_else(not_understood)?;
         let details = earlier.first();
-        let quorum = earlier.get(1).filter(|_| self.has_one_address());
+        let number = |name| number_field(details?, name);
 
-        // Only the reply to `REPLICAS` is a list.
-        let replicas = earlier.last().and_then(Value::as_sequence).unwrap_or_default();
         Ok(SentinelReply {
             master: self.unless_refused(address).map(host_and_port),
-            epoch: details.and_then(|details| number_field(details, "config-epoch")),
-            quorum: quorum.map_or(SentinelQuorum::Unknown, SentinelQuorum::of),
+            epoch: number("config-epoch"),
+            quorum: earlier.get(1).map_or(SentinelQuorum::Unknown, SentinelQuorum::of),
             replicas: match details {
                 Some(details) if self.refuses_command(details) => Err("SENTINEL MASTER"),
-                Some(details) => Ok(distinct_replicas(details, replicas).unwrap_or(0)),
-                None => Ok(0),
+                _ => Ok(number("num-slaves")
+                    .and_then(|count| count.try_into().ok())
+                    .unwrap_or(0)),
             },
         })
     }

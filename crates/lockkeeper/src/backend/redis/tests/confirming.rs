@@ -1,5 +1,6 @@
 //! Grants that replicas must confirm, step by step.
 
+use lockkeeper_testkit::one_replica::wait_for_confirmation;
 use lockkeeper_testkit::{Matcher, Proxy, ReplicatedGroup, assert_in_time, wait_until};
 
 use super::*;
@@ -141,8 +142,9 @@ async fn behind_proxy() -> (EngineOnRedis, Proxy, RedisServer) {
     let master = RedisServer::builder().config("repl-diskless-sync-delay", "0").start();
     let source = format!("127.0.0.1 {}", master.address().port());
     let replica = RedisServer::builder().config("replicaof", &source).start();
+    wait_for_confirmation(&master).await;
     let proxy = Proxy::start(master.address());
-    let redis = EngineOnRedis::through(master, &format!("{}?replicas=1", proxy.url()), |config| config).await;
+    let redis = EngineOnRedis::through(master, &proxy.url(), |config| config).await;
 
     let first = asking(&target(Layout::Redisson, "first"), &owner());
     wait_until("a grant", LONG_TIMEOUT, async || redis.acquire(&first).await).await;
@@ -167,6 +169,53 @@ async fn an_acquire_travels_with_its_wait_unless_the_name_was_just_busy() {
     let waits = proxy.requests_of("WAIT");
     redis.busy(&target).await;
     assert_in_time!(proxy.requests_of("WAIT") == waits);
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Silent {
+    Replica,
+    Connections,
+}
+
+/// No caller stays until the `WAIT` of its batch has ended.
+#[test(long = [Silent::Replica, Silent::Connections], multi_thread)]
+async fn impatient_callers_are_served_again(silent: Silent) {
+    let (redis, proxy, replica) = behind_proxy().await;
+    let _fault = match silent {
+        Silent::Replica => {
+            replica.freeze();
+            None
+        }
+        Silent::Connections => {
+            let opened = proxy.connections();
+            let of_open_ones = Matcher::any().when(move |request| request.connection <= opened);
+            Some(proxy.on(of_open_ones).hold_requests())
+        }
+    };
+
+    wait_until("a grant", LONG_TIMEOUT, async || {
+        let acquire = asking(&target(Layout::Redisson, &owner().to_string()), &owner());
+        redis
+            .perform_on(StepOrigin::Caller, acquire, Duration::from_millis(100))
+            .await
+    })
+    .await;
+}
+
+#[test(timed)]
+async fn a_missing_replica_delays_only_the_first_busy_reply() {
+    let server = RedisServer::start();
+    let url = format!("{}?replicas=1", server.url());
+    let redis = EngineOnRedis::through(server, &url, |config| config).await;
+    let _: u32 = redis.ask(&["HSET", "held", "other:1", "1"]).await;
+
+    for _ in 0..3 {
+        let acquire = asking(&target(Layout::Redisson, "held"), &owner());
+        let outcome = redis.acquire_on(StepOrigin::Background, acquire).await;
+        assert_in_time!(matches!(outcome, Ok(Acquired::Busy(_))), "{outcome:?}");
+    }
+
+    assert_eq!(redis.server.calls("wait").await, 1);
 }
 
 #[test(long, multi_thread)]

@@ -13,9 +13,10 @@ use crate::fixture::{HOUR, SOON};
 const GUIDE: &str = include_str!("../../../../../src/guide/security.md");
 
 /// The rules that only the confirmation needs. Behind sentinels, a keeper needs `+role` anyway.
-const CONFIRMING: [&str; 8] = [
+const CONFIRMING: [&str; 9] = [
     "+role",
     "+wait",
+    "+info",
     "+cluster|myid",
     "+cluster|nodes",
     "+cluster|replicas",
