@@ -50,7 +50,9 @@ pub(crate) const BY_DEPLOYMENT: [DeploymentCommands; 5] = [
     (|node| node.replicas.strict_count() > 0, &["wait"]),
 ];
 
-/// The commands with which a keeper waits for replicas by default. It locks without them too, as with `replicas=0`.
+/// The commands with which a keeper waits for replicas by default.
+///
+/// Without the first two it locks as with `replicas=0`. Without `INFO` it takes longer to excuse a silent replica.
 pub(crate) const CONFIRMING: &[&str] = &["role", "wait", "info"];
 
 /// What a cluster adds to [`CONFIRMING`]. Without them a keeper still waits for replicas, but excuses none.

@@ -18,7 +18,7 @@ pub(super) fn number_field(entry: &Value, name: &str) -> Option<u64> {
 /// How many replicas a sentinel knows, by its replies to `SENTINEL MASTER` and `SENTINEL REPLICAS`.
 ///
 /// The second omits those with `replica-announced no`. Both count a server once for each of its addresses.
-pub(super) fn distinct_replicas(master: &Value, replicas: &[Value]) -> Option<u32> {
+pub(crate) fn distinct_replicas(master: &Value, replicas: &[Value]) -> Option<u32> {
     let ids = replicas
         .iter()
         .chain([master])

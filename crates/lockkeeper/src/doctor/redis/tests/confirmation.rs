@@ -88,7 +88,7 @@ async fn a_refused_command_prevents_the_confirmation(command: &'static str) {
     let url = as_user(&master.url());
 
     let report = diagnosis(&url).await;
-    assert_cannot_confirm(&report, command, "+role +wait");
+    assert_cannot_confirm(&report, command, "+info +role +wait");
     assert_eq!(report.guarantee.unwrap().id, "P3");
     assert_eq!(severity(&report, "old-master-goes-on"), Some(Severity::Warning));
 

@@ -126,7 +126,7 @@ async fn a_slow_replica_is_found_on_each_shard_with_the_doctors_own_acl_rule() {
     let url = with_parameters(&cluster.url(), "prefix=shop:");
     let rule = diagnosis(&url).await.acl_rule.unwrap();
     for node in cluster.nodes() {
-        set_user(node, &format!("{rule} +info")).await;
+        set_user(node, &rule).await;
     }
 
     for master in cluster.nodes() {

@@ -22,7 +22,8 @@ use crate::backend::redis::reply::HostAndPort;
 use crate::base::lock;
 use crate::base::task::join_all;
 
-const QUESTIONS: [Question; 3] = ["SENTINEL REPLICAS", "SENTINEL SENTINELS", "SENTINEL MASTER"];
+/// The commands with which a keeper finds out whether it may excuse a replica.
+pub(crate) const QUESTIONS: [Question; 3] = ["SENTINEL REPLICAS", "SENTINEL SENTINELS", "SENTINEL MASTER"];
 
 /// How long the news of a forced failover may take to reach the other sentinels. It usually takes up to a second.
 const NEWS_DELAY: Duration = Duration::from_secs(2);

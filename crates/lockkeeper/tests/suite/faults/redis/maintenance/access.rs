@@ -144,7 +144,7 @@ async fn requiring_replicas() {
     let old_contest = Contest::start(&old_url).await;
 
     let mut procedure = Procedure::advised("Requiring replicas", &admin, "unconfirmed-replicas").await;
-    let rules = "+role +wait";
+    let rules = "+info +role +wait";
     expect_remedy(&new_url, "cannot-confirm", &[rules, "Requiring replicas"]).await;
     procedure.then("grant the keepers' users the commands");
     operator.change_every_node(&[&format!("ACL SETUSER app {rules}")]).await;
