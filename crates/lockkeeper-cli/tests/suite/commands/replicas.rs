@@ -72,7 +72,8 @@ async fn a_short_wait_gets_a_free_lock_long_after_the_replica_has_gone_missing()
     let scenario = async |absence: Absence| {
         let servers = Servers::start(Deployment::Plain, SilentReplica::StaysListed).await;
         // A missing script would cost the first call a second `WAIT`.
-        Keeper::builder().load_scripts(&servers.url()).await.unwrap();
+        let loaded = Keeper::builder().load_scripts(&servers.url()).await.unwrap();
+        assert!(loaded.iter().all(|server| server.result.is_ok()));
         absence.begin(servers.master(), servers.replica()).await;
         sleep(PAUSE_ENDS_WITHIN).await;
         failures_of_runs(&servers, "500ms", absence).await
