@@ -228,15 +228,14 @@ async fn callers_that_queue_get_a_few_more_connections_for_a_while() {
     };
     wait_until("the usual connections", LONG_TIMEOUT, async || have(4).await).await;
 
-    let _distance = proxy.on(Matcher::any()).delay_replies(Duration::from_millis(10));
-    let call_for = async |caller: u64| {
-        for call in 0..100 {
-            tokio::time::sleep(Duration::from_millis((caller + call) % 7)).await;
-            let name = format!("{caller}:{call}");
-            redis.granted(&asking(&target(Layout::Redisson, &name), &owner())).await;
-        }
+    // The calls arrive at a steady rate. Callers that wait for their replies can fall into step, and never queue.
+    let _distance = proxy.on(Matcher::any()).delay_replies(Duration::from_millis(40));
+    let call = async |number: u64| {
+        tokio::time::sleep(Duration::from_millis(2 * number)).await;
+        let name = format!("call:{number}");
+        redis.granted(&asking(&target(Layout::Redisson, &name), &owner())).await;
     };
-    futures_util::future::join_all((0..32).map(call_for)).await;
+    futures_util::future::join_all((0..3_000).map(call)).await;
     assert_in_time!(have(7).await.is_ok(), "{}", proxy.open_connections());
 
     wait_until("the end of the spares", 4 * LONG_TIMEOUT, async || have(4).await).await;
