@@ -1,4 +1,4 @@
-//! Checks that a call has failed because its hold was lost.
+//! Macros for tests about lost holds.
 
 /// Asserts that a result is `Err(lockkeeper::Error::Lost { .. })` with the given `LossReason`.
 ///
@@ -11,4 +11,13 @@ macro_rules! assert_lost {
             other => panic!("expected a lost hold, but got {other:?}"),
         }
     };
+}
+
+/// Moves a guard into a task that drops it once it is lost, as a holder should. The task returns the `LossReason`.
+#[macro_export]
+macro_rules! drop_when_lost {
+    ($guard:expr) => {{
+        let guard = $guard;
+        ::tokio::spawn(async move { guard.lost().await })
+    }};
 }

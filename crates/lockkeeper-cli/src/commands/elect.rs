@@ -88,6 +88,8 @@ pub(super) fn elect(arguments: &ElectArguments) -> Exit {
         holder.acquire_again(campaign.request(true), promise);
     };
 
+    // A term may have been won just after an interrupt. Its view would keep the resignation waiting.
+    drop(outcome);
     holder.finish();
     exit
 }

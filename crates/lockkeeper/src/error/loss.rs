@@ -30,7 +30,7 @@ pub enum LossReason {
     /// The keeper was closed.
     #[error("the keeper was closed")]
     KeeperClosed,
-    /// The leader of an election resigned, or a job run was cancelled, panicked, or failed under
+    /// The leader of an election resigned, work under the lock was cancelled or panicked, or a job failed under
     /// [`Job::repeat`](crate::Job::repeat).
     #[error("its holder has resigned")]
     Resigned,

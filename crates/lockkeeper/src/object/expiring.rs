@@ -19,8 +19,8 @@ macro_rules! leave_to_expire_method {
             /// [views](crate::HoldView) report it as released.
             ///
             /// On **Redis**, the hold outlives [`Keeper::close`](crate::Keeper::close) and the process. On
-            /// **PostgreSQL, etcd and ZooKeeper**, it is released when its lease expires or on `close`. If the process
-            /// exits without `close`, the hold is released when its
+            /// **PostgreSQL, etcd and ZooKeeper**, it is released when its lease expires, or when `close` ends the
+            /// sessions. If the process exits before that, the hold is released when its
             /// [session](crate::guide::etcd_and_zookeeper#sessions) expires, which can be before or after the end of
             /// the lease.
             ///

@@ -114,7 +114,7 @@ macro_rules! hold_methods {
                 self.view().lost()
             }
 
-            /// Returns a read-only view of the hold that does not keep it alive.
+            /// Returns a read-only view of the hold that does not delay an ordinary release.
             #[must_use]
             pub fn view(&self) -> $crate::HoldView<$token> {
                 $crate::HoldView::new($crate::object::guard::Holds::parts(&self.0), $token_of(self))
@@ -208,7 +208,7 @@ macro_rules! hold_methods {
             /// The work's own error, or else [`Error::Lost`] if the hold was lost before its release.
             ///
             /// # Cancel safety
-            /// The work is dropped, and then the hold is released in the background.
+            /// The work is dropped, and the hold is released in the background once its views are dropped too.
             pub async fn run<T, E, F>(self, work: impl FnOnce($crate::HoldView<$token>) -> F) -> Result<T, E>
             where
                 F: Future<Output = Result<T, E>>,
@@ -227,7 +227,7 @@ macro_rules! hold_methods {
             /// - The work's own error, or else [`Error::Lost`] if the hold was lost before its release.
             ///
             /// # Panics
-            /// If the work panics, the hold is released and the panic propagates to the caller.
+            /// If the work panics, the hold ends as after a cancelled `run`, and the panic propagates to the caller.
             ///
             /// # Cancel safety
             /// Once the future has been polled, the work runs until it finishes or the hold is lost. Its result is

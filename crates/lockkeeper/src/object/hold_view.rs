@@ -21,11 +21,12 @@ use crate::service::wait_queue::GuardInner;
 ///
 /// It is cheap to clone and can be sent to other tasks. None of its methods sends a request.
 ///
-/// A view does not delay an ordinary release. But after a loss, a resignation or [`close`](crate::Keeper::close), the
-/// release waits until all views are dropped, for at most the [`margin`](Self::margin). So work that needs time to stop
-/// should keep its view until it has stopped. If a multi lock loses only some of its locks, the others are released
-/// with its guard, without that wait. Releasing the guard from [`campaign`](crate::Election::campaign) resigns without
-/// that wait too.
+/// **Work that outlives its future, as in `spawn_blocking`, should keep a view until it has stopped.** After a
+/// resignation, [`close`](crate::Keeper::close) or the cancellation of `run` or `carry`, the lock is released only when
+/// all views are dropped. It is no longer renewed, so a forgotten view keeps it for the rest of the lease. After a
+/// loss, the release waits for at most the [`margin`](Self::margin).
+///
+/// Otherwise a view does not delay the release: not if you unlock or drop the guard, nor if the work returns.
 ///
 /// # Examples
 /// ```
@@ -128,8 +129,8 @@ impl<T> HoldView<T> {
 
     /// The minimum time that the lock stays on the server after the deadline.
     ///
-    /// Cancelled work must stop within this time. It counts from the deadline, so a paused process that notices the
-    /// loss late has less of it left. It is zero after [`LossReason::GoneOnServer`].
+    /// After a loss, work must stop within this time. It counts from the deadline, so a paused process that notices
+    /// the loss late has less of it left. It is zero after [`LossReason::GoneOnServer`].
     #[must_use]
     pub fn margin(&self) -> Duration {
         self.holds.iter().map(SingleView::margin).min().unwrap_or_default()
@@ -137,8 +138,8 @@ impl<T> HoldView<T> {
 
     /// Completes when the hold is lost, no later than the deadline.
     ///
-    /// It also completes when the keeper is closed or the candidate resigns, but never if the lock is released
-    /// normally. The future is cancel safe, and counts as a view until it completes.
+    /// It also completes when the keeper is closed, the candidate resigns, or `run` or `carry` is cancelled, but never
+    /// if the lock is released normally. The future is cancel safe, and counts as a view until it completes.
     pub fn lost(&self) -> impl Future<Output = LossReason> + Send + use<T> {
         let holds = Arc::clone(&self.holds);
         async move {
@@ -190,13 +191,13 @@ struct SingleView {
 
 impl Drop for SingleView {
     fn drop(&mut self) {
-        self.hold.users.remove();
+        self.hold.users.remove_view(self.token, &self.core.flush);
     }
 }
 
 impl SingleView {
     fn of(guard: &Arc<GuardInner>) -> Self {
-        guard.hold.users.add_view();
+        guard.hold.users.add_view(guard.token);
         Self {
             hold: Arc::clone(&guard.hold),
             core: Arc::clone(guard.core()),
@@ -251,8 +252,12 @@ impl SingleView {
 /// Returns the state of a guard with several holds: lost if any is lost, otherwise doubtful if any is doubtful.
 pub(super) fn worst(states: impl Iterator<Item = HoldState>) -> HoldState {
     states.fold(HoldState::Held, |worst, state| match (worst, state) {
-        // A set that has lost one lock releases the others, which must not hide that loss.
-        (HoldState::Lost(LossReason::Released), state @ HoldState::Lost(_)) => state,
+        // A set that has lost one lock releases or resigns the others, which must not hide that loss.
+        (HoldState::Lost(LossReason::Released | LossReason::Resigned), HoldState::Lost(reason))
+            if reason != LossReason::Released =>
+        {
+            HoldState::Lost(reason)
+        }
         // The first loss stays, and `Held` changes nothing. In all other cases the next state wins.
         (state @ HoldState::Lost(_), _) | (state, HoldState::Held) | (_, state) => state,
     })

@@ -33,8 +33,8 @@ macro_rules! run_and_carry {
             ///   current `.await`. Any part of the work, or all of it, may have taken effect.
             ///
             /// # Cancel safety
-            /// The work is dropped, and then the hold is released in the background. A request or a child process that
-            /// the work has started may therefore keep running without the lock.
+            /// The work is dropped, and the hold is released in the background once its [views](HoldView) are dropped
+            /// too. A request or a child process that the work has started may keep running without the lock.
             pub async fn $run<T, E, F>(&self, work: impl FnOnce($view) -> F) -> Result<T, E>
             where
                 F: Future<Output = Result<T, E>>,
@@ -51,7 +51,7 @@ macro_rules! run_and_carry {
             /// If a [closing](crate::Keeper::close) keeper no longer accepts work, the error is [`Error::Closed`].
             ///
             /// # Panics
-            /// If the work panics, the hold is released and the panic propagates to the caller.
+            /// If the work panics, the hold ends as after a cancelled `run`, and the panic propagates to the caller.
             ///
             /// # Cancel safety
             /// A waiting caller leaves the queue, and its work never starts. Work that has started continues until it

@@ -11,6 +11,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use super::attempt::{Grant, HoldSpec};
+use super::hold_end::{HoldEnd, Report, TimeLeft};
 use super::hold_users::HoldUsers;
 use super::meters::{Counted, Meters};
 use crate::base::clock::{AtomicMoment, Moment};
@@ -40,7 +41,8 @@ pub enum Unlocked {
     Freed,
     /// The lock was handed off to the next caller in this process, without a release.
     HandedOff,
-    /// Another guard of the same hold (re-entry) still exists. No loss is known, but the server was not asked.
+    /// After re-entry, another guard of the same hold still exists, or a view of work that was cancelled. No loss is
+    /// known, but the server was not asked.
     StillHeld,
     /// The hold has ended on the server. A reply was lost, so it is unknown whether this call ended it.
     Ended,
@@ -76,8 +78,6 @@ pub(crate) struct Hold {
     pub(super) renewal_due: AtomicMoment,
     pub(super) renewals: RenewalStatus,
     pub(super) meters: Arc<Meters>,
-    /// Detects a forked child, which inherits the memory, but not the lock.
-    fork: forkguard::Guard,
     /// The deadline that follows from the lease and `max_hold`.
     ///
     /// On a store with sessions, the session may end earlier. The method `deadline` takes that into account too.
@@ -87,7 +87,7 @@ pub(crate) struct Hold {
     longest_lease_ms: AtomicU64,
     pub(crate) users: HoldUsers,
     /// If a release and a loss race, the one that sets this first counts.
-    end: OnceLock<LossReason>,
+    end: OnceLock<HoldEnd>,
     changed: Notify,
     lost: Notify,
 }
@@ -121,11 +121,10 @@ impl Hold {
             renewal_due: AtomicMoment::default(),
             renewals: RenewalStatus::default(),
             meters,
-            fork: forkguard::new(),
             deadline: AtomicMoment::new(since.plus(grant.trusted).or_earlier(max_deadline)),
             doubtful_from: AtomicMoment::new(doubtful_from),
             longest_lease_ms: AtomicU64::new(grant.attempt.step.lease_ms),
-            users: HoldUsers::default(),
+            users: HoldUsers::new(),
             end: OnceLock::new(),
             changed: Notify::new(),
             lost: Notify::new(),
@@ -157,9 +156,9 @@ impl Hold {
     /// The state at `now`. If the deadline has passed, this call marks the hold as lost.
     pub(crate) fn state(&self, now: Moment) -> HoldState {
         if self.max_deadline().is_some_and(|end| now >= end) {
-            self.lose(LossReason::MaxHoldReached);
+            self.end(&HoldEnd::Expired(LossReason::MaxHoldReached));
         } else if now >= self.deadline() && self.is_live() {
-            self.lose(self.why_expired(now));
+            self.end(&HoldEnd::Expired(self.why_expired(now)));
         }
 
         let mut doubtful_from = self.doubtful_from.get();
@@ -167,12 +166,12 @@ impl Hold {
         if let Some((session, _)) = &self.grant.session {
             doubtful_from = doubtful_from.min(session.since().plus(session.timeout / 2));
             if session.is_gone() {
-                self.lose(LossReason::GoneOnServer);
+                self.end(&HoldEnd::GoneOnServer);
             }
         }
 
         match self.end.get() {
-            Some(reason) => HoldState::Lost(reason.clone()),
+            Some(end) => HoldState::Lost(end.reason()),
             None if now >= doubtful_from => HoldState::Doubtful,
             None => HoldState::Held,
         }
@@ -225,16 +224,20 @@ impl Hold {
     /// The lease and the session each have a margin. Either may set the deadline, so only the smaller margin is
     /// certain. A hold that the server no longer has leaves no time at all.
     pub(crate) fn margin(&self) -> Duration {
-        if self.end.get() == Some(&LossReason::GoneOnServer) {
+        if self.time_left() == Some(TimeLeft::Nothing) {
             return Duration::ZERO;
         }
         let of_session = self.grant.session.iter().map(|(_, terms)| terms.effective_margin());
         of_session.fold(self.spec().terms.effective_margin(), Ord::min)
     }
 
+    /// Until when the server certainly keeps the hold without another renewal.
+    pub(super) fn end_of_lease(&self) -> Moment {
+        self.deadline().plus(self.margin())
+    }
+
     pub(super) fn is_of_this_process(&self) -> bool {
-        // The detector reports a fork only once, so each check uses a copy.
-        !self.fork.clone().detected_fork()
+        !self.users.are_inherited()
     }
 
     /// Whether a release that is sent `now` still undoes the grant, as is needed if the caller never takes its guard.
@@ -255,53 +258,50 @@ impl Hold {
     }
 
     pub(super) fn is_released(&self) -> bool {
-        self.end.get() == Some(&LossReason::Released)
+        self.end.get() == Some(&HoldEnd::Released)
     }
 
-    /// Marks the hold as lost, unless it has already ended.
-    pub(crate) fn lose(&self, reason: LossReason) {
-        if self.end_as(&reason) && reason != LossReason::Resigned {
-            self.report_loss(&reason);
+    /// Whether the hold has ended although nothing was wrong with it.
+    pub(super) fn was_healthy(&self) -> bool {
+        self.time_left() == Some(TimeLeft::RestOfLease)
+    }
+
+    fn time_left(&self) -> Option<TimeLeft> {
+        self.end.get().map(|end| end.rules().time_left)
+    }
+
+    /// Ends the hold, unless it has already ended.
+    pub(super) fn end(&self, why: &HoldEnd) {
+        if self.end.set(why.clone()).is_err() {
+            return;
         }
-    }
 
-    /// Ends a hold that a conversion may have replaced. The server has then lost nothing, so no loss is counted.
-    pub(super) fn give_up(&self) {
-        self.end_as(&LossReason::GoneOnServer);
-    }
-
-    /// Returns false if the hold had already ended.
-    fn end_as(&self, reason: &LossReason) -> bool {
-        let is_first = self.end.set(reason.clone()).is_ok();
-        if is_first {
-            self.changed.notify_waiters();
+        self.changed.notify_waiters();
+        if *why != HoldEnd::Released {
             self.lost.notify_waiters();
-            self.log_end_of_term(reason);
         }
-        is_first
+        self.log_end_of_term(why);
+        self.report(why);
     }
 
     /// Counts a loss that only the release has found, by a reply that arrives at `now`.
     ///
     /// After the deadline that is no loss, because the lease may have expired after the work had ended.
     pub(super) fn note_absence(&self, now: Moment) {
-        use LossReason::{KeeperClosed, Released, Resigned};
-
-        let was_relied_on = matches!(self.end.get(), Some(Released | Resigned | KeeperClosed));
-        if was_relied_on && self.target().spec.is_leased() && now < self.deadline() {
-            self.report_loss(&LossReason::GoneOnServer);
+        if self.was_healthy() && self.target().spec.is_leased() && now < self.deadline() {
+            self.report(&HoldEnd::GoneOnServer);
         }
     }
 
-    #[cold]
-    fn report_loss(&self, reason: &LossReason) {
-        if !self.has_been_used.load(Ordering::Acquire) {
+    fn report(&self, end: &HoldEnd) {
+        let report = end.rules().report;
+        if report == Report::Silent || !self.has_been_used.load(Ordering::Acquire) {
             return;
         }
 
+        let (name, owner, reason) = (&self.target().name, self.owner(), end.reason());
         self.meters.count(Counted::Lost(reason.as_str()), self.spec().label);
-        let (name, owner) = (&self.target().name, self.owner());
-        if *reason == LossReason::KeeperClosed {
+        if report == Report::Info {
             tracing::info!(%name, %owner, "ending a hold, because the keeper is closing");
         } else {
             tracing::warn!(%name, %owner, reason = reason.as_str(), detail = %reason, "lock lost");
@@ -315,10 +315,10 @@ impl Hold {
         tracing::info!(%name, term, "became the leader");
     }
 
-    fn log_end_of_term(&self, reason: &LossReason) {
+    fn log_end_of_term(&self, end: &HoldEnd) {
         if self.is_term.load(Ordering::Relaxed) {
             let name = &self.target().name;
-            tracing::info!(%name, reason = reason.as_str(), "no longer the leader");
+            tracing::info!(%name, reason = end.reason().as_str(), "no longer the leader");
         }
     }
 
@@ -328,9 +328,9 @@ impl Hold {
     }
 
     /// Tells the holder to stop. A hold whose deadline has passed by `now` is lost for that reason instead.
-    pub(super) fn interrupt(&self, reason: LossReason, now: Moment) {
+    pub(super) fn interrupt(&self, why: &HoldEnd, now: Moment) {
         if !self.is_lost(now) {
-            self.lose(reason);
+            self.end(why);
         }
     }
 
@@ -340,16 +340,10 @@ impl Hold {
             return Err(reason);
         }
 
-        let release = || {
-            self.log_end_of_term(&LossReason::Released);
-            LossReason::Released
-        };
-        match self.end.get_or_init(release) {
-            LossReason::Released => {
-                self.changed.notify_waiters();
-                Ok(())
-            }
-            reason => Err(reason.clone()),
+        self.end(&HoldEnd::Released);
+        match self.end.get() {
+            Some(HoldEnd::Released) | None => Ok(()),
+            Some(loss) => Err(loss.reason()),
         }
     }
 
@@ -391,7 +385,7 @@ impl Hold {
     /// Waits until the hold is marked as lost. A release does not end the wait.
     pub(super) async fn marked_lost(&self) {
         let lost = self.lost.notified();
-        if matches!(self.end.get(), None | Some(LossReason::Released)) {
+        if matches!(self.end.get(), None | Some(HoldEnd::Released)) {
             lost.await;
         }
     }

@@ -22,13 +22,13 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::hold::Hold;
+use super::hold_end::HoldEnd;
 use super::meters::Timed;
 use super::traffic::TrafficTable;
 use super::{CLOCK_CHECK_INTERVAL, Timebase, lock};
 use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::random::HashMap;
 use crate::engine::{Answer, Engine, NewTtl, Renew, RenewalKind, Renewed, StepError, StepOrigin};
-use crate::error::LossReason;
 
 /// The most holds in one renewal step. The engine may split the step into several scripts.
 const MAX_BATCH_SIZE: usize = 1_000;
@@ -127,7 +127,7 @@ impl Renewal {
                     && !hold.is_lost(Moment::of(&*clock))
                     && !hold.is_converting.load(Ordering::Acquire)
                 {
-                    hold.lose(LossReason::GoneOnServer);
+                    hold.end(&HoldEnd::GoneOnServer);
                 }
             });
         }
@@ -292,7 +292,7 @@ impl Renewal {
                 // This read hold is being upgraded, and the write hold may already have replaced it. That is no loss.
                 // The hold stays off the schedule, and the upgrade calls `add` again if it fails without effect.
                 Ok(Renewed::Gone) if hold.is_converting.load(Ordering::Acquire) => {}
-                Ok(Renewed::Gone) => hold.lose(LossReason::GoneOnServer),
+                Ok(Renewed::Gone) => hold.end(&HoldEnd::GoneOnServer),
                 Err(error) => self.retry(hold, &error, now),
             }
         }

@@ -12,6 +12,7 @@ mod extensions;
 mod fixture;
 mod holder_lookups;
 mod jobs;
+mod known_work;
 mod kubernetes;
 mod leaders;
 mod losses;

@@ -190,6 +190,7 @@ async fn closing_fails_the_detached_writers(store: Store) {
     let cohort = Cohort::of(&fleet, 3, |lock| lock).await;
     assert_eq!(settled_queue_length(&fleet).await, 3);
 
+    drop_when_lost!(cohort.guard);
     assert!(cohort.keeper.close().await.unconfirmed.is_empty());
 
     assert_all_fail(cohort.writers, |error| matches!(error, Error::Closed)).await;

@@ -1,7 +1,7 @@
-//! A hold that ends without an unlock stays on the server until its work has stopped, or its margin has passed.
+//! A hold that ends without an unlock stays on the server while its work is stopping.
 //!
-//! The *margin* is the time that work gets to stop after its hold is lost. The keeper takes the work for running as
-//! long as a guard or a view of the hold exists.
+//! The keeper takes the work for running as long as a guard or a view of the hold exists. The *margin* is how long it
+//! waits for that after a loss, and how long `close` waits. `known_work.rs` covers work that needs longer.
 
 use std::future::pending;
 use std::time::Duration;
@@ -46,20 +46,20 @@ async fn closing_releases_each_lock_when_its_work_has_stopped(store: Store) {
         let [keeper, standby] = [(); 2].map(|()| fleet.keeper());
 
         let mut waiters = Vec::new();
-        for (name, time_to_stop) in [("a", secs(60)), ("b", ms(500)), ("c", secs(60)), ("d", ms(0))] {
+        for (name, time_to_stop) in [("a", secs(5)), ("b", ms(500)), ("c", secs(15)), ("d", ms(0))] {
             let guard = keeper.mutex(name).margin(MARGIN).lock().await.unwrap();
             spawn(guard.run(async move |hold| {
                 stop_slowly(hold, time_to_stop);
                 pending::<Result<(), Error>>().await
             }));
-            waiters.push((locking(&standby.mutex(name)), time_to_stop.min(MARGIN)));
+            waiters.push((locking(&standby.mutex(name)), time_to_stop));
         }
         sleep(secs(1)).await;
 
         let began = Instant::now();
         match closing {
             Closing::Awaited => {
-                assert_eq!(keeper.close().await.freed, ["a", "b", "c", "d"]);
+                assert_eq!(keeper.close().await.freed, ["b", "d"]);
                 assert_just_after(began.elapsed(), MARGIN);
             }
             Closing::Cancelled => assert!(timeout(ms(100), keeper.close()).await.is_err()),
@@ -84,7 +84,7 @@ async fn closing_waits_for_a_guard_with_a_long_margin(store: Store) {
     let margin = guard.view().margin();
 
     let (report, took) = timed(keeper.close()).await;
-    assert_eq!(report.freed.len(), 1);
+    assert_eq!(report.unconfirmed, ["a"]);
     assert!(!report.timed_out);
     assert_just_after(took, margin);
 }

@@ -66,7 +66,8 @@ pub(super) struct LockUnderTest {
     /// The guards that the actions have got. No pair has two that may share the lock.
     guards: Mutex<Vec<AnyGuard>>,
     has_unfinished_work: AtomicBool,
-    has_close_returned: AtomicBool,
+    /// The report of the latest call of `close` that has returned.
+    report: Mutex<Option<CloseReport>>,
 }
 
 impl LockUnderTest {
@@ -86,7 +87,7 @@ impl LockUnderTest {
             scope: Scope::new(),
             guards: Mutex::default(),
             has_unfinished_work: AtomicBool::new(false),
-            has_close_returned: AtomicBool::new(false),
+            report: Mutex::default(),
         })
     }
 
@@ -118,7 +119,7 @@ impl LockUnderTest {
             Ok(Outcome::Guard(guard)) => self.keep(guard),
             Ok(Outcome::Closed(report)) => {
                 ensure!(!report.timed_out, "close has timed out");
-                self.has_close_returned.store(true, Ordering::SeqCst);
+                *lock(&self.report) = Some(report);
             }
             // The other action or a stall of the machine can make a try fail.
             Ok(Outcome::Nothing) | Err(Error::Busy { .. } | Error::Unreachable { .. }) => {}
@@ -127,22 +128,34 @@ impl LockUnderTest {
         }
 
         self.check_holders()?;
-        if self.has_close_returned.load(Ordering::SeqCst) {
-            self.check_closed()?;
-        }
-        Ok(())
+        let report = lock(&self.report).clone();
+        report.map_or(Ok(()), |report| self.check_closed(&report))
     }
 
     /// Checks the promises after both actions, and closes the keeper.
     pub(super) fn check_end(&self) -> Result<()> {
         // Closing would also release a hold that was leaked.
+        if lock(&self.guards).is_empty() {
+            self.wait_until_free()?;
+        }
+
+        let report = self.keeper.blocking_close()?;
+        let has_guard = !lock(&self.guards).is_empty();
+        ensure!(has_guard != report.unconfirmed.is_empty(), "{report:?}");
+        ensure!(has_guard != self.is_free_on_server()?, "close has ignored a guard");
+        self.check_outcome(Ok(Outcome::Closed(report)))?;
+
+        self.drop_guards();
+        self.wait_until_free()
+    }
+
+    fn wait_until_free(&self) -> Result<()> {
         let began = Instant::now();
-        while self.holders() == 0 && !self.is_free_on_server()? {
+        while !self.is_free_on_server()? {
             ensure!(began.elapsed() < HUNG_AFTER, "the lock stays in use without a guard");
             thread::sleep(POLL_INTERVAL);
         }
-
-        self.check_outcome(self.keeper.blocking_close().map(Outcome::Closed))
+        Ok(())
     }
 
     /// A guard never becomes valid again. So one that is valid after an inspection was valid during it.
@@ -162,11 +175,14 @@ impl LockUnderTest {
         Ok(())
     }
 
-    /// The process may exit as soon as `close` returns, so nothing may be left to do.
-    fn check_closed(&self) -> Result<()> {
+    /// The process may exit as soon as `close` returns, so nothing may be left but what it has reported.
+    fn check_closed(&self, report: &CloseReport) -> Result<()> {
         ensure!(self.holders() == 0, "a guard is valid after close");
         ensure!(!self.has_unfinished_work.load(Ordering::SeqCst), "work was cut");
-        ensure!(self.is_free_on_server()?, "close has left something on the server");
+        ensure!(
+            !report.unconfirmed.is_empty() || self.is_free_on_server()?,
+            "close has left something on the server"
+        );
         Ok(())
     }
 

@@ -4,7 +4,7 @@
 
 use std::sync::{Arc, Weak};
 
-use super::{GuardInner, HoldEnding};
+use super::{AfterEnd, GuardInner};
 use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
 use crate::engine::{READER, Release, StepOrigin};
@@ -23,7 +23,7 @@ impl GuardInner {
         })?;
 
         let now = guard.core().now();
-        let ended = guard.queue.end_hold(&guard.hold, HoldEnding::Abandon, now);
+        let ended = guard.queue.end_hold(&guard.hold, AfterEnd::Abandon, now);
         ended.map_err(|reason| guard.lost_error(reason))?;
 
         guard.mark_ended();

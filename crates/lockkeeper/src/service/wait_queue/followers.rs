@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::WaitQueue;
+use super::revocation::Withdrawal;
 use super::state::AttemptPlan;
 use crate::service::attempt::{Attempt, AttemptOutcome, Request};
 use crate::service::traffic::RequestClass;
@@ -22,7 +23,7 @@ impl WaitQueue {
             AttemptPlan::SINGLE.block,
         ));
 
-        let cancelled = OnDrop::new(|| self.revoke_in_order(&attempt));
+        let cancelled = OnDrop::new(|| self.revoke(&attempt, Withdrawal::MaybeGranted));
         let outcome = attempt
             .run_in_turn(&self.core, RequestClass::Waiter, retry_deadline)
             .await;
@@ -33,7 +34,7 @@ impl WaitQueue {
         }
         lock(&self.state).follower_not_granted();
         if attempt.needs_revocation() {
-            self.revoke(&attempt);
+            self.revoke(&attempt, Withdrawal::Failed);
         }
     }
 }

@@ -43,7 +43,7 @@ async fn a_cancelled_close_still_releases_the_other_locks(store: Store) {
     let fleet = Fleet::on(store);
     let running = fleet.replica();
     let other = fleet.replica();
-    let guard = running.keeper.mutex("other").lock().await.unwrap();
+    drop_when_lost!(running.keeper.mutex("other").lock().await.unwrap());
     let lost_writes = running.link.on(mark_writes()).inject(Fault::Lose);
     let _run = working(&running.job, secs(1));
     lost_writes.fired().await;
@@ -53,7 +53,6 @@ async fn a_cancelled_close_still_releases_the_other_locks(store: Store) {
         .await
         .unwrap_err();
 
-    sleep(guard.view().margin()).await;
     drop(other.keeper.mutex("other").max_wait(secs(1)).lock().await.unwrap());
 }
 
@@ -61,7 +60,7 @@ async fn a_cancelled_close_still_releases_the_other_locks(store: Store) {
 async fn a_mark_that_cannot_be_written_leaves_close_the_time_to_release(store: Store) {
     let fleet = Fleet::on(store);
     let running = fleet.replica();
-    let _guard = running.keeper.mutex("other").lock().await.unwrap();
+    drop_when_lost!(running.keeper.mutex("other").lock().await.unwrap());
     let refused_writes = running.link.on(mark_writes()).refuse(Refusal::OutOfMemory);
     let _run = working(&running.job, secs(1));
     refused_writes.fired().await;

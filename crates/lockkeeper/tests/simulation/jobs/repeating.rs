@@ -320,19 +320,18 @@ async fn a_panic_is_a_failed_run_whose_tasks_get_time_to_stop(store: Store) {
 }
 
 #[test(paused, model = STORES)]
-async fn the_tasks_of_a_cancelled_run_by_hand_get_the_margin_and_then_a_warning(store: Store) {
+async fn the_tasks_of_a_cancelled_run_by_hand_keep_the_lock_with_a_warning(store: Store) {
     let service = Service::on(store);
     let warnings = Warnings::collect();
     let [replica, standby] = [(); 2].map(|()| service.replica(EVERY_FIVE_MINUTES));
     let call = replica.job.run(async |run| {
-        stop_slowly(run.hold().clone(), secs(60));
+        stop_slowly(run.hold().clone(), secs(5));
         std::future::pending::<anyhow::Result<()>>().await
     });
 
-    // The call is cancelled, and the lock stays held for the default margin of one second.
     tokio::time::timeout(secs(1), call).await.unwrap_err();
-    assert_just_after(duration_of(standby.keeper.mutex("job").lock()).await, secs(1));
-    assert_eq!(warnings.count("has not stopped within the margin"), 1);
+    assert_just_after(duration_of(standby.keeper.mutex("job").lock()).await, secs(5));
+    assert_eq!(warnings.count("keeping a lock until its work stops"), 1);
 }
 
 /// A new job has no mark that would supersede the earlier time.

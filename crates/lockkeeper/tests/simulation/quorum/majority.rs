@@ -336,7 +336,7 @@ async fn a_lock_that_is_split_between_owners_is_not_taken_for_data() {
 async fn closing_the_keeper_frees_all_nodes(nodes: Nodes) {
     let redis = nodes.redis();
     let client = redis.client();
-    let _guard = client.mutex("a").lock().await.unwrap();
+    drop_when_lost!(client.mutex("a").lock().await.unwrap());
 
     let report = client.close().await;
     assert_eq!(report.freed, ["a"]);

@@ -210,8 +210,9 @@ async fn guards_that_outlive_their_closed_keeper_leave_no_task(flavour: Flavour)
         process.semaphore("permits").permits(1).acquire().await.unwrap(),
     );
 
+    // Their leases end meanwhile.
     assert!(!process.close().await.timed_out);
-    sleep(secs(1)).await;
+    sleep(secs(31)).await;
 
     // If a task had stayed alive for one of the guards, dropping them would end it.
     let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();

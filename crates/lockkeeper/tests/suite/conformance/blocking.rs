@@ -162,11 +162,14 @@ fn closing_frees(pair: &Pair) {
     let (first, second) = pair.two("closed");
     let guard = first.blocking_lock().unwrap();
 
+    let (keeper, guard) = (pair.first.clone(), guard.into_async());
+    let holder = thread::spawn(move || keeper.block_on(async { Ok::<_, Error>(guard.lost().await) }).map(drop));
+
     let report = pair.first.blocking_close().unwrap();
     assert_eq!(report.freed, ["closed"]);
     assert_free(&second);
 
-    drop(guard);
+    holder.join().unwrap().unwrap();
     assert!(matches!(first.blocking_lock(), Err(Error::Closed)));
 }
 

@@ -194,7 +194,7 @@ struct Shutdown {
 }
 
 #[test(on = STORES.in_virtual_time())]
-async fn a_resignation_waits_for_the_work_within_the_margin(store: StoreUnderTest) {
+async fn a_resignation_waits_for_the_work(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
 
@@ -204,7 +204,7 @@ async fn a_resignation_waits_for_the_work_within_the_margin(store: StoreUnderTes
         term_ends_first: false,
     };
     let beyond_the_margin = Shutdown {
-        time_to_stop: LEASE,
+        time_to_stop: ms(3_000),
         ..within_the_margin
     };
     let after_the_term = Shutdown {
@@ -229,18 +229,18 @@ async fn a_resignation_waits_for_the_work_within_the_margin(store: StoreUnderTes
             assert_eq!(leader.changed().await.unwrap(), None);
         }
 
-        // The resignation takes until the work has stopped, but at most the margin. Until then, others see the leader.
+        // The resignation takes until the work has stopped, even beyond the margin. Until then, others see the
+        // leader.
         let began = Instant::now();
-        let expected = time_to_stop.min(ms(800));
         let leader_just_before = async {
-            sleep(expected - ms(50)).await;
+            sleep(time_to_stop - ms(50)).await;
             second.election("jobs").leader().await.unwrap()
         };
         let (resigned, early) = tokio::join!(leader.resign(), leader_just_before);
 
         assert!(early.is_some(), "two holders are possible");
         assert!(resigned.is_ok(), "{resigned:?}");
-        assert!(began.elapsed() < expected + ms(50));
+        assert!(began.elapsed() < time_to_stop + ms(50));
         assert_eq!(second.election("jobs").leader().await.unwrap(), None);
     }
 }

@@ -322,8 +322,9 @@ async fn a_closing_keeper_ends_its_terms_and_observations(store: StoreUnderTest)
         }
     });
 
+    let leader = drop_when_lost!(leadership);
     assert_eq!(first.close().await.freed, ["closed"]);
-    assert_eq!(leadership.state(), HoldState::Lost(LossReason::KeeperClosed));
+    assert_eq!(leader.await.unwrap(), LossReason::KeeperClosed);
     let error = soon("the end of the observation", observing).await.unwrap();
     assert!(matches!(error, Error::Closed));
 

@@ -6,7 +6,7 @@ use std::fmt::Debug;
 use std::future::pending;
 use std::sync::OnceLock;
 
-use lockkeeper::{Keeper, Lease};
+use lockkeeper::{HoldState, Keeper, Lease};
 use lockkeeper_testkit::Process;
 use lockkeeper_testkit::lanes::Runtime::{CurrentThread, MultiThread};
 use lockkeeper_testkit::lanes::{self, Runtime};
@@ -33,8 +33,12 @@ enum Shape {
     KeeperFirst,
     /// A guard whose keeper is never dropped.
     StaticKeeper,
+    /// A guard that is dropped only after its keeper has closed.
+    AfterClose,
     /// A task that works under the lock for ever.
     Task,
+    /// A task whose work has given its view to a thread, which needs longer than the margin to stop.
+    SlowThread,
     /// A lock that was left to expire.
     LeftToExpire,
     /// A task that waits for the lock.
@@ -46,11 +50,13 @@ enum Shape {
 }
 
 impl Shape {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 10] = [
         Self::GuardFirst,
         Self::KeeperFirst,
         Self::StaticKeeper,
+        Self::AfterClose,
         Self::Task,
+        Self::SlowThread,
         Self::LeftToExpire,
         Self::Waiter,
         Self::Candidate,
@@ -97,10 +103,25 @@ fn program() {
                 KEEPER.set(keeper).unwrap();
                 _guard = mutex.lock().await.unwrap();
             }
+            Shape::AfterClose => {
+                _guard = mutex.margin(ms(20)).lock().await.unwrap();
+                keeper.close().await;
+            }
             Shape::Task => {
                 let guard = mutex.lock().await.unwrap();
                 let endless_work = |_| succeeding(pending::<()>());
                 spawn(guard.run(endless_work));
+            }
+            Shape::SlowThread => {
+                let guard = mutex.margin(ms(20)).lock().await.unwrap();
+                spawn(guard.run(|hold| {
+                    succeeding(tokio::task::spawn_blocking(move || {
+                        while !matches!(hold.state(), HoldState::Lost(_)) {
+                            std::thread::sleep(ms(10));
+                        }
+                        std::thread::sleep(ms(200));
+                    }))
+                }));
             }
             Shape::LeftToExpire => {
                 let guard = mutex.lease(Lease::fixed(ms(60_000))).lock().await.unwrap();
@@ -148,8 +169,10 @@ async fn returning_from_main_frees_the_lock(store: StoreUnderTest) {
         (Shape::GuardFirst, CurrentThread),
         (Shape::KeeperFirst, MultiThread),
         (Shape::StaticKeeper, MultiThread),
+        (Shape::AfterClose, MultiThread),
         (Shape::Task, MultiThread),
         (Shape::Task, CurrentThread),
+        (Shape::SlowThread, MultiThread),
         (Shape::Candidate, MultiThread),
     ] {
         let name = object_name(shape, runtime);

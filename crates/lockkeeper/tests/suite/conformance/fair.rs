@@ -337,7 +337,7 @@ async fn closing_the_keeper_frees_the_lock_and_leaves_the_queue(store: StoreUnde
     let first = store.keeper().await;
     let second = store.keeper().await;
 
-    let _held = first.fair_mutex("held").lock().await.unwrap();
+    drop_when_lost!(first.fair_mutex("held").lock().await.unwrap());
     let held = second.fair_mutex("waited").lock().await.unwrap();
     let waiting = spawn_lock(&first, "waited");
     wait_for_queue_length(&second, "waited", 1).await;

@@ -25,6 +25,7 @@ mod fair;
 mod fenced;
 mod forced;
 mod job;
+mod known_work;
 mod latch;
 mod layouts;
 mod mixed_leases;

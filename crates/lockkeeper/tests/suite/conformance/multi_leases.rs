@@ -113,7 +113,7 @@ async fn a_release_reports_missing_names_and_frees_the_others(store: StoreUnderT
 async fn closing_frees_all(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
-    let guard = first.multi_lock(NAMES).lock().await.unwrap();
+    let holder = drop_when_lost!(first.multi_lock(NAMES).lock().await.unwrap());
     let waiter = start_waiter(&first, &["c", "d"]).await;
 
     let mut report = first.close().await;
@@ -123,7 +123,7 @@ async fn closing_frees_all(store: StoreUnderTest) {
     assert_eq!(report.unconfirmed, [""; 0]);
 
     assert!(matches!(soon("the waiter", waiter).await.unwrap(), Err(Error::Closed)));
-    assert_eq!(guard.state(), HoldState::Lost(LossReason::KeeperClosed));
+    assert_eq!(holder.await.unwrap(), LossReason::KeeperClosed);
     for name in ["a", "b", "c", "d"] {
         assert!(is_free(&second, name).await);
     }

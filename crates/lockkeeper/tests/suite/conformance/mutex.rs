@@ -252,7 +252,7 @@ async fn inspection_reports_the_holder(store: StoreUnderTest) {
 async fn closing_frees_what_is_held(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let other = store.keeper().await;
-    let guard = store.mutex(&keeper, "closed").lock().await.unwrap();
+    let holder = drop_when_lost!(store.mutex(&keeper, "closed").lock().await.unwrap());
 
     let waiting = store.mutex(&keeper, "closed");
     let mut waiting = Box::pin(waiting.lock());
@@ -261,7 +261,7 @@ async fn closing_frees_what_is_held(store: StoreUnderTest) {
     let report = soon("closing", keeper.close()).await;
     assert_eq!(report.freed, ["closed"]);
     assert!(report.unconfirmed.is_empty());
-    assert_eq!(guard.state(), HoldState::Lost(LossReason::KeeperClosed));
+    assert_eq!(holder.await.unwrap(), LossReason::KeeperClosed);
     assert!(matches!(soon("the wait to end", waiting).await, Err(Error::Closed)));
 
     let freed = soon("the lock of a closed keeper", store.mutex(&other, "closed").try_lock()).await;

@@ -353,11 +353,11 @@ async fn closing_releases_permits(store: StoreUnderTest) {
     let second = store.keeper().await;
     let semaphore = with_permits(&second, "closing", 3).await;
 
-    let permit = first.semaphore("closing").acquire_many(2).await.unwrap();
+    let holder = drop_when_lost!(first.semaphore("closing").acquire_many(2).await.unwrap());
     let report = first.close().await;
 
     assert_eq!(report.freed.len(), 1);
     assert_eq!(report.unconfirmed.len(), 0);
-    assert!(matches!(permit.state(), HoldState::Lost(LossReason::KeeperClosed)));
+    assert_eq!(holder.await.unwrap(), LossReason::KeeperClosed);
     assert_eq!(available_held_total(&semaphore).await, (3, 0, 3));
 }

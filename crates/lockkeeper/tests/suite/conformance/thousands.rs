@@ -33,6 +33,9 @@ async fn assert_closes_in_time(keeper: Keeper, other: Keeper, count: usize, rela
     // Closing does some work for each hold. To allow for a slow machine, that may take as long as the locking did.
     let allowance = locking_began.elapsed().max(timeout);
 
+    for guard in guards {
+        drop_when_lost!(guard);
+    }
     relay.hold();
     let closing_began = Instant::now();
     let report = keeper.close_within(timeout).await;
@@ -51,7 +54,6 @@ async fn assert_closes_in_time(keeper: Keeper, other: Keeper, count: usize, rela
         matches!(first, Ok(None))
     })
     .await;
-    drop(guards);
 }
 
 #[test(paused)]
@@ -63,13 +65,16 @@ async fn closing_keeps_its_timeout_on_the_embedded_engine() {
     let margin = guards[0].view().margin();
 
     let report = keeper.close_within(margin + Duration::from_secs(1)).await;
-    assert_eq!(report.freed.len(), 10_000);
-    assert_eq!(report.unconfirmed.len(), 0);
+    assert_eq!(report.unconfirmed.len(), 10_000);
+    assert!(!report.timed_out);
 
     // The guards are still alive, so `close` gives their holders the margin to stop. It waits for that once, not once
     // for each hold, and then notices within one poll that it is done.
     let poll_interval = Duration::from_millis(5);
     assert!((margin..=margin + poll_interval).contains(&began.elapsed()));
+
+    drop(guards);
+    assert!(keeper.close().await.unconfirmed.is_empty());
     assert_eq!(other.scan("order:*").unwrap().next().await.unwrap(), None);
 }
 

@@ -12,6 +12,7 @@ use crate::engine::{Channel, Subscription, Topic};
 use crate::service::attempt::{Attempt, AttemptOutcome, Grant};
 use crate::service::lock;
 use crate::service::wait_queue::WaitQueue;
+use crate::service::wait_queue::revocation::Withdrawal;
 
 /// The shortest pause between two attempts.
 const AT_ONCE: Duration = Duration::from_millis(1);
@@ -76,7 +77,7 @@ impl EntryMode for PerProcess {
         if !matches!(outcome, AttemptOutcome::Failed(_)) {
             let stale = std::mem::take(&mut *lock(&self.queue.stale_entries));
             for attempt in &stale {
-                self.queue.revoke(attempt);
+                self.queue.revoke(attempt, Withdrawal::Failed);
             }
         }
     }

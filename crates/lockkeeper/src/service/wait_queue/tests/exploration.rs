@@ -15,8 +15,8 @@ use crate::engine::{
     Audience, Busy, Cause, FENCED_MUTEX, MUTEX, ObjectSpec, Released, SEMAPHORE, Seen, SignalTable, StepError,
     Subscription,
 };
-use crate::error::LossReason;
 use crate::service::hold::Hold;
+use crate::service::hold_end::HoldEnd;
 use crate::service::retry::FailureStreak;
 use crate::service::wait_queue::state::{Admission, DirectRole, DispatcherPause, DispatcherStep};
 use crate::service::wait_queue::waiter::LocalWaiter;
@@ -180,7 +180,7 @@ impl Model {
                 let freed = Some(Released::Freed { receivers: 0 });
                 self.queue.state.released(freed, &self.queue.settings, now);
             }
-            Event::Lose => self.guards[0].lose(LossReason::GoneOnServer),
+            Event::Lose => self.guards[0].end(&HoldEnd::GoneOnServer),
             Event::Tick => self.queue.now += self.tick_ms,
         }
 

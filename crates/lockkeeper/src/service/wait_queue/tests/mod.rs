@@ -26,6 +26,7 @@ use crate::object::options::Options;
 use crate::service::attempt::{Attempt, Request};
 use crate::service::executor::Executor;
 use crate::service::hold::Hold;
+use crate::service::hold_end::HoldEnd;
 use crate::service::retry::FailureStreak;
 use crate::service::waiting::Polling;
 use crate::service::{Core, Settings};
@@ -367,7 +368,7 @@ fn a_guard_that_is_not_picked_up_is_taken_back() {
 fn a_hold_is_released_once() {
     let mut queue = ClockedQueue::new(&COUNTING_SEMAPHORE);
     let hold = queue.grant(&waiting());
-    hold.interrupt(LossReason::KeeperClosed, queue.now());
+    hold.interrupt(&HoldEnd::KeeperClosed, queue.now());
     assert_eq!(hold.mark_released(queue.now()), Err(LossReason::KeeperClosed));
 
     // Only the first caller gets to wait for the hold's users.

@@ -207,7 +207,7 @@ async fn a_scope_does_not_re_enter_a_hold_during_its_upgrade() {
 
 /// Once `close_within` has timed out, nothing looks for further holds to end.
 #[test(paused)]
-async fn an_upgrade_that_outlasts_close_is_lost_and_gets_its_margin() {
+async fn an_upgrade_that_outlasts_close_is_lost_and_keeps_its_lock() {
     let redis = new_redis();
     let client = redis.client();
     let other = redis.client().rwlock("a");
@@ -218,8 +218,9 @@ async fn an_upgrade_that_outlasts_close_is_lost_and_gets_its_margin() {
     assert!(report.timed_out);
     assert_eq!(writer.state(), HoldState::Lost(LossReason::KeeperClosed));
 
-    sleep(ms(2_900)).await;
+    sleep(secs(10)).await;
     assert!(other.try_write().await.unwrap_err().is_busy());
+    drop(writer);
     sleep(ms(200)).await;
     drop(other.try_write().await.unwrap());
 }

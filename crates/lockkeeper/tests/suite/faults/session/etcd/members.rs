@@ -121,6 +121,7 @@ async fn after_an_election_all_entries_move_to_a_new_lease() {
         guard.unlock().await.unwrap();
     }
 
+    drop(leadership);
     keeper.close().await;
     // Only the other keeper's process record remains.
     assert_eq!(stored_keys(&server, "lockkeeper_process").len(), 1);

@@ -1,0 +1,64 @@
+//! The ways in which a hold ends in this process, and what each of them means.
+
+use crate::error::LossReason;
+
+/// Why a hold has ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum HoldEnd {
+    /// Its guard was unlocked, dropped or forgotten.
+    Released,
+    /// Its leader has resigned, or its work was cut short.
+    Resigned,
+    KeeperClosed,
+    /// Its deadline has passed, for the given reason.
+    Expired(LossReason),
+    GoneOnServer,
+    /// A conversion with an unknown outcome may have replaced it on the server.
+    Replaced,
+}
+
+/// How the end of a hold appears in the log. Unless it is silent, it also counts as a loss in the metrics.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Report {
+    Silent,
+    Info,
+    Warning,
+}
+
+/// For how long the server is known to keep a hold that has ended, and so how long its work has to stop.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum TimeLeft {
+    /// The hold was healthy. So local waiters wait for its release, and it is a loss if that release finds nothing.
+    RestOfLease,
+    Margin,
+    Nothing,
+}
+
+pub(super) struct EndRules {
+    pub(super) report: Report,
+    pub(super) time_left: TimeLeft,
+}
+
+impl HoldEnd {
+    pub(super) const fn rules(&self) -> EndRules {
+        let (report, time_left) = match self {
+            Self::Released | Self::Resigned => (Report::Silent, TimeLeft::RestOfLease),
+            Self::KeeperClosed => (Report::Info, TimeLeft::RestOfLease),
+            Self::Expired(_) => (Report::Warning, TimeLeft::Margin),
+            Self::GoneOnServer => (Report::Warning, TimeLeft::Nothing),
+            Self::Replaced => (Report::Silent, TimeLeft::Nothing),
+        };
+        EndRules { report, time_left }
+    }
+
+    /// What the guard and its views report.
+    pub(super) fn reason(&self) -> LossReason {
+        match self {
+            Self::Released => LossReason::Released,
+            Self::Resigned => LossReason::Resigned,
+            Self::KeeperClosed => LossReason::KeeperClosed,
+            Self::Expired(reason) => reason.clone(),
+            Self::GoneOnServer | Self::Replaced => LossReason::GoneOnServer,
+        }
+    }
+}
