@@ -15,7 +15,7 @@ use crate::{Error, Keeper};
 /// How long glibc waits for a dead name server before it asks the next.
 const DEAD_NAME_SERVER: Duration = Duration::from_secs(5);
 
-const NEVER: Duration = Duration::from_secs(3_600);
+pub(super) const NEVER: Duration = Duration::from_secs(3_600);
 
 const SHORT_TIMEOUTS: &str = "connect-timeout=500ms&response-timeout=500ms";
 
@@ -25,7 +25,7 @@ pub(super) fn delay_of(host: &str) -> Option<Duration> {
     DELAYS.lock().unwrap().get(host).copied()
 }
 
-fn delay_lookups(host: &str, delay: Duration) {
+pub(super) fn delay_lookups(host: &str, delay: Duration) {
     DELAYS.lock().unwrap().insert(host.to_owned(), delay);
 }
 

@@ -18,8 +18,16 @@ const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
 static NAMES: Mutex<BTreeMap<String, Vec<SocketAddr>>> = Mutex::new(BTreeMap::new());
 
+/// How many lookups of each host have begun.
+static LOOKUPS: Mutex<BTreeMap<String, usize>> = Mutex::new(BTreeMap::new());
+
+pub(super) fn lookups_of(host: &str) -> usize {
+    LOOKUPS.lock().unwrap().get(host).copied().unwrap_or(0)
+}
+
 /// Waits for the host's delay, if it has one, and returns its published addresses.
 pub(super) async fn look_up(host: &str) -> Option<Vec<SocketAddr>> {
+    *LOOKUPS.lock().unwrap().entry(host.to_owned()).or_default() += 1;
     if let Some(delay) = super::lookup_tests::delay_of(host) {
         time::sleep(delay).await;
     }
@@ -98,7 +106,7 @@ async fn assert_any_address_will_do_with_tls(scheme: &str, host: &str, server: S
 }
 
 /// The URL parameters for a client certificate. Its files last as long as the authority.
-fn identity(authority: &Authority) -> String {
+pub(super) fn identity(authority: &Authority) -> String {
     let client = authority.issue(&["client"]);
     let certificate = client.certificate().display();
     let key = client.key().display();
