@@ -13,6 +13,7 @@ use super::config::RedisConfig;
 use super::confirmation::{Verdict, Warnings};
 use super::contention::Contention;
 use super::endpoint::Endpoint;
+use super::eviction::EvictionWarning;
 use super::membership::KnownNodes;
 use super::sentinel::Sentinels;
 use super::uptime::Uptime;
@@ -48,6 +49,8 @@ pub(super) struct Server {
     pub(super) cluster_voters: Option<ClusterVoters>,
     pub(super) replica_warning: Once,
     pub(super) confirmation_warnings: Arc<Warnings>,
+    /// `None` if the connections serve no locks, like those of the doctor.
+    pub(super) eviction_warning: Option<Arc<EvictionWarning>>,
     /// The endpoint if there are no sentinels.
     fixed: Arc<Endpoint>,
     sentinels: Option<Arc<Sentinels>>,
@@ -77,6 +80,7 @@ impl Server {
             cluster_voters: None,
             replica_warning: Once::new(),
             confirmation_warnings: Arc::new(Warnings::new()),
+            eviction_warning: None,
             sentinels,
             is_spread: AtomicBool::new(false),
             round_trips: AtomicU64::new(0),

@@ -3,6 +3,7 @@
 //! The object's recipe builds the script call. This module adds what is the same for all objects:
 //!
 //! - It computes the request's use-by, and notes the request as in flight before it is sent, so that it can be revoked.
+//! - It holds an acquire back while the server has [just restarted](super::restart).
 //! - It first tries the cheap requests for an uncontended mutex.
 //!
 //! `hedging.rs` calls these functions, and enforces the timeout. Renewals are in `renewal.rs`.
@@ -13,13 +14,13 @@ use tokio::time::Instant;
 
 use super::connection::{Connection, PipelinedWait};
 use super::reply::{ScriptReply, not_understood, number, time_left};
-use super::uncontended;
+use super::{restart, uncontended};
 use crate::backend::recipes::calls::{Window, return_ticket_call};
 use crate::backend::recipes::calls_of;
 use crate::backend::recipes::script::{ScriptCall, status};
 use crate::base::clock::Moment;
 use crate::engine::{
-    Acquire, Acquired, Answer, Busy, Cause, InFlightRequests, Operation, Rank, Release, Released, Reply, ReturnTicket,
+    Acquire, Acquired, Answer, Busy, Cause, InFlightRequests, Operation, READER, Rank, Release, Released, Reply, ReturnTicket,
     StepError, Target, UseBy,
 };
 
@@ -55,6 +56,13 @@ pub(super) async fn acquire(
     until: Instant,
     wait: Option<&PipelinedWait<'_>>,
 ) -> Result<Answer, StepError> {
+    if is_paused(connection, step) {
+        Box::pin(rehearse(connection, step)).await?;
+        if is_paused(connection, step) {
+            return Err(restart::paused(&connection.server.description()));
+        }
+    }
+
     let sent = sending_time(connection, &step.requests)?;
     let window = Window::of(connection, sent, until);
     let request = step.requests.acquiring(sent, UseBy::At(window.use_by))?;
@@ -72,6 +80,27 @@ pub(super) async fn acquire(
         Err(_) => {}
     }
     result
+}
+
+/// Whether the pause after a restart applies. A downgrade is exempt, because it needs its write hold on the server.
+fn is_paused(connection: &Connection, step: &Acquire) -> bool {
+    let Some(pause) = &connection.restart_pause else {
+        return false;
+    };
+
+    let is_downgrade = step.from.is_some() && step.target.spec == &READER;
+    !is_downgrade && !pause.has_ended(connection.server.now())
+}
+
+/// Sends the acquire with a use-by that has passed, so that it has no effect.
+///
+/// That begins the pause if the server runs scripts. Otherwise it gets the error that a real acquire would get, such as
+/// `LOADING` or a cluster's redirect.
+async fn rehearse(connection: &Connection, step: &Acquire) -> Result<(), StepError> {
+    let expired = Window { use_by: 0, timeout: 0 };
+    let (script, command) = calls_of(step.target.spec).acquire(step, expired)?;
+    let reply = connection.evaluate(script, &command).await;
+    reply.map(drop).map_err(|error| StepError::none(error.cause))
 }
 
 /// Runs the object's general acquire script.

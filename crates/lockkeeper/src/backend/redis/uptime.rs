@@ -15,6 +15,23 @@ use crate::base::clock::Moment;
 use crate::base::lock;
 use crate::engine::StepError;
 
+/// What `INFO server` says about the server's process.
+pub(super) struct ReportedRun {
+    /// The `run_id`.
+    pub(super) id: Arc<str>,
+    pub(super) uptime: Duration,
+}
+
+impl ReportedRun {
+    /// Returns `None` for an error reply, or if a field is missing.
+    pub(super) fn parse(info: &Value) -> Option<Self> {
+        Some(Self {
+            id: info_field(info, "run_id")?.into(),
+            uptime: Duration::from_secs(info_field(info, "uptime_in_seconds")?.parse().ok()?),
+        })
+    }
+}
+
 /// One run of a server process, from its start to its exit.
 #[derive(Clone)]
 pub(crate) struct ServerRun {
@@ -71,12 +88,12 @@ impl Uptime {
 }
 
 fn parse(info: &Value, now: Moment) -> Option<ServerRun> {
-    let seconds: u64 = info_field(info, "uptime_in_seconds")?.parse().ok()?;
+    let reported = ReportedRun::parse(info)?;
     Some(ServerRun {
-        id: info_field(info, "run_id")?.into(),
+        id: reported.id,
         number: 1,
         // The server computes its uptime from two times in whole seconds, so it may report up to one second too much.
-        uptime: Duration::from_secs(seconds.saturating_sub(1)),
+        uptime: reported.uptime.saturating_sub(Duration::from_secs(1)),
         first_seen: now,
         last_seen: now,
     })

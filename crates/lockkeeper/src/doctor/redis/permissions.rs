@@ -23,30 +23,27 @@ use crate::engine::{Target, all_specs};
 /// An older server allows all channels to every user, and rejects an ACL rule about them.
 pub(super) const CHANNEL_RULES_SINCE: VersionNumbers = (6, 2, 0);
 
-const EVERY_STEP: &[&str] = &["evalsha", "time"];
-
 /// The commands that every deployment needs, by their purpose.
-pub(crate) const BASE: [(&str, &[&str]); 5] = [
-    ("connecting and every step", EVERY_STEP),
+pub(crate) const BASE: [(&str, &[&str]); 6] = [
+    ("connecting and every step", &["evalsha", "time"]),
     ("connecting to Redis 6", &["hello"]),
     ("loading scripts, unless they are preloaded", &["script|load"]),
     ("being woken by signals", &["ping", "subscribe", "unsubscribe"]),
     ("naming connections in CLIENT LIST", &["client|setname"]),
+    ("noticing a restart, eviction or a new master", &["info"]),
 ];
 
 /// A condition on a server's configuration, and the commands that it adds.
 type DeploymentCommands = (fn(&RedisConfig) -> bool, &'static [&'static str]);
 
 /// The commands that only some deployments need.
-pub(crate) const BY_DEPLOYMENT: [DeploymentCommands; 5] = [
+pub(crate) const BY_DEPLOYMENT: [DeploymentCommands; 4] = [
     (|node| node.database != 0, &["select"]),
     (
         |node| node.of_cluster,
         &["cluster|slots", "asking", "pubsub|shardnumsub"],
     ),
     (RedisConfig::has_sentinels, &["role"]),
-    // The client reads the uptime of a quorum's node, to detect a restart that may have lost locks.
-    (RedisConfig::learns_uptime, &["info"]),
     (|node| node.replicas.strict_count() > 0, &["wait"]),
 ];
 
@@ -100,12 +97,16 @@ pub(crate) static OBJECT_NEEDS: LazyLock<Vec<ObjectCommands>> = LazyLock::new(||
     }
 
     for needs in &mut all {
-        needs.commands.retain(|command| !EVERY_STEP.contains(&command.as_str()));
+        needs.commands.retain(|command| !is_in_base(command));
         needs.commands.sort_unstable();
         needs.commands.dedup();
     }
     all
 });
+
+fn is_in_base(command: &str) -> bool {
+    BASE.iter().any(|(_, commands)| commands.contains(&command))
+}
 
 /// The ACL rules of a user who may use every object under the prefix of these servers. `None` without a prefix.
 pub(crate) fn confining_rule(nodes: &[RedisConfig], pubsub: PubSubKind, version: VersionNumbers) -> Option<String> {

@@ -100,7 +100,7 @@ impl Connection {
         }
     }
 
-    fn unless_refused<'a>(&self, reply: &'a Value) -> Result<&'a Value, StepError> {
+    pub(super) fn unless_refused<'a>(&self, reply: &'a Value) -> Result<&'a Value, StepError> {
         match reply {
             Value::ServerError(error) => Err(server_refused(&self.server.config, error)),
             reply => Ok(reply),

@@ -9,7 +9,7 @@ use crate::error::Refusal;
 
 /// What a server was when a connection to it was opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Role {
+pub(in crate::backend::redis) enum Role {
     Master,
     Replica,
 }
@@ -25,10 +25,14 @@ impl Role {
 }
 
 impl Connection {
+    /// Whether steps may be sent. A replica in a cluster redirects to its master by itself, and can be promoted.
+    pub(super) fn may_carry_steps(&self) -> bool {
+        self.role == Role::Master || self.server.config.of_cluster
+    }
+
     /// Fails on a replica, and closes the connection. The next one may reach the master, or find this server promoted.
     pub(in crate::backend::redis) fn require_master(&self) -> Result<(), StepError> {
-        // A replica in a cluster redirects to its master by itself.
-        if self.role == Role::Master || self.server.config.of_cluster {
+        if self.may_carry_steps() {
             return Ok(());
         }
 
