@@ -14,6 +14,7 @@ use super::confirmation::{Verdict, Warnings};
 use super::contention::Contention;
 use super::endpoint::Endpoint;
 use super::eviction::EvictionWarning;
+use super::host_name::HostName;
 use super::membership::KnownNodes;
 use super::sentinel::Sentinels;
 use super::uptime::Uptime;
@@ -25,7 +26,24 @@ use crate::error::Refusal;
 /// Polls the masters of a cluster about the one with this node id.
 pub(super) type ClusterVoters = Box<dyn Fn(String) -> BoxFuture<'static, Verdict> + Send + Sync>;
 
-/// A logical server: a fixed address, or the current master of a Sentinel deployment.
+/// How the client knows where the master is.
+pub(super) enum MasterSource {
+    Fixed(Arc<Endpoint>),
+    HostName(Arc<HostName>),
+    Sentinels(Arc<Sentinels>),
+}
+
+impl MasterSource {
+    fn of(config: &RedisConfig) -> Self {
+        match config.sentinels() {
+            Some(group) => Self::Sentinels(Arc::new(Sentinels::new(config, group))),
+            None if config.follows_host_name() => Self::HostName(Arc::new(HostName::new(config))),
+            None => Self::Fixed(Endpoint::new(config.clone())),
+        }
+    }
+}
+
+/// A logical server: a fixed address, or the current master of a host name or of a Sentinel deployment.
 pub(super) struct Server {
     pub(super) config: RedisConfig,
     pub(super) clock: Arc<dyn Clock>,
@@ -51,9 +69,7 @@ pub(super) struct Server {
     pub(super) confirmation_warnings: Arc<Warnings>,
     /// `None` if the connections serve no locks, like those of the doctor.
     pub(super) eviction_warning: Option<Arc<EvictionWarning>>,
-    /// The endpoint if there are no sentinels.
-    fixed: Arc<Endpoint>,
-    sentinels: Option<Arc<Sentinels>>,
+    pub(super) source: MasterSource,
     /// Whether the address is known to be a sharding proxy, which spreads the keys over several servers.
     ///
     /// One script cannot reach keys on different servers, so the holds of different names are then renewed separately.
@@ -65,9 +81,8 @@ pub(super) struct Server {
 
 impl Server {
     pub(super) fn new(config: RedisConfig, clock: Arc<dyn Clock>) -> Self {
-        let sentinels = config.sentinels().map(|group| Arc::new(Sentinels::new(&config, group)));
         Self {
-            fixed: Endpoint::new(config.clone()),
+            source: MasterSource::of(&config),
             config,
             clock,
             uptime: Uptime::default(),
@@ -81,7 +96,6 @@ impl Server {
             replica_warning: Once::new(),
             confirmation_warnings: Arc::new(Warnings::new()),
             eviction_warning: None,
-            sentinels,
             is_spread: AtomicBool::new(false),
             round_trips: AtomicU64::new(0),
             demotions: AtomicU64::new(0),
@@ -89,22 +103,27 @@ impl Server {
     }
 
     pub(super) const fn sentinels(&self) -> Option<&Arc<Sentinels>> {
-        self.sentinels.as_ref()
+        match &self.source {
+            MasterSource::Sentinels(sentinels) => Some(sentinels),
+            _ => None,
+        }
     }
 
     /// Looks up the server's current address.
     pub(super) async fn endpoint(&self) -> Result<Arc<Endpoint>, StepError> {
-        match &self.sentinels {
-            Some(sentinels) => sentinels.endpoint().await,
-            None => Ok(Arc::clone(&self.fixed)),
+        match &self.source {
+            MasterSource::Fixed(endpoint) => Ok(Arc::clone(endpoint)),
+            MasterSource::HostName(name) => Ok(name.endpoint()),
+            MasterSource::Sentinels(sentinels) => sentinels.endpoint().await,
         }
     }
 
     /// The server's last known address.
     pub(super) fn last_endpoint(&self) -> Option<Arc<Endpoint>> {
-        match &self.sentinels {
-            Some(sentinels) => sentinels.last_endpoint(),
-            None => Some(Arc::clone(&self.fixed)),
+        match &self.source {
+            MasterSource::Fixed(endpoint) => Some(Arc::clone(endpoint)),
+            MasterSource::HostName(name) => Some(name.endpoint()),
+            MasterSource::Sentinels(sentinels) => sentinels.last_endpoint(),
         }
     }
 
@@ -125,7 +144,11 @@ impl Server {
     }
 
     pub(super) fn failovers(&self) -> Option<watch::Receiver<u64>> {
-        Some(self.sentinels()?.failovers.subscribe())
+        match &self.source {
+            MasterSource::Fixed(_) => None,
+            MasterSource::HostName(name) => Some(name.failovers.subscribe()),
+            MasterSource::Sentinels(sentinels) => Some(sentinels.failovers.subscribe()),
+        }
     }
 
     pub(super) fn now(&self) -> Moment {

@@ -11,6 +11,7 @@ mod tests;
 mod url;
 
 use std::fmt;
+use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU32;
 use std::time::Duration;
 
@@ -132,6 +133,8 @@ pub(crate) struct RedisConfig {
     pub(super) pub_sub: PubSubKind,
     /// Whether to send `ASKING` before each request, for a slot that is migrating to this server.
     pub(super) asking: bool,
+    /// The address to connect to, in place of a lookup of the host name. TLS still verifies that name.
+    pub(super) resolved: Option<SocketAddr>,
 }
 
 impl RedisConfig {
@@ -155,6 +158,19 @@ impl RedisConfig {
             sentinels: None,
             ..self.clone()
         }
+    }
+
+    pub(super) fn resolved_to(&self, address: SocketAddr) -> Self {
+        Self {
+            resolved: Some(address),
+            ..self.clone()
+        }
+    }
+
+    /// Whether only a host name says which server is the master.
+    pub(super) fn follows_host_name(&self) -> bool {
+        let is_name = (self.host_and_port()).is_some_and(|(host, _)| host.parse::<IpAddr>().is_err());
+        is_name && !self.has_sentinels() && !self.of_cluster && !self.is_quorum_node()
     }
 
     /// Makes `server()` also name the address of the master, for error messages.

@@ -179,6 +179,7 @@ impl RedisConfig {
             replicas: Confirmation::of(parameters.read("replicas", "a number", |count| count.parse().ok())?),
             pub_sub: PubSubKind::Ordinary,
             asking: false,
+            resolved: None,
         })
     }
 }
