@@ -55,7 +55,9 @@ async fn promote(replica: &RedisServer) {
 async fn holders_and_waiters_follow_the_name_to_a_promoted_replica() {
     const HOST: &str = "promoted.moving.test";
     let group = ReplicatedGroup::builder().replicas(1).sentinels(0).start().await;
-    let [old, new] = group.nodes() else { panic!("one replica") };
+    let [old, new] = group.nodes() else {
+        panic!("one replica")
+    };
     let keeper = keeper_on(HOST, old).await;
     let kept = keeper.mutex("kept").lock().await.unwrap();
 
@@ -127,7 +129,9 @@ async fn a_stale_resolver_leads_back_only_once_the_new_master_is_gone() {
 async fn a_stale_resolver_does_not_lead_a_new_keeper_to_the_old_master() {
     const HOST: &str = "newcomer.moving.test";
     let group = ReplicatedGroup::builder().replicas(1).sentinels(0).start().await;
-    let [old, new] = group.nodes() else { panic!("one replica") };
+    let [old, new] = group.nodes() else {
+        panic!("one replica")
+    };
     promote(new).await;
     let keeper = keeper_on(HOST, new).await;
 
@@ -156,7 +160,9 @@ async fn a_keeper_with_connections_to_both_masters_leaves_the_old_one() {
 async fn a_name_that_leads_to_a_replica_is_followed_only_after_its_promotion() {
     const HOST: &str = "early.moving.test";
     let group = ReplicatedGroup::builder().replicas(1).sentinels(0).start().await;
-    let [old, new] = group.nodes() else { panic!("one replica") };
+    let [old, new] = group.nodes() else {
+        panic!("one replica")
+    };
     let keeper = keeper_on(HOST, old).await;
 
     point(HOST, new);

@@ -20,8 +20,8 @@ use crate::backend::recipes::calls_of;
 use crate::backend::recipes::script::{ScriptCall, status};
 use crate::base::clock::Moment;
 use crate::engine::{
-    Acquire, Acquired, Answer, Busy, Cause, InFlightRequests, Operation, READER, Rank, Release, Released, Reply, ReturnTicket,
-    StepError, Target, UseBy,
+    Acquire, Acquired, Answer, Busy, Cause, InFlightRequests, Operation, READER, Rank, Release, Released, Reply,
+    ReturnTicket, StepError, Target, UseBy,
 };
 
 impl Window {

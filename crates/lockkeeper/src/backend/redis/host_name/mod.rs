@@ -25,6 +25,9 @@ use crate::connect::ask_resolver;
 
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(2);
 
+/// For how long after a move a resolver's cache may still have the old address.
+pub(super) const STALE_FOR: Duration = Duration::from_secs(5 * 60);
+
 /// A master that a connection has reached.
 #[derive(Clone, Debug)]
 pub(super) struct Master {

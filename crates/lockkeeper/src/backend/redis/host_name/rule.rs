@@ -3,17 +3,17 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use super::{LOOKUP_INTERVAL, Master};
+use super::{LOOKUP_INTERVAL, Master, STALE_FOR};
 use crate::base::random::{HashMap, HashSet};
 
 /// So many lookups in a row must lack a master. Fewer could come from caches that disagree for a moment.
 const MISSES_TO_MOVE: u64 = 3;
 
-/// After five minutes of such lookups, the keeper even moves to a former master.
+/// After so many, the keeper even moves to a former master.
 ///
-/// A cache does not usually stay stale for so long. The name has then really moved back, and all new processes follow
-/// it. A keeper that stayed would grant beside them for good.
-const MISSES_TO_RETURN: u64 = 5 * 60 / LOOKUP_INTERVAL.as_secs();
+/// The name has then really moved back, and all new processes follow it. A keeper that stayed would grant beside them
+/// for good.
+const MISSES_TO_RETURN: u64 = STALE_FOR.as_secs() / LOOKUP_INTERVAL.as_secs();
 
 /// The aliases are forgotten every ten minutes, because an address can pass to another server.
 const LOOKUPS_PER_ALIAS: u64 = 10 * 60 / LOOKUP_INTERVAL.as_secs();
@@ -67,7 +67,12 @@ impl MoveRule {
         }
 
         let is_former = self.left.contains(&found.run_id) || missed.was_replica_of(found);
-        if is_former && self.misses.as_ref().is_none_or(|(_, misses)| *misses < MISSES_TO_RETURN) {
+        if is_former
+            && self
+                .misses
+                .as_ref()
+                .is_none_or(|(_, misses)| *misses < MISSES_TO_RETURN)
+        {
             return false;
         }
 

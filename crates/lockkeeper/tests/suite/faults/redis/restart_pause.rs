@@ -250,7 +250,9 @@ async fn another_master_that_has_been_up_for_long_is_not_paused() {
 
 #[test(timed, multi_thread)]
 async fn a_user_without_info_is_not_paused() {
-    let server = RedisServer::builder().user("app", "on >hunter2 ~* &* +@all -info").start();
+    let server = RedisServer::builder()
+        .user("app", "on >hunter2 ~* &* +@all -info")
+        .start();
     let keeper = used_keeper(&format!("redis://app:hunter2@{}", server.address())).await;
 
     server.restart_empty();
