@@ -30,7 +30,7 @@ pub(crate) const BASE: [(&str, &[&str]); 6] = [
     ("loading scripts, unless they are preloaded", &["script|load"]),
     ("being woken by signals", &["ping", "subscribe", "unsubscribe"]),
     ("naming connections in CLIENT LIST", &["client|setname"]),
-    ("noticing a restart, eviction or a new master", &["info"]),
+    ("noticing restarts, eviction and new masters", &["info"]),
 ];
 
 /// A condition on a server's configuration, and the commands that it adds.
