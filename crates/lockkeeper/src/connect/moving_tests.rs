@@ -148,8 +148,10 @@ async fn a_keeper_with_connections_to_both_masters_leaves_the_old_one() {
     let [old, new] = [(); 2].map(|()| RedisServer::start());
     point(HOST, &new);
     let keeper = Keeper::connect(&format!("redis://{HOST}")).await.unwrap();
+
+    // The caller's connection opens only now. Its server is young, so it begins with the pause after a restart.
     point(HOST, &old);
-    assert!(locks_on(&keeper, &old).await);
+    wait_until("a lock there", MOVES_WITHIN, async || locks_on(&keeper, &old).await).await;
 
     point(HOST, &new);
 

@@ -85,6 +85,23 @@ pub(crate) fn time_reply(reply: &Value) -> Option<u64> {
         .checked_add(number(microseconds)?)
 }
 
+/// What a server was when a connection to it was opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    Master,
+    Replica,
+}
+
+impl Role {
+    /// Interprets the field `role` of the reply to `HELLO`. A proxy may leave it out, and then counts as a master.
+    pub(super) fn reported(role: Option<&str>) -> Self {
+        match role {
+            Some("replica" | "slave") => Self::Replica,
+            _ => Self::Master,
+        }
+    }
+}
+
 /// The role in a reply to `ROLE`.
 pub(super) fn role_name(reply: &Value) -> Option<&str> {
     text(reply.as_sequence()?.first()?)

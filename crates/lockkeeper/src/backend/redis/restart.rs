@@ -8,7 +8,7 @@
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use super::connection::role::Role;
+use super::reply::Role;
 use super::uptime::ReportedRun;
 use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::lock;

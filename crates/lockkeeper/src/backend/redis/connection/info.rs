@@ -7,7 +7,7 @@ use redis::{Pipeline, Value};
 
 use super::Connection;
 use crate::backend::redis::config::RedisConfig;
-use crate::backend::redis::host_name::Master;
+use crate::backend::redis::endpoint::Master;
 use crate::backend::redis::reply::info_field;
 use crate::backend::redis::server::MasterSource;
 use crate::backend::redis::uptime::ReportedRun;

@@ -4,25 +4,9 @@
 //! mark, and run twice. An address leads to a replica if it is a load balancer's, or that of a former master.
 
 use super::Connection;
+use crate::backend::redis::reply::Role;
 use crate::engine::StepError;
 use crate::error::Refusal;
-
-/// What a server was when a connection to it was opened.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::backend::redis) enum Role {
-    Master,
-    Replica,
-}
-
-impl Role {
-    /// Interprets the field `role` of the reply to `HELLO`. A proxy may leave it out, and then counts as a master.
-    pub(super) fn reported(role: Option<&str>) -> Self {
-        match role {
-            Some("replica" | "slave") => Self::Replica,
-            _ => Self::Master,
-        }
-    }
-}
 
 impl Connection {
     /// Whether steps may be sent. A replica in a cluster redirects to its master by itself, and can be promoted.

@@ -2,9 +2,12 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
-use super::{LOOKUP_INTERVAL, Master, STALE_FOR};
+use crate::backend::redis::endpoint::{Master, STALE_FOR};
 use crate::base::random::{HashMap, HashSet};
+
+pub(super) const LOOKUP_INTERVAL: Duration = Duration::from_secs(2);
 
 /// So many lookups in a row must lack a master. Fewer could come from caches that disagree for a moment.
 const MISSES_TO_MOVE: u64 = 3;
