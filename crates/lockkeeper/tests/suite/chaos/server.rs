@@ -63,7 +63,8 @@ async fn inject(server: &RedisServer, fault: Fault) {
             server.kill();
             sleep(ms(100)).await;
             server.restart_empty();
-            sleep(ms(500)).await;
+            // The keepers must get past their pause, or the next restart would meet no hold.
+            sleep(ms(3_500)).await;
         }
     }
 }
