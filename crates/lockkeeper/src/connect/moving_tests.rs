@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use lockkeeper_testkit::{Authority, RedisServer, Relay, ReplicatedGroup, wait_until};
+use lockkeeper_testkit::{Authority, Need, RedisServer, Relay, ReplicatedGroup, needs, wait_until};
 use redis::cmd;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::lookup_tests::{NEVER, delay_lookups};
 use super::tests::{lookups_of, publish_addresses};
 use crate::{HoldState, Keeper, Lease, LossReason};
 
-/// Enough for three lookups and the move.
-const MOVES_WITHIN: Duration = Duration::from_secs(12);
+/// Enough for three lookups, the move and its pause.
+const MOVES_WITHIN: Duration = Duration::from_secs(16);
 
 fn point(host: &str, server: &RedisServer) {
     publish_addresses(host, vec![server.address()]);
@@ -81,6 +81,56 @@ async fn holders_and_waiters_follow_the_name_to_a_promoted_replica() {
     assert!(new.query::<bool>(cmd("EXISTS").arg("awaited")).await);
     assert_eq!(kept.state(), HoldState::Held);
     assert!(locks_on(&keeper, new).await);
+}
+
+/// The holder's lookups come a second after the waiter's, so the waiter moves first.
+#[test(timed, multi_thread)]
+async fn a_holder_that_moves_late_has_time_to_stop() {
+    const HOST: &str = "late.moving.test";
+    needs!(Need::CCompiler);
+    let old = RedisServer::start();
+    // A young server would get the pause after a restart anyway.
+    let new = RedisServer::builder().own_clock().start();
+    new.set_clock(120_000);
+    let waiter = keeper_on(HOST, &old).await;
+    sleep(Duration::from_secs(1)).await;
+    let holder = keeper_on(HOST, &old).await;
+    let guard = holder.mutex("seat").lock().await.unwrap();
+
+    point(HOST, &new);
+    let (lost, granted) = tokio::join!(
+        async {
+            timeout(MOVES_WITHIN, guard.lost()).await.unwrap();
+            Instant::now()
+        },
+        async {
+            let _guard = waiter.mutex("seat").max_wait(MOVES_WITHIN * 2).lock().await.unwrap();
+            Instant::now()
+        },
+    );
+
+    assert!(granted >= lost + Duration::from_secs(1), "{lost:?} {granted:?}");
+}
+
+#[test(timed, multi_thread)]
+async fn a_new_master_that_refuses_a_connection_is_not_left() {
+    const HOST: &str = "full.moving.test";
+    let [old, new] = [(); 2].map(|()| RedisServer::start());
+    let keeper = keeper_on(HOST, &old).await;
+    point(HOST, &new);
+    wait_for_move(&keeper, &new).await;
+    point(HOST, &old);
+
+    // A wait opens the connection for signals.
+    let other = Keeper::connect(&new.url()).await.unwrap();
+    let _held = other.mutex("held").lock().await.unwrap();
+    new.set_config("maxclients", "1").await;
+    let held = keeper.mutex("held").max_wait(MOVES_WITHIN);
+    let waiter = tokio::spawn(async move { held.lock().await });
+    sleep(Duration::from_secs(3)).await;
+
+    assert_eq!(old.pubsub_channels().await, [""; 0]);
+    assert!(!waiter.is_finished());
 }
 
 /// Otherwise the next run of a nightly job would lock on the old master.

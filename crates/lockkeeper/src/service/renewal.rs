@@ -72,6 +72,8 @@ pub(crate) struct Renewal {
     schedule: Mutex<Schedule>,
     /// Whether the engine reports failovers. The stores with sessions report a lost session as one.
     can_fail_over: bool,
+    /// Whether the engine reports when the server may have lost holds, by a failover or a broken connection.
+    reports_risks: bool,
     /// Counts failovers, so that a batch can tell whether one happened while its request was in flight.
     failovers: AtomicU64,
     last_failover: AtomicMoment,
@@ -88,6 +90,7 @@ impl Renewal {
     ) -> Arc<Self> {
         Arc::new(Self {
             can_fail_over: engine.failovers().is_some(),
+            reports_risks: engine.failovers().is_some() || engine.disconnections().is_some(),
             engine,
             time,
             traffic,
@@ -102,9 +105,9 @@ impl Renewal {
         })
     }
 
-    /// Whether the hold belongs on the schedule. A fixed lease is there only to be confirmed after a failover.
+    /// Whether the hold belongs on the schedule. A fixed lease is there only to be checked after a failover or restart.
     fn tracks(&self, hold: &Hold) -> bool {
-        hold.is_renewed() || (self.can_fail_over && hold.target().spec.is_leased())
+        hold.is_renewed() || (self.reports_risks && hold.target().spec.is_leased())
     }
 
     /// Starts renewing a hold.
@@ -192,8 +195,8 @@ impl Renewal {
             let not_due = lock(&self.schedule)
                 .holds
                 .split_off(&RenewalKey { due: now, serial: 0 });
-            for (RenewalKey { due, .. }, hold) in not_due {
-                self.schedule(&hold, if hold.is_renewed() { now } else { due });
+            for hold in not_due.into_values() {
+                self.schedule(&hold, now);
             }
 
             sleep(DISCONNECTION_PAUSE).await;

@@ -10,6 +10,7 @@ use tokio::sync::watch::Sender;
 
 use super::config::RedisConfig;
 use super::endpoint::{Endpoint, Master};
+use super::restart::Restarts;
 use crate::base::lock;
 
 /// The host name of one engine.
@@ -48,10 +49,10 @@ impl HostName {
     }
 
     /// Retires the endpoint, as a Sentinel failover does. That replaces all connections, and checks all holds.
-    pub(super) fn move_to(&self, master: Master) {
+    pub(super) fn move_to(&self, master: Master, restarts: Restarts) {
         let old = self.endpoint();
         lock(&self.connections).clear();
-        *lock(&self.endpoint) = old.moved_to(master);
+        *lock(&self.endpoint) = old.moved_to(master, restarts);
 
         let _ = old.retired.set(());
         self.failovers.send_modify(|count| *count += 1);

@@ -3,6 +3,9 @@
 //! A restarted master may have lost its locks. Their holders find that out with their next renewal, which the broken
 //! connection triggers. But the waiters reconnect just as fast, and would get the locks while the old work still runs.
 //!
+//! The same pause follows a [move of the host name](super::moves), because the new master lacks what the old one has
+//! granted since the promotion.
+//!
 //! The nodes of a quorum have a quarantine instead (`uptime.rs`).
 
 use std::sync::{Arc, Mutex, OnceLock};
@@ -31,6 +34,19 @@ struct KnownRun {
 }
 
 impl Restarts {
+    /// For a keeper that has just moved to this run. Other keepers follow up to `lag` later.
+    pub(super) fn after_move(id: Arc<str>, lag: Duration, now: Moment) -> Self {
+        let pause = RestartPause {
+            event: "leads to a new master",
+            recent_until: AtomicMoment::new(now),
+            ends: OnceLock::from(now.plus(lag + PAUSE)),
+        };
+        Self(Mutex::new(Some(KnownRun {
+            id,
+            pause: Some(Arc::new(pause)),
+        })))
+    }
+
     /// Notes the run that a new connection has reached, and returns the pause that applies to that connection.
     pub(super) fn note(&self, run: &ReportedRun, role: Role, now: Moment) -> Option<Arc<RestartPause>> {
         let mut known = lock(&self.0);
@@ -55,6 +71,8 @@ impl Restarts {
 /// A handshake would be too early. A server accepts connections while it loads its data or rejoins its cluster, but it
 /// refuses the holders' renewals then.
 pub(super) struct RestartPause {
+    /// What has happened to the server, for the error.
+    event: &'static str,
     /// From this moment on, the holders have had time enough, and a first script begins no pause.
     recent_until: AtomicMoment,
     ends: OnceLock<Moment>,
@@ -63,6 +81,7 @@ pub(super) struct RestartPause {
 impl RestartPause {
     fn new(uptime: Duration, now: Moment) -> Self {
         Self {
+            event: "has restarted",
             recent_until: AtomicMoment::new(now.plus(RECENT.saturating_sub(uptime))),
             ends: OnceLock::new(),
         }
@@ -79,18 +98,23 @@ impl RestartPause {
         self.ends.get_or_init(|| if is_recent { now.plus(PAUSE) } else { now });
     }
 
+    pub(super) fn has_begun(&self) -> bool {
+        self.ends.get().is_some()
+    }
+
     pub(super) fn has_ended(&self, now: Moment) -> bool {
         self.ends.get().is_some_and(|ends| now >= *ends)
     }
-}
 
-/// The error of an acquire during the pause.
-pub(super) fn paused(server: &str) -> StepError {
-    let detail = format!(
-        "{server} has restarted and may have lost locks, so this keeper acquires nothing there for {PAUSE:?}, while \
-         their holders stop"
-    );
-    StepError::refused(Refusal::NotReady, detail)
+    /// The error of an acquire during the pause.
+    pub(super) fn error(&self, server: &str) -> StepError {
+        let detail = format!(
+            "{server} {} and may have lost locks, so this keeper acquires nothing there for a few seconds, while their \
+             holders stop",
+            self.event
+        );
+        StepError::refused(Refusal::NotReady, detail)
+    }
 }
 
 #[cfg(test)]
@@ -147,6 +171,17 @@ mod tests {
         pause.note_served(at(301));
 
         assert!(!pause.has_ended(at(302)));
+    }
+
+    #[test]
+    fn the_pause_after_a_move_outlasts_the_lag_whatever_the_uptime() {
+        let restarts = Restarts::after_move("a".into(), Duration::from_secs(3), at(0));
+
+        let pause = restarts.note(&run("a", 3_600), Role::Master, at(1)).unwrap();
+        pause.note_served(at(1));
+
+        assert!(!pause.has_ended(at(4)));
+        assert!(pause.has_ended(at(5)));
     }
 
     #[test]

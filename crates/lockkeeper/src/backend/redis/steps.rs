@@ -14,14 +14,14 @@ use tokio::time::Instant;
 
 use super::connection::{Connection, PipelinedWait};
 use super::reply::{ScriptReply, not_understood, number, time_left};
-use super::{restart, uncontended};
+use super::uncontended;
 use crate::backend::recipes::calls::{Window, return_ticket_call};
 use crate::backend::recipes::calls_of;
 use crate::backend::recipes::script::{ScriptCall, status};
 use crate::base::clock::Moment;
 use crate::engine::{
-    Acquire, Acquired, Answer, Busy, Cause, InFlightRequests, Operation, READER, Rank, Release, Released, Reply,
-    ReturnTicket, StepError, Target, UseBy,
+    Acquire, Acquired, Answer, Busy, Cause, InFlightRequests, Operation, Rank, Release, Released, Reply, ReturnTicket,
+    StepError, Target, UseBy,
 };
 
 impl Window {
@@ -56,10 +56,15 @@ pub(super) async fn acquire(
     until: Instant,
     wait: Option<&PipelinedWait<'_>>,
 ) -> Result<Answer, StepError> {
-    if is_paused(connection, step) {
-        Box::pin(rehearse(connection, step)).await?;
-        if is_paused(connection, step) {
-            return Err(restart::paused(&connection.server.description()));
+    // An upgrade or a downgrade is exempt. It needs its hold on the server, and so finds out whether that is lost.
+    if let Some(pause) = &connection.restart_pause
+        && step.from.is_none()
+    {
+        if !pause.has_begun() {
+            Box::pin(rehearse(connection, step)).await?;
+        }
+        if !pause.has_ended(connection.server.now()) {
+            return Err(pause.error(&connection.server.description()));
         }
     }
 
@@ -80,16 +85,6 @@ pub(super) async fn acquire(
         Err(_) => {}
     }
     result
-}
-
-/// Whether the pause after a restart applies. A downgrade is exempt, because it needs its write hold on the server.
-fn is_paused(connection: &Connection, step: &Acquire) -> bool {
-    let Some(pause) = &connection.restart_pause else {
-        return false;
-    };
-
-    let is_downgrade = step.from.is_some() && step.target.spec == &READER;
-    !is_downgrade && !pause.has_ended(connection.server.now())
 }
 
 /// Sends the acquire with a use-by that has passed, so that it has no effect.

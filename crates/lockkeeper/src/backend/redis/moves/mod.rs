@@ -8,7 +8,7 @@
 mod rule;
 
 use std::net::SocketAddr;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 
 use tokio::time::sleep;
 
@@ -17,22 +17,24 @@ use super::config::RedisConfig;
 use super::connection::admin::AdminConnection;
 use super::endpoint::Master;
 use super::host_name::HostName;
+use super::restart::Restarts;
+use crate::base::clock::{Clock, Moment};
 use crate::connect::ask_resolver;
 
 /// Follows the name until its engine is dropped.
-pub(super) async fn follow(name: Weak<HostName>) {
+pub(super) async fn follow(name: Weak<HostName>, clock: Arc<dyn Clock>) {
     let mut rule = MoveRule::default();
     loop {
         sleep(LOOKUP_INTERVAL).await;
         let Some(name) = name.upgrade() else { return };
         if !name.masters_in_use().is_empty() {
-            check(&name, &mut rule).await;
+            check(&name, &mut rule, &*clock).await;
         }
     }
 }
 
 /// Looks the name up once, and moves if the rule says so. Does nothing if the lookup fails.
-async fn check(name: &HostName, rule: &mut MoveRule) {
+async fn check(name: &HostName, rule: &mut MoveRule, clock: &dyn Clock) {
     let endpoint = name.endpoint();
     let Some((host, port)) = endpoint.config.host_and_port() else {
         return;
@@ -52,15 +54,18 @@ async fn check(name: &HostName, rule: &mut MoveRule) {
             server = %endpoint.config.server(), from = %missed.address, to = %found.address,
             "the host name leads to another master; moving there"
         );
-        name.move_to(found);
+        let restarts = Restarts::after_move(Arc::clone(&found.run_id), LOOKUP_INTERVAL, Moment::of(clock));
+        name.move_to(found, restarts);
     }
 }
 
-/// Connects to the first address that replies. Returns `None` unless it has a master that tells its `run_id`.
+/// Returns the first master at these addresses that tells its `run_id`.
 async fn master_at(config: &RedisConfig, addresses: &[SocketAddr]) -> Option<Master> {
     for address in addresses {
-        if let Ok(connection) = AdminConnection::open(&config.resolved_to(*address)).await {
-            return connection.master();
+        if let Ok(connection) = AdminConnection::open(&config.resolved_to(*address)).await
+            && let Some(master) = connection.master()
+        {
+            return Some(master);
         }
     }
     None

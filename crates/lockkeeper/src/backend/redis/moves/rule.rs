@@ -69,19 +69,19 @@ impl MoveRule {
             return false;
         }
 
-        let is_former = self.left.contains(&found.run_id) || missed.was_replica_of(found);
-        if is_former
-            && self
-                .misses
-                .as_ref()
-                .is_none_or(|(_, misses)| *misses < MISSES_TO_RETURN)
-        {
+        let may_be_stale = (self.misses.as_ref()).is_none_or(|(_, misses)| *misses < MISSES_TO_RETURN);
+        if may_be_stale && self.is_former(found, missed) {
             return false;
         }
 
         self.left.remove(&found.run_id);
         self.left.insert(Arc::clone(&missed.run_id));
         true
+    }
+
+    /// Whether `found` was the master before `current`. If one was promoted from the other, that decides.
+    fn is_former(&self, found: &Master, current: &Master) -> bool {
+        !found.was_replica_of(current) && (current.was_replica_of(found) || self.left.contains(&found.run_id))
     }
 }
 
@@ -156,6 +156,22 @@ mod tests {
 
         keeper.look_up(&old, 1);
         assert_eq!(keeper.on.run_id, old.run_id);
+    }
+
+    #[test]
+    fn a_former_master_that_was_promoted_again_is_followed_at_once() {
+        let promoted = |run_id, port, former: &str, history: &str| Master {
+            history: Some(history.into()),
+            former_history: Some(former.into()),
+            ..master(run_id, port)
+        };
+        let mut keeper = Follower::on(&promoted("a", 1, "0", "1"));
+        keeper.look_up(&promoted("b", 2, "1", "2"), 3);
+        assert_eq!(&*keeper.on.run_id, "b");
+
+        keeper.look_up(&promoted("a", 1, "2", "3"), 3);
+
+        assert_eq!(&*keeper.on.run_id, "a");
     }
 
     #[test]

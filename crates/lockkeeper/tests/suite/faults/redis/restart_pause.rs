@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::{join, join_all, try_join_all};
-use lockkeeper::{Effect, Error, HoldState, Keeper, Refusal};
+use lockkeeper::{Effect, Error, HoldState, Keeper, Lease, LossReason, Refusal};
 use lockkeeper_testkit::one_replica::{Deployment, Servers, SilentReplica, TAG};
 use lockkeeper_testkit::{Need, RedisCluster, RedisServer, Relay, ReplicatedGroup, needs};
 use redis::cmd;
@@ -157,6 +157,24 @@ async fn holds_that_have_survived_are_not_paused() {
 
     assert_eq!(reader.state(), HoldState::Held);
     assert_names_the_restart(&mutex.lock().await.unwrap_err());
+}
+
+#[test(timed, multi_thread)]
+async fn the_pause_hides_the_loss_from_neither_a_fixed_lease_nor_an_upgrade() {
+    let server = RedisServer::start();
+    let keeper = Keeper::connect(&server.url()).await.unwrap();
+    let fixed = keeper.mutex("fixed").lease(Lease::fixed(SOON * 10));
+    let guard = fixed.lock().await.unwrap();
+    let reader = keeper.rwlock("upgraded").read().await.unwrap();
+
+    block_in_place(|| server.restart_empty());
+    let restarted = Instant::now();
+    let (reason, upgrade) = soon("the losses", join(guard.lost(), reader.try_upgrade())).await;
+
+    assert_eq!(reason, LossReason::GoneOnServer);
+    let (_, error) = upgrade.unwrap_err().into_parts();
+    assert!(error.is_lost(), "{error}");
+    assert_in_time!(restarted.elapsed() < PAUSE, "{:?}", restarted.elapsed());
 }
 
 #[test(timed, multi_thread)]
