@@ -78,7 +78,8 @@ async fn a_leader_whose_work_has_returned_keeps_its_term_for_its_view(store: Sto
     let [keeper, standby] = [(); 2].map(|()| fleet.keeper());
     spawn(keeper.election("a").lead(async |hold| {
         stop_slowly(hold, BATCH);
-        Ok::<_, Error>(sleep(secs(1)).await)
+        sleep(secs(1)).await;
+        Ok::<_, Error>(())
     }));
 
     sleep(ms(500)).await;

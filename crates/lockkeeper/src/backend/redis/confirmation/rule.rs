@@ -294,7 +294,7 @@ impl Rule {
         match (self.progress, self.shortfall(reply.sent)) {
             // Another connection may have had a later write confirmed before this reply was noted.
             (Progress::Confirmed { at } | Progress::Doubtful { confirmed_at: at }, _) => {
-                shortfall.since = shortfall.since.max(at)
+                shortfall.since = shortfall.since.max(at);
             }
             // If a further replica is missing, the master may have been cut off only now.
             (_, Some(earlier)) if earlier.confirmed <= confirmed => {
