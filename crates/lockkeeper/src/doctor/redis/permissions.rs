@@ -30,7 +30,10 @@ pub(crate) const BASE: [(&str, &[&str]); 6] = [
     ("loading scripts, unless they are preloaded", &["script|load"]),
     ("being woken by signals", &["ping", "subscribe", "unsubscribe"]),
     ("naming connections in CLIENT LIST", &["client|setname"]),
-    ("noticing restarts, eviction and new masters", &["info"]),
+    (
+        "noticing restarts and new masters, and keeping a job's mark from eviction",
+        &["info"],
+    ),
 ];
 
 /// A condition on a server's configuration, and the commands that it adds.

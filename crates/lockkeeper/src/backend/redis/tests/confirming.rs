@@ -146,8 +146,13 @@ async fn behind_proxy() -> (EngineOnRedis, Proxy, RedisServer) {
     let proxy = Proxy::start(master.address());
     let redis = EngineOnRedis::through(master, &proxy.url(), |config| config).await;
 
-    let first = asking(&target(Layout::Redisson, "first"), &owner());
-    wait_until("a grant", LONG_TIMEOUT, async || redis.acquire(&first).await).await;
+    // A replica that is slow to start is excused, and nothing is pipelined until it has confirmed a later grant.
+    let confirmer = &redis.engine.server.last_endpoint().unwrap().confirmer;
+    wait_until("a confirmed grant", LONG_TIMEOUT, async || {
+        let acquire = asking(&target(Layout::Redisson, &owner().to_string()), &owner());
+        redis.acquire(&acquire).await.is_ok() && confirmer.wait_to_pipeline().is_some()
+    })
+    .await;
     (redis, proxy, replica)
 }
 

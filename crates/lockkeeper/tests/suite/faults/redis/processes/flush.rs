@@ -132,15 +132,19 @@ async fn a_forked_child_does_not_wait_for_the_release_of_its_parent() {
     assert_eq!(end.kind(), ErrorKind::UnexpectedEof, "{end}");
 }
 
-/// While work still has a view of the hold, the release waits for the margin, which exceeds this flush timeout.
+/// The work drops its view within the margin, but after this flush timeout.
 #[test(timed)]
 async fn the_timeout_of_a_resignation_starts_after_the_margin() {
     let redis = ProxiedRedis::new(Layout::Redisson);
     let builder = Keeper::builder().flush_timeout(ms(500));
     let keeper = builder.connect(&redis.server().url()).await.unwrap();
-    let candidacy = keeper.election("a").margin(ms(1_000)).stand().unwrap();
+    let candidacy = keeper.election("a").margin(ms(4_000)).stand().unwrap();
     wait_for("the term", async || candidacy.is_leader()).await;
-    let _view_of_running_work = candidacy.hold().unwrap();
+    let view = candidacy.hold().unwrap();
+    thread::spawn(move || {
+        thread::sleep(ms(1_000));
+        drop(view);
+    });
 
     drop_in_thread(candidacy);
     assert_eq!(keeper.election("a").leader().await.unwrap(), None);
