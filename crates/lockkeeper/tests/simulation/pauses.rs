@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use lockkeeper::simulation::{Matcher, Network, seed};
-use lockkeeper::{CountingSemaphore, Effect, Keeper, Layout};
+use lockkeeper::{CountingSemaphore, Effect, Keeper, Layout, LossReason};
 use tokio::time::{advance, sleep, timeout};
 
 use crate::fixture::{Client, RESPONSE_TIMEOUT, SimulatedRedis, SteeredClock, acquires, ms, secs, soon};
@@ -215,4 +215,24 @@ async fn the_grant_of_another_caller_after_a_suspend_ends_no_doubt() {
 
     semaphore.try_acquire().await.unwrap();
     assert_eq!(acquiring.await.unwrap_err().effect(), Effect::Possible);
+}
+
+/// After a real pause, the renewal's timer can fire before its reply is read. A lost reply has the same effect.
+#[test(paused, model = models())]
+async fn a_pause_during_a_renewal_is_not_blamed_on_the_server(store: SlowStore) {
+    // The second pause ends just before the deadline, too late for a renewal.
+    for (runs_for, ends_early) in [(ms(10_100), None), (ms(100), Some(ms(2)))] {
+        let _seeded = seed(1);
+        let network = Network::new();
+        let [(keeper, link), _] = keepers(&network, store);
+        link.set_latency(Duration::ZERO);
+        let guard = keeper.mutex("a").lock().await.unwrap();
+        sleep(runs_for.saturating_sub(ms(200))).await;
+        link.on(Matcher::any()).lose_replies();
+        sleep(ms(200)).await;
+
+        advance(ends_early.map_or(PAUSE, |early| guard.remaining() - early)).await;
+
+        assert_eq!(guard.lost().await, LossReason::DeadlinePassed, "{ends_early:?}");
+    }
 }

@@ -293,3 +293,26 @@ async fn timed_writers_among_overlapping_reads_recover_from_a_timeout(store: Sto
     let served = ended.iter().filter(|call| matches!(call, Ok(Ok(_)))).count();
     assert!(served >= 15, "{served} of 40");
 }
+
+#[test(paused, model = STORES)]
+async fn a_label_changes_no_order(store: Store) {
+    let fleet = Fleet::on(store);
+    let [holder, first, second] = [(); 3].map(|()| fleet.keeper());
+    let guard = holder.mutex("a").lock().await.unwrap();
+    let call = async |mutex: lockkeeper::Mutex| {
+        let call = spawn_call(async move { mutex.lock().await }, secs(1));
+        sleep(SETTLE).await;
+        call
+    };
+
+    // The first process keeps its place when its first caller leaves.
+    let leaving = call(first.mutex("a").label("leaving")).await;
+    let later = call(second.mutex("a")).await;
+    let staying = call(first.mutex("a").label("staying")).await;
+    leaving.abort();
+    sleep(SETTLE).await;
+    drop(guard);
+
+    let waits = waits_of(vec![staying, later]).await;
+    assert!(waits[0] < secs(1) && waits[1] > secs(1), "{waits:?}");
+}

@@ -3,6 +3,8 @@
 //! A job's *mark* is the record of the latest scheduled time whose run has succeeded. A call skips the work if the mark
 //! already has its time. A *gap* is the time from one scheduled time to the next.
 
+mod crowds;
+mod outages;
 mod random;
 mod recording;
 mod repeating;

@@ -494,3 +494,30 @@ async fn a_nightly_job_runs_once_when_the_clocks_change(store: Store) {
         join_all(replicas.map(stop)).await;
     }
 }
+
+#[test(paused)]
+async fn two_schedules_of_one_name_are_warned_of_while_both_loops_run() {
+    let service = Service::on(Store::Redis);
+    let warnings = Warnings::collect();
+    let (replica, first) = service.deploy(EVERY_FIVE_MINUTES);
+    let keeper = &replica.keeper;
+    let warnings_after = async |job: Job| {
+        let repeating = service.repeat(job, secs(1), Ok(()));
+        sleep(secs(1)).await;
+        repeating.abort();
+        sleep(secs(1)).await;
+        warnings.count("different schedules")
+    };
+
+    assert_eq!(warnings_after(replica.job.clone()).await, 0);
+    assert_eq!(warnings_after(hourly(keeper, "other")).await, 0);
+    assert_eq!(warnings_after(hourly(keeper, "job")).await, 1);
+    assert_eq!(
+        warnings_after(keeper.job("job").cron(EVERY_FIVE_MINUTES, "Asia/Kathmandu")).await,
+        2
+    );
+
+    first.abort();
+    sleep(secs(1)).await;
+    assert_eq!(warnings_after(hourly(keeper, "job")).await, 2);
+}

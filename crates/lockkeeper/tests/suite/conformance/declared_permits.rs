@@ -100,6 +100,47 @@ async fn a_higher_total_wakes_the_waiters(store: StoreUnderTest) {
     drop(assert_woken(&store, waiter).await);
 }
 
+#[test(on = STORES)]
+async fn the_latest_total_of_a_keeper_serves_its_queued_callers(store: StoreUnderTest) {
+    let keeper = store.keeper_without_polls().await;
+    let stored = keeper.semaphore("raised");
+    let _first = stored.clone().permits(1).acquire().await.unwrap();
+    let old = stored.clone().permits(1);
+    let queued = spawn_waiter(&keeper, async move { old.acquire().await }).await;
+
+    let _latest = soon("the new caller", stored.clone().permits(8).acquire())
+        .await
+        .unwrap();
+
+    let _second = assert_woken(&store, queued).await;
+    assert_eq!(available_and_total(&stored).await, (5, 8));
+}
+
+#[test(on = STORES)]
+async fn queued_callers_obey_a_lowered_total_or_fail(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
+    let stored = keeper.semaphore("lowered");
+    let held = stored.clone().permits(8).acquire_many(8).await.unwrap();
+    let mut waiters = Vec::new();
+    for wanted in [2, 3, 1] {
+        let old = stored.clone().permits(8);
+        waiters.push(spawn_waiter(&keeper, async move { old.acquire_many(wanted).await }).await);
+    }
+    let [two, three, one] = waiters.try_into().unwrap();
+
+    assert!(stored.clone().permits(2).try_acquire().await.unwrap_err().is_busy());
+
+    assert_invalid(soon("the rejection", three).await.unwrap(), "at most 2");
+    held.unlock().await.unwrap();
+    let two = soon("the first caller", two).await.unwrap().unwrap();
+    assert_eq!(available_and_total(&stored).await, (0, 2));
+    assert!(!one.is_finished());
+
+    two.unlock().await.unwrap();
+    let _one = soon("the last caller", one).await.unwrap().unwrap();
+    assert_eq!(available_and_total(&stored).await, (1, 2));
+}
+
 #[test(on = STORES.in_virtual_time())]
 async fn waiters_with_different_totals_do_not_wake_each_other(store: StoreUnderTest) {
     let first = store.keeper().await;
@@ -124,11 +165,14 @@ async fn an_impossible_declaration_changes_nothing(store: StoreUnderTest) {
     let keeper = store.keeper().await;
 
     // A call wants more than the total, or the total exceeds the limit of `i32::MAX`.
-    for (total, wanted) in [(0, 1), (2, 3), (u32::MAX, 1)] {
+    for (total, wanted) in [(2, 3), (u32::MAX, 1)] {
         let semaphore = keeper.semaphore("impossible").permits(total);
         let rejected = soon("the rejection", semaphore.acquire_many(wanted)).await;
         assert_invalid(rejected, "permits are too many");
     }
+
+    let none = keeper.semaphore("impossible").permits(0);
+    assert_invalid(none.acquire().await, "total must be at least one");
 
     let too_large = keeper.semaphore("impossible").permits(u32::MAX);
     assert_invalid(too_large.available_permits().await, "permits are too many");

@@ -392,6 +392,16 @@ async fn run_gives_the_tokens_and_frees(store: StoreUnderTest) {
     assert!(is_free(&keeper, "y").await);
 }
 
+#[test]
+async fn no_handles_are_made_for_far_too_many_names() {
+    let keeper = Keeper::embedded();
+
+    let excessive = keeper.multi_lock((0..20_000).map(|number| number.to_string()));
+
+    assert!(format!("{excessive:?}").matches("Options").count() <= 1_001);
+    assert_invalid(excessive.lock().await, "at most 1000 names, not 20000");
+}
+
 #[test(on = STORES)]
 async fn names_are_checked_before_anything_is_sent(store: StoreUnderTest) {
     let keeper = store.keeper().await;

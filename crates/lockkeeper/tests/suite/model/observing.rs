@@ -6,11 +6,11 @@
 use std::future::pending;
 use std::time::{Duration, UNIX_EPOCH};
 
-use lockkeeper::{Error, JobRun, Keeper, ManualClock};
+use lockkeeper::{Error, JobRun, Keeper, ManualClock, Unlocked};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 
 use crate::fixture::events::exercise_the_library;
-use crate::fixture::{runs, spawn};
+use crate::fixture::{runs, spawn, wait_for_quiet_waiters};
 
 fn in_a_runtime<T>(work: impl AsyncFnOnce() -> T) -> T {
     tokio::runtime::Builder::new_current_thread()
@@ -84,6 +84,34 @@ async fn a_handles_label_is_on_its_counters_and_histograms() {
         "lockkeeper_lost_total{reason=\"gone\",label=\"exports\"} 0",
         "lockkeeper_hold_seconds_count{label=\"orders\"} 1",
         "lockkeeper_wait_seconds_count{label=\"exports\"} 2",
+    ];
+    assert_exported(&exporter, &samples);
+}
+
+#[test(paused)]
+async fn a_hold_that_is_handed_off_counts_for_the_label_of_its_new_holder() {
+    let exporter = PrometheusBuilder::new().build_recorder();
+    let _installed = metrics::set_default_local_recorder(&exporter);
+    let keeper = Keeper::builder().clock(ManualClock::new()).embedded();
+    let first = keeper.mutex("a").lock().await.unwrap();
+    let [second, third] = ["second", "third"].map(|label| {
+        let mutex = keeper.mutex("a").label(label);
+        spawn(async move { mutex.lock().await })
+    });
+    wait_for_quiet_waiters(&keeper, 2).await;
+
+    drop(first);
+    let handed_off = second.await.unwrap().unwrap().unlock().await;
+    assert_eq!(handed_off.unwrap(), Unlocked::HandedOff);
+    let third = third.await.unwrap().unwrap();
+    keeper.force_unlock("a").await.unwrap();
+    third.unlock().await.unwrap_err();
+
+    let samples = [
+        "lockkeeper_hold_seconds_count{label=\"second\"} 1",
+        "lockkeeper_hold_seconds_count{label=\"third\"} 1",
+        "lockkeeper_lost_total{reason=\"gone\",label=\"second\"} 0",
+        "lockkeeper_lost_total{reason=\"gone\",label=\"third\"} 1",
     ];
     assert_exported(&exporter, &samples);
 }
