@@ -9,6 +9,10 @@ pub(crate) enum Figure {
     /// The median time from the call that acquires a lock until it returns.
     MedianWait,
     LongestWait,
+    /// The most by which a free lock takes longer on a keeper with many jobs than on a second keeper.
+    ExtraWait,
+    /// The time from when many jobs come due until the last of them runs.
+    LastRun,
     /// The time from the call that opens a latch or barrier until its last waiter has returned.
     WakeTime,
     /// The same, divided by the number of waiters.
@@ -45,6 +49,8 @@ impl Figure {
             Self::Rate => "pairs/s",
             Self::MedianWait => "median wait, ms",
             Self::LongestWait => "longest wait, ms",
+            Self::ExtraWait => "another lock's extra wait, ms",
+            Self::LastRun => "last run after, ms",
             Self::WakeTime => "all awake, ms",
             Self::WakeTimeEach => "waking each, µs",
             Self::ReleaseTime => "each turn, µs",
@@ -63,7 +69,10 @@ impl Figure {
 
     /// Whether it is the cost of one hold or waiter, which should not grow with their number.
     pub(crate) const fn is_cost(self) -> bool {
-        !matches!(self, Self::Rate | Self::MedianWait | Self::LongestWait | Self::WakeTime)
+        !matches!(
+            self,
+            Self::Rate | Self::MedianWait | Self::LongestWait | Self::ExtraWait | Self::LastRun | Self::WakeTime
+        )
     }
 
     /// The better of two values.

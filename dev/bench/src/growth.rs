@@ -6,10 +6,12 @@ use crate::arena::Arena;
 use crate::contender::Contender;
 use crate::crowd::{Members, RENEWAL_PERIOD};
 use crate::figure::Figure::{
-    self, ClientBytes, ClientTime, HistoryCost, KeysLeft, ReleaseTime, Requests, ServerBytes, ServerTime,
+    self, ClientBytes, ClientTime, ExtraWait, HistoryCost, KeysLeft, LastRun, ReleaseTime, Requests, ServerBytes,
+    ServerTime,
 };
 use crate::figure::{Figures, median};
 use crate::history::History;
+use crate::jobs;
 use crate::line::Line;
 use crate::server::Deployment::{self, Etcd, Postgres, Redis, ZooKeeper};
 use crate::server::Server;
@@ -17,16 +19,24 @@ use crate::table::{Table, result};
 use crate::usage::{processor_time, resident_bytes};
 use crate::worker::Worker;
 
-/// One kind of crowd or the history of a name, measured in several sizes.
+/// One workload, measured in several sizes.
 #[derive(Debug)]
 pub(crate) struct Series {
     /// The name for `--only`.
     pub(crate) name: &'static str,
     title: &'static str,
     pub(crate) deployments: &'static [Deployment],
-    /// `None` stands for the holds that one name has had so far.
-    members: Option<Members>,
+    grows: Growing,
     figures: &'static [Figure],
+}
+
+/// What the size of a series counts.
+#[derive(Clone, Copy, Debug)]
+enum Growing {
+    Crowd(Members),
+    /// The holds that one name has had so far.
+    History,
+    Jobs,
 }
 
 /// The deployments on which crowds are measured.
@@ -37,29 +47,36 @@ pub(crate) const SERIES: &[Series] = &[
         name: "holds",
         title: "holds",
         deployments: FOR_CROWDS,
-        members: Some(Members::Holds),
+        grows: Growing::Crowd(Members::Holds),
         figures: &[ClientTime, ServerTime, ClientBytes, ServerBytes, KeysLeft],
     },
     Series {
         name: "waiters",
         title: "waiters of a mutex",
         deployments: FOR_CROWDS,
-        members: Some(Members::Waiters),
+        grows: Growing::Crowd(Members::Waiters),
         figures: &[ReleaseTime, ClientTime],
     },
     Series {
         name: "fair-waiters",
         title: "waiters of a fair mutex",
         deployments: FOR_CROWDS,
-        members: Some(Members::FairWaiters),
+        grows: Growing::Crowd(Members::FairWaiters),
         figures: &[ReleaseTime, ClientTime, ServerTime, Requests],
     },
     Series {
         name: "history",
         title: "holds so far on one name",
         deployments: &[Redis, Postgres, Etcd, ZooKeeper],
-        members: None,
+        grows: Growing::History,
         figures: &[HistoryCost],
+    },
+    Series {
+        name: "jobs",
+        title: "jobs in each of three processes",
+        deployments: &[Redis, Postgres, Etcd, ZooKeeper],
+        grows: Growing::Jobs,
+        figures: &[ExtraWait, LastRun, Requests],
     },
 ];
 
@@ -70,31 +87,40 @@ const SMALL_SIZE: u32 = 100;
 pub(crate) async fn measure(deployment: Deployment, server: &Server, series: &[&Series]) -> Table {
     let (sizes, largest_crowd): (&[u32], _) = match deployment {
         // A session on ZooKeeper has room for about 8,000 entries, and etcd would take minutes.
-        Etcd | ZooKeeper => (&[10, 100, 1_000, 5_000, 50_000], 5_000),
-        Postgres => (&[1_000, 5_000, 50_000], 0),
-        _ => (&[10, 100, 1_000, 10_000, 100_000], 100_000),
+        Etcd | ZooKeeper => (&[10, 100, 500, 1_000, 5_000, 50_000], 5_000),
+        Postgres => (&[500, 1_000, 5_000, 50_000], 0),
+        _ => (&[10, 100, 500, 1_000, 5_000, 10_000, 100_000], 100_000),
     };
 
     let mut table = Table::of_sizes(&server.title().await, sizes);
     for series in series {
         eprintln!("{deployment:?}: {}", series.title);
-        let range = match series.members {
-            None => 1_000..=100_000,
-            Some(Members::Holds) => 1_000..=largest_crowd,
-            Some(Members::Waiters | Members::FairWaiters) => 10..=largest_crowd.min(10_000),
+        let range = match series.grows {
+            Growing::History => 1_000..=100_000,
+            Growing::Jobs => 500..=5_000,
+            Growing::Crowd(Members::Holds) => 1_000..=largest_crowd,
+            Growing::Crowd(Members::Waiters | Members::FairWaiters) => 10..=largest_crowd.min(10_000),
         };
 
         let mut columns = vec![Vec::new(); sizes.len()];
         let measured = columns.iter_mut().zip(sizes).filter(|(_, size)| range.contains(*size));
-        if let Some(members) = series.members {
-            for (rounds, &size) in measured {
-                *rounds = crowd_rounds(server, series.name, members, size).await;
+        match series.grows {
+            Growing::Crowd(members) => {
+                for (rounds, &size) in measured {
+                    *rounds = crowd_rounds(server, series.name, members, size).await;
+                }
             }
-        } else {
-            let mut history = History::begin(server).await;
-            for (rounds, &size) in measured {
-                if let Some(cost) = history.cost_after(size).await {
-                    rounds.push([(HistoryCost, cost)].into());
+            Growing::History => {
+                let mut history = History::begin(server).await;
+                for (rounds, &size) in measured {
+                    if let Some(cost) = history.cost_after(size).await {
+                        rounds.push([(HistoryCost, cost)].into());
+                    }
+                }
+            }
+            Growing::Jobs => {
+                for (rounds, &size) in measured {
+                    rounds.push(jobs::measure(server, size).await);
                 }
             }
         }
@@ -102,7 +128,12 @@ pub(crate) async fn measure(deployment: Deployment, server: &Server, series: &[&
         for &figure in series.figures {
             let result = |rounds: &Vec<Figures>| median(rounds.iter().filter_map(|round| round.get(&figure).copied()));
             let results: Vec<_> = columns.iter().map(result).collect();
-            table.add_row(series.title, figure, &results, growth(&results));
+            table.add_row(
+                series.title,
+                figure,
+                &results,
+                growth(&results).filter(|_| figure.is_cost()),
+            );
         }
     }
     table

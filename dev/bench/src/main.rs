@@ -2,7 +2,7 @@
 //!
 //! A [`line`](mod@line) describes one workload. The [`arena`] runs it with each [`contender`], in [`worker`]
 //! processes, and a [`table`] shows the resulting [`figure`]s. The [`chart`] draws the main ones. [`growth`]
-//! measures Lockkeeper alone, with ever larger [`crowd`]s and an ever longer [`history`].
+//! measures Lockkeeper alone, with ever larger [`crowd`]s, an ever longer [`history`] and ever more [`jobs`].
 //!
 //! The lines of [`objects`] have tables of their own (see [`readme`]), and so do those of the [`object_chart`].
 
@@ -13,6 +13,7 @@ mod crowd;
 mod figure;
 mod growth;
 mod history;
+mod jobs;
 mod line;
 mod load;
 mod object_chart;

@@ -18,6 +18,7 @@ use tokio::task::{JoinSet, spawn_blocking, yield_now};
 use crate::contender::Contender;
 use crate::crowd::{Crowd, Members};
 use crate::figure::median;
+use crate::jobs::JobLoops;
 use crate::load::{
     FEW_PERMITS, LONGEST_PAUSE, LONGEST_SHORT_PAUSE, Load, Names, Object, PERMITS, SLEEP, Section, WORK,
 };
@@ -52,6 +53,11 @@ enum Request {
         size: u32,
     },
     Disperse,
+    Repeat {
+        size: u32,
+        due: humantime::Timestamp,
+    },
+    Progress,
 }
 
 /// What the last `connect` has made.
@@ -71,6 +77,7 @@ pub(crate) fn serve(contender: Contender) {
 
     let mut connected: Option<Connected> = None;
     let mut crowd = None;
+    let mut jobs = None;
     for request in std::io::stdin().lines().map_while(Result::ok) {
         match Request::parse_from(request.split(' ')) {
             Request::Connect { url, clients } => {
@@ -113,6 +120,13 @@ pub(crate) fn serve(contender: Contender) {
                 runtime.block_on(crowd.take().expect("`gather` comes first").disperse());
                 println!("ok");
             }
+            Request::Repeat { size, due } => {
+                let Connected { clients, runtime, .. } = connected.as_ref().expect("`connect` comes first");
+                let [keeper, second] = [0, 1].map(|index| clients[index].keeper().expect("jobs need a keeper").clone());
+                jobs = Some(runtime.block_on(JobLoops::start(keeper, second, size, due.into())));
+                println!("ok");
+            }
+            Request::Progress => println!("ok {}", jobs.as_ref().expect("`repeat` comes first").progress()),
         }
     }
 }

@@ -101,10 +101,10 @@ impl Worker {
         self.ask(&format!("connect {} {}", self.url, self.clients)).await;
     }
 
-    /// Sends a request, and waits until the worker has carried it out.
-    pub(crate) async fn ask(&mut self, request: &str) {
+    /// Sends a request, and returns the reply once the worker has carried it out.
+    pub(crate) async fn ask(&mut self, request: &str) -> String {
         self.send(request);
-        self.reply(REPLY_TIMEOUT).await;
+        self.reply(REPLY_TIMEOUT).await
     }
 
     /// Returns at once, so that several workers can run together.
