@@ -15,6 +15,7 @@ use std::time::Duration;
 use lockkeeper::{Credentials, Keeper};
 use lockkeeper_testkit::{RedisServer, free_address, wait_until};
 use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::fmt::format::FmtSpan;
 
 /// Everything that has been logged so far.
 #[derive(Clone, Default)]
@@ -125,6 +126,7 @@ fn owner_ids_and_control_characters_never_reach_a_log() {
     let lines = Lines::default();
     let subscriber = tracing_subscriber::fmt()
         .with_max_level(tracing_subscriber::filter::LevelFilter::TRACE)
+        .with_span_events(FmtSpan::CLOSE)
         .with_ansi(false)
         .with_writer(lines.clone())
         .finish();
@@ -145,6 +147,9 @@ fn owner_ids_and_control_characters_never_reach_a_log() {
         "lock not acquired",
         "lock lost",
         "token=",
+        "outcome=\"acquired\"",
+        "outcome=\"busy\"",
+        "outcome=\"timed_out\"",
         "reason=\"deadline\"",
     ] {
         assert!(text.contains(word), "no {word} in:\n{text}");

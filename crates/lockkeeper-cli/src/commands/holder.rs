@@ -129,7 +129,7 @@ impl Holder {
 
     /// Records the success of a job, and waits until that is done or a stop signal arrives.
     ///
-    /// The library retries the write for as long as the lock lasts, so the user must be able to interrupt this wait.
+    /// The library retries the write for minutes, so the user must be able to interrupt this wait.
     ///
     /// [`finish`](Self::finish) returns the result.
     pub(super) fn record_success(&self, supervisor: &Supervisor) {
@@ -282,7 +282,7 @@ async fn hold_until_told(
     };
 
     if let Some(Order::Record(_until_recorded)) = order {
-        // This needs no timeout, because the library gives up when the lease ends.
+        // This needs no timeout, because the library has one.
         return ((acquired.release)(true).await, Instant::now() + RELEASE_TIMEOUT);
     }
 

@@ -19,11 +19,12 @@
 //! [`RenewalStatus`], at the end of this file, serves only error messages.
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use super::{Cause, StepError};
 use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::lock;
-use crate::base::timeouts::ReplyPace;
+use crate::base::timeouts::{NO_REPLY_AFTER, ReplyPace};
 use crate::error::Effect;
 
 /// The point after which the server no longer runs a request.
@@ -213,31 +214,47 @@ impl Drop for InFlightRequest<'_> {
 
 /// Remembers why the renewals of a hold or a session are failing, so that the report of its loss can name the cause.
 ///
-/// It stores when the first renewal since the last successful one was sent, and the errors since then.
-/// `StepError::follow_with` merges those errors into one.
+/// A request that outlasts its timeout shows that this process was paused. It says nothing about the server.
 #[derive(Debug, Default)]
-pub(crate) struct RenewalStatus(Mutex<Option<(Moment, Option<StepError>)>>);
+pub(crate) struct RenewalStatus(Mutex<Option<Unrenewed>>);
+
+/// The requests since the last successful one.
+#[derive(Clone, Debug)]
+struct Unrenewed {
+    first_sent: Moment,
+    /// By when a running process has seen the latest request end.
+    overdue: Moment,
+    /// `StepError::follow_with` merges the errors into one.
+    error: Option<StepError>,
+}
 
 impl RenewalStatus {
-    pub(crate) fn sending(&self, now: Moment) {
-        lock(&self.0).get_or_insert((now, None));
+    pub(crate) fn sending(&self, now: Moment, timeout: Duration) {
+        let overdue = now.plus(timeout).plus(NO_REPLY_AFTER);
+        let first = Unrenewed {
+            first_sent: now,
+            overdue,
+            error: None,
+        };
+        lock(&self.0).get_or_insert(first).overdue = overdue;
     }
 
     pub(crate) fn confirmed(&self) {
         *lock(&self.0) = None;
     }
 
-    pub(crate) fn failed(&self, error: &StepError) {
-        if let Some((_, last)) = &mut *lock(&self.0) {
+    pub(crate) fn failed(&self, error: &StepError, now: Moment) {
+        if let Some(Unrenewed { error: last, .. }) = lock(&self.0).as_mut().filter(|status| now <= status.overdue) {
             last.get_or_insert_with(|| error.clone()).follow_with(error.clone());
         }
     }
 
-    /// Why the renewals are failing, or `None` if the last one has succeeded. If no renewal has returned an error yet,
+    /// Why the renewals are failing, or `None` if the server is not to blame. If no renewal has returned an error yet,
     /// the cause is the missing reply.
     pub(crate) fn failure(&self, now: Moment) -> Option<StepError> {
-        let (since, last) = lock(&self.0).clone()?;
-        Some(last.unwrap_or_else(|| StepError::possible(Cause::NoReply("reply".to_owned(), now.since(since)))))
+        let status = lock(&self.0).clone()?;
+        let silence = Cause::NoReply("reply".to_owned(), now.since(status.first_sent));
+        (status.error).or_else(|| (now <= status.overdue).then(|| StepError::possible(silence)))
     }
 }
 

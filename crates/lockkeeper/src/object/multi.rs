@@ -84,6 +84,8 @@ pub struct MultiLock {
     layout: Option<Layout>,
     /// The wait queue of each member, and the options of the handle that it was added with.
     members: Vec<(QueueRef, Options)>,
+    /// How many members beyond [`MAX_NAMES`] were only counted, because each handle takes memory.
+    excess: usize,
 }
 
 impl Keeper {
@@ -101,10 +103,14 @@ impl Keeper {
     /// # Ok::<(), lockkeeper::Error>(()) }).unwrap();
     /// ```
     pub fn multi_lock(&self, names: impl IntoIterator<Item: AsRef<str>>) -> MultiLock {
-        let mut names: Vec<_> = names.into_iter().collect();
+        let mut all = names.into_iter().fuse();
+        let mut names: Vec<_> = all.by_ref().take(MAX_NAMES).collect();
         names.sort_by(|one, other| one.as_ref().cmp(other.as_ref()));
         let mutexes = names.iter().map(|name| self.mutex(name));
-        mutexes.fold(MultiLock::new(), MultiLock::mutex)
+        MultiLock {
+            excess: all.count(),
+            ..mutexes.fold(MultiLock::new(), MultiLock::mutex)
+        }
     }
 }
 
@@ -135,7 +141,11 @@ impl MultiLock {
     }
 
     fn with(mut self, member: (QueueRef, Options)) -> Self {
-        self.members.push(member);
+        if self.members.len() < MAX_NAMES {
+            self.members.push(member);
+        } else {
+            self.excess += 1;
+        }
         self
     }
 
@@ -212,6 +222,8 @@ impl MultiLock {
 
     /// Returns each member with its queue and request. Rejects duplicates, an empty set and too many members.
     fn checked(&self, wait_timeout: WaitTimeout) -> Result<Vec<SetMember>, Error> {
+        check_count(self.members.len() + self.excess)?;
+
         let mut members = Vec::new();
         let mut names = HashSet::default();
         for (queue, own) in &self.members {
@@ -230,7 +242,6 @@ impl MultiLock {
             members.push(SetMember { queue, request });
         }
 
-        check_count(names.len())?;
         Ok(members)
     }
 }

@@ -87,10 +87,10 @@ impl Options {
                 candidate: self.candidate.clone(),
                 // A semaphore changes this afterwards, with `Request::with_permits`.
                 permits: 1,
-                total_permits: self.total_permits,
                 is_for_job: false,
-                label: self.label,
             },
+            total_permits: self.total_permits,
+            label: self.label,
             polling: self.polling,
             attempt_limit: self.polling.and_then(|polling| polling.limit()),
             wait_timeout,
@@ -105,7 +105,7 @@ macro_rules! label_option {
         /// Adds a label to this handle's counters and histograms, such as `"orders"`, to tell kinds of work apart in
         /// the [metrics](crate::guide::monitoring#metrics).
         ///
-        /// Each label adds its own series. A mutex is handed off locally only between callers with the same label.
+        /// Each label adds its own series.
         pub const fn label(mut self, label: &'static str) -> Self {
             self.options.label = Some(label);
             self

@@ -300,7 +300,7 @@ impl Hold {
         }
 
         let (name, owner, reason) = (&self.target().name, self.owner(), end.reason());
-        self.meters.count(Counted::Lost(reason.as_str()), self.spec().label);
+        self.meters.count(Counted::Lost(reason.as_str()), self.users.label());
         if report == Report::Info {
             tracing::info!(%name, %owner, "ending a hold, because the keeper is closing");
         } else {

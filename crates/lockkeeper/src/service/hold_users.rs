@@ -6,6 +6,7 @@ use tokio::sync::Notify;
 
 use super::flush::{Flush, Unflushed};
 use super::lock;
+use super::meters::Label;
 use crate::base::Locked;
 use crate::base::task::notified_until;
 use crate::base::token::Token;
@@ -24,6 +25,8 @@ pub(crate) struct HoldUsers {
 struct Users {
     /// The token of the newest guard. Each local hand-off changes it.
     token: Option<Token>,
+    /// The label of the newest guard's caller.
+    label: Label,
     has_guard: bool,
     views: usize,
     is_writing_mark: bool,
@@ -74,9 +77,15 @@ impl HoldUsers {
         (!self.are_inherited()).then(|| lock(&self.state))
     }
 
-    pub(super) fn add_guard(&self, token: Token) {
+    pub(super) fn add_guard(&self, token: Token, label: Label) {
         let mut users = lock(&self.state);
-        (users.token, users.has_guard, users.views) = (Some(token), true, 0);
+        (users.token, users.label) = (Some(token), label);
+        (users.has_guard, users.views) = (true, 0);
+    }
+
+    /// The label under which the events of the hold are counted now.
+    pub(super) fn label(&self) -> Label {
+        self.of_this_process()?.label
     }
 
     pub(super) fn remove_guard(&self, flush: &Arc<Flush>) {

@@ -28,6 +28,7 @@ use super::traffic::TrafficTable;
 use super::{CLOCK_CHECK_INTERVAL, Timebase, lock};
 use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::random::HashMap;
+use crate::base::timeouts::NO_REPLY_AFTER;
 use crate::engine::{Answer, Engine, NewTtl, Renew, RenewalKind, Renewed, StepError, StepOrigin};
 
 /// The most holds in one renewal step. The engine may split the step into several scripts.
@@ -285,7 +286,7 @@ impl Renewal {
                 Ok(Renewed::Held) => {
                     // The short lease of a hand-off says nothing about the health of renewals.
                     if !hold.awaits_first_renewal() {
-                        (hold.meters).time(Timed::RenewalSlack, hold.deadline().since(now), hold.spec().label);
+                        (hold.meters).time(Timed::RenewalSlack, hold.deadline().since(now), hold.users.label());
                     }
                     // The deadline of a fixed lease stays.
                     let trusted = hold.is_renewed().then(|| hold.spec().terms.trusted());
@@ -303,7 +304,7 @@ impl Renewal {
 
     fn retry(&self, hold: &Arc<Hold>, error: &StepError, now: Moment) {
         tracing::debug!(name = %hold.target().name, owner = %hold.owner(), ?error, "retrying a renewal");
-        hold.renewals.failed(error);
+        hold.renewals.failed(error, now);
 
         let pause = retry_pause(hold, now).min(Duration::from_millis(500));
         let again = now.plus(pause.mul_f64(0.5 + fastrand::f64() / 2.0));
@@ -374,10 +375,9 @@ impl Renewal {
             .map(|hold| hold.request_timeout(self.response_timeout))
             .fold(left, Ord::min);
 
-        let answer = self
-            .engine
-            .ask(StepOrigin::Background, steps(&batch, now), timeout)
-            .await;
+        let longest = timeout.max(self.engine.needed_timeout(Duration::MAX));
+        let steps = steps(&batch, now, longest);
+        let answer = self.engine.ask(StepOrigin::Background, steps, timeout).await;
 
         let sent = now;
         let now = self.clock_now();
@@ -411,7 +411,7 @@ impl Renewal {
     pub(crate) fn renew_at(&self, at: Moment, perform: impl FnOnce(Vec<Renew>) -> BatchAnswer) {
         let batch = self.take_due(at, |_| Duration::ZERO);
         if !batch.is_empty() {
-            self.apply(&batch, perform(steps(&batch, at)), at);
+            self.apply(&batch, perform(steps(&batch, at, self.response_timeout)), at);
         }
     }
 }
@@ -429,10 +429,14 @@ fn batch_window(hold: &Hold) -> Duration {
     early.unwrap_or_default().max(BATCH_WINDOW)
 }
 
-fn steps(batch: &[Arc<Hold>], now: Moment) -> Vec<Renew> {
+/// Builds the steps of a request that ends within `timeout`.
+fn steps(batch: &[Arc<Hold>], now: Moment, timeout: Duration) -> Vec<Renew> {
     let mut steps = Vec::with_capacity(batch.len());
     for hold in batch {
-        hold.renewals.sending(now);
+        // A process that resumes from a pause just before the deadline leaves the server no time to reply.
+        if hold.deadline().since(now) >= NO_REPLY_AFTER.min(hold.spec().terms.renewal_period() / 4) {
+            hold.renewals.sending(now, timeout);
+        }
         let ttl = if hold.is_renewed() {
             NewTtl::AtLeast(hold.spec().terms.milliseconds)
         } else {

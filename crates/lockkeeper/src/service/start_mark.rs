@@ -10,7 +10,8 @@ use std::time::SystemTime;
 
 use super::attempt::WaitTimeout;
 use super::job::JobCall;
-use super::operation::{ask_once, operate_in_turn};
+use super::operation::{ask_once, operate_in_class};
+use super::traffic::RequestClass;
 use crate::base::schedule::Schedule;
 use crate::engine::{Action, ForceRelease, Freshness, JOB, Operation, Outcome, Target};
 use crate::error::Error;
@@ -41,16 +42,21 @@ impl JobCall {
 
     /// Makes one attempt to delete the start mark.
     pub(crate) async fn clear_start_mark(&self) -> Result<(), Error> {
-        let step = ForceRelease(self.start_mark());
-        ask_once(
-            self.core(),
-            step,
-            "clearing the start mark of",
-            &self.mark.name,
-            JOB.kind,
-        )
-        .await?;
-        Ok(())
+        const CLEARING: &str = "clearing the start mark of";
+        let call = self.clone();
+        let cleared = self.core().overflow(
+            async move {
+                let (core, name) = (call.core(), &call.mark.name);
+                let server = core.server_of(name);
+                let _slot = server.slot(RequestClass::StartedJob).await;
+                ask_once(core, ForceRelease(call.start_mark()), CLEARING, name, JOB.kind).await
+            },
+            drop,
+        );
+        let cleared = cleared
+            .await
+            .map_err(|failures| failures.error.into_error(CLEARING, &self.mark))?;
+        cleared.map(drop)
     }
 
     fn start_mark(&self) -> Arc<Target> {
@@ -64,7 +70,7 @@ impl JobCall {
         let step = Operation::new(&self.start_mark(), action, &core.owners.next());
         let retry_deadline = core.settings.retry_deadline(WaitTimeout::Unlimited, core.now());
 
-        match operate_in_turn(core, step, retry_deadline).await {
+        match operate_in_class(core, RequestClass::NewJob, step, retry_deadline).await {
             Ok(answer) => Ok(answer.reply),
             Err(failures) => Err(failures.error_at(core.now()).into_error(doing, &self.mark)),
         }

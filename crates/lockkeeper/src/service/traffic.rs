@@ -26,11 +26,19 @@ use crate::base::random::HashMap;
 use crate::base::timeouts::RetryDeadline;
 use crate::engine::{Cause, Engine, StepError};
 
-/// The number of slots of each [`RequestClass`] except `Leftover`, and of direct slots.
+/// The number of slots of most [`RequestClass`]es, and of direct slots.
 ///
 /// On a store with sessions, the engine combines concurrent steps into one request. The number is high enough to fill
 /// several such requests at a time.
 const MAX_CALLS: usize = 128;
+
+/// The number of slots of each class for jobs.
+///
+/// Thousands of jobs come due at the same moment. Other calls of the keeper then wait behind only these few requests.
+const MAX_JOB_CALLS: usize = 32;
+
+/// The number of direct slots for jobs.
+const MAX_DIRECT_JOB_CALLS: usize = 4;
 
 /// The limit on the *backlog*: the revocations whose first release request has not ended yet.
 ///
@@ -52,6 +60,10 @@ pub(super) enum RequestClass {
     Waiter,
     /// The last releases of a closing keeper on a minority of a quorum's masters.
     Leftover,
+    /// The requests with which a job's call or loop begins, up to its first attempt.
+    NewJob,
+    /// The later requests of a job. Other replicas are waiting for those, so they overtake the new jobs.
+    StartedJob,
     /// All other requests, such as first attempts and operations.
     Call,
 }
@@ -60,9 +72,10 @@ pub(super) enum RequestClass {
 #[derive(Debug)]
 pub(super) struct ServerTraffic {
     /// The slots of each [`RequestClass`].
-    slots: [Semaphore; 4],
+    slots: [Semaphore; 6],
     /// The slots for requests that callers send from their own futures.
     direct: Semaphore,
+    direct_for_jobs: Semaphore,
     /// When the server last replied to any request of this keeper.
     answered: AtomicMoment,
     backlog: AtomicUsize,
@@ -73,8 +86,17 @@ pub(super) struct ServerTraffic {
 impl Default for ServerTraffic {
     fn default() -> Self {
         Self {
-            slots: [MAX_CALLS, MAX_CALLS, MAX_LEFTOVERS, MAX_CALLS].map(Semaphore::new),
+            slots: [
+                MAX_CALLS,
+                MAX_CALLS,
+                MAX_LEFTOVERS,
+                MAX_JOB_CALLS,
+                MAX_JOB_CALLS,
+                MAX_CALLS,
+            ]
+            .map(Semaphore::new),
             direct: Semaphore::new(MAX_CALLS),
+            direct_for_jobs: Semaphore::new(MAX_DIRECT_JOB_CALLS),
             answered: AtomicMoment::default(),
             backlog: AtomicUsize::new(0),
             room: Notify::new(),
@@ -88,8 +110,11 @@ impl ServerTraffic {
     ///
     /// No request ever waits for a direct slot, because such a wait might never end. The slots belong to callers'
     /// futures, and a future that is neither polled nor dropped keeps its slot for good.
-    pub(super) fn direct_slot(&self) -> Option<SemaphorePermit<'_>> {
-        self.direct.try_acquire().ok()
+    pub(super) fn direct_slot(&self, class: RequestClass) -> Option<SemaphorePermit<'_>> {
+        match class {
+            RequestClass::NewJob | RequestClass::StartedJob => self.direct_for_jobs.try_acquire().ok(),
+            _ => self.direct.try_acquire().ok(),
+        }
     }
 
     /// Takes a slot of this class without waiting. `None` if all are in use.

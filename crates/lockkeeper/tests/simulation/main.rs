@@ -25,6 +25,7 @@ mod recovery;
 mod redis;
 mod session;
 mod slow;
+mod spans;
 mod turns;
 mod winding_down;
 mod world;

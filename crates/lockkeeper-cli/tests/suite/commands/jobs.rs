@@ -194,7 +194,7 @@ async fn a_success_that_is_not_recorded_is_reported() {
     assert!(printed.contains("has finished, but may run again"), "{printed}");
 }
 
-/// The record is retried for a whole lease, which must not keep a stopped machine from shutting down.
+/// The record is retried for minutes, which must not keep a stopped machine from shutting down.
 #[test(long)]
 async fn a_stop_signal_ends_the_wait_for_the_record() {
     let server = RedisServer::start();
@@ -372,4 +372,42 @@ async fn show_confirms_a_deployed_job_that_has_not_run() {
     assert_eq!(outcome(&call(&server, &[], "echo ran")), success("ran\n"));
     assert!(show(&server, "job")["first_due"].is_null());
     repeating.abort();
+}
+
+#[test(wire)]
+async fn one_machine_runs_the_job_after_the_memory_was_full() {
+    let server = RedisServer::builder().config("maxmemory", "1").start();
+    let end_outage = async {
+        let is_refused = async || {
+            server
+                .query::<String>(cmd("INFO").arg("errorstats"))
+                .await
+                .contains("OOM")
+        };
+        lockkeeper_testkit::wait_until("a refused write", Duration::from_secs(20), is_refused).await;
+        server.set_config("maxmemory", "0").await;
+    };
+    assert_one_run(&server.url(), 1, end_outage).await;
+}
+
+/// The server is down before the call, or from the end of the command until after its lease.
+#[test(long = [false, true])]
+fn a_job_outlasts_a_long_outage_and_says_so(has_run: bool) {
+    let server = RedisServer::builder()
+        .config("appendfsync", "always")
+        .append_only()
+        .start();
+    let start = || Background::start(&server, &[ONCE, "--lease", "3s"], "job");
+    let running = has_run.then(|| start().wait_for_start());
+
+    server.kill();
+    let job = running.unwrap_or_else(start);
+    job.finish_command();
+    wait_for("the report", || job.errors().contains("retrying"));
+    server.restart();
+
+    let (status, printed) = job.wait_for_exit();
+    assert_eq!(status.code(), Some(0), "{printed}");
+    assert_eq!(printed.lines().count(), 1, "{printed}");
+    assert_eq!(outcome(&call(&server, &[], "echo ran")), success(""));
 }

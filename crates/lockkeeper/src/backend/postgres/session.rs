@@ -425,7 +425,7 @@ impl Session for PostgresSession {
 
     fn add_mark<'a>(&'a self, name: &'a Name, start: i64, ttl: Duration) -> SessionFuture<'a, ()> {
         let request = json!({ "name": escape(name.as_str()), "start": start, "ms": whole_milliseconds(ttl) });
-        self.checked(self.database.flushed.step(Some(self.id), "add_mark", request))
+        self.checked(self.database.marks.step(Some(self.id), "add_mark", request))
     }
 
     fn is_crowded<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, bool> {

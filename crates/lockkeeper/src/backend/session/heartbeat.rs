@@ -111,15 +111,16 @@ impl SessionEngine {
 
             // `session.heartbeat()` extends the proof by itself. The calls on `proof.heartbeats` only collect what
             // `why_lost` and the holds' errors need to explain a loss.
-            proof.heartbeats.sending(self.now());
-            match timeout(proof.time_left(self.now()), session.heartbeat()).await {
+            let time_left = proof.time_left(self.now());
+            proof.heartbeats.sending(self.now(), time_left);
+            match timeout(time_left, session.heartbeat()).await {
                 Ok(Ok(())) => {
                     proof.heartbeats.confirmed();
                     backoff.reset();
                 }
                 failure => {
                     if let Ok(Err(error)) = &failure {
-                        proof.heartbeats.failed(error);
+                        proof.heartbeats.failed(error, self.now());
                     }
                     tracing::debug!(?failure, "retrying a heartbeat");
                     due = self.now().plus(backoff.next().min(interval / 4));
@@ -148,8 +149,10 @@ mod tests {
         let proof = SessionProof::new(DEFAULT_LEASE, Moment::ZERO);
         assert!(why_lost(&proof, Moment::MAX).contains("paused"));
 
-        proof.heartbeats.sending(Moment::ZERO);
-        proof.heartbeats.failed(&StepError::not_sent("connection refused"));
+        proof.heartbeats.sending(Moment::ZERO, DEFAULT_LEASE);
+        proof
+            .heartbeats
+            .failed(&StepError::not_sent("connection refused"), Moment::ZERO);
         assert!(why_lost(&proof, Moment::MAX).contains("connection refused"));
 
         proof.mark_gone();

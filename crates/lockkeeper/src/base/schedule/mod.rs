@@ -21,7 +21,7 @@ const END_OF_SCHEDULES: Duration = Duration::from_secs(95_617_584_000);
 pub(crate) const EARLY_TIMER_ALLOWANCE: Duration = Duration::from_secs(1);
 
 /// An endless series of times, in whole milliseconds.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Schedule {
     /// The multiples of a period, counted from the Unix epoch.
     Multiples { period_ms: u128 },

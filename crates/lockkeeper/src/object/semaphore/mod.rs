@@ -104,8 +104,8 @@ impl Semaphore {
     ///
     /// Each attempt to acquire through this handle sets the total on the server to this number, in the same request. So
     /// the first acquire creates the semaphore, applies a changed number, or restores it after data loss. Lowering the
-    /// total does not revoke held permits. Callers then wait until fewer than `total` are held. A caller behind another
-    /// waiter of the same keeper makes no attempt, so its total applies only when its turn comes.
+    /// total does not revoke held permits. Callers then wait until fewer than `total` are held. Within one keeper, the
+    /// latest call's total also replaces those of the queued calls. One that wants more fails with [`Error::Invalid`].
     ///
     /// On Redis, the total replaces a different number only if that is known to be a semaphore's: permits are held, or
     /// Lockkeeper has set or declared the total within the last 40 days. Otherwise the number may be your application's
@@ -251,7 +251,9 @@ impl Semaphore {
     /// Checks the declared total, and that `permits` is at least one and exceeds neither that total nor [`MAX_HELD`].
     fn check(&self, permits: u32) -> Result<(), Error> {
         let total = self.options.total_permits.unwrap_or(MAX_HELD);
-        operations::checked(total)?;
+        if operations::checked(total)? == 0 {
+            return Err(operations::invalid("the total must be at least one permit"));
+        }
         if operations::at_most(permits.into(), total.min(MAX_HELD))? == 0 {
             return Err(operations::invalid("at least one permit must be requested"));
         }

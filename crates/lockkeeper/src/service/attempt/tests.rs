@@ -16,12 +16,12 @@ pub(crate) fn request(wait_timeout: WaitTimeout) -> Request {
         max_hold: None,
         candidate: None,
         permits: 1,
-        total_permits: None,
         is_for_job: false,
-        label: None,
     };
     Request {
         spec,
+        total_permits: None,
+        label: None,
         polling: None,
         attempt_limit: None,
         wait_timeout,

@@ -38,6 +38,35 @@ impl Counted {
     }
 }
 
+/// How an acquiring call has ended.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum CallOutcome {
+    Acquired,
+    Busy,
+    TimedOut,
+    Failed,
+}
+
+impl CallOutcome {
+    pub(super) const fn of(error: Option<&Error>) -> Self {
+        match error {
+            None => Self::Acquired,
+            Some(Error::Busy { .. }) => Self::Busy,
+            Some(Error::TimedOut { .. } | Error::AttemptsExhausted { .. }) => Self::TimedOut,
+            Some(_) => Self::Failed,
+        }
+    }
+
+    pub(super) const fn as_str(self) -> &'static str {
+        match self {
+            Self::Acquired => "acquired",
+            Self::Busy => "busy",
+            Self::TimedOut => "timed_out",
+            Self::Failed => "failed",
+        }
+    }
+}
+
 /// A duration that goes into a histogram.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Timed {
@@ -86,11 +115,11 @@ impl Meters {
     /// `waited` goes into the histogram of waits only if the call got a guard, timed out or ran out of attempts. A try
     /// that found the lock busy and a call that failed are only counted.
     pub(super) fn count_call(&self, error: Option<&Error>, waited: Duration, label: Label) {
-        match error {
-            None => self.count(Counted::Acquired, label),
-            Some(Error::TimedOut { .. } | Error::AttemptsExhausted { .. }) => self.count(Counted::TimedOut, label),
-            Some(Error::Busy { .. }) => return self.count(Counted::Busy, label),
-            Some(_) => return self.count(Counted::Failed, label),
+        match CallOutcome::of(error) {
+            CallOutcome::Acquired => self.count(Counted::Acquired, label),
+            CallOutcome::TimedOut => self.count(Counted::TimedOut, label),
+            CallOutcome::Busy => return self.count(Counted::Busy, label),
+            CallOutcome::Failed => return self.count(Counted::Failed, label),
         }
         self.time(Timed::Wait, waited, label);
     }

@@ -82,19 +82,16 @@ pub(crate) async fn acquire_all(
             timeout.core.timeout_at(until, releases).await;
         }
 
-        members[0].queue.report_call(
-            members[0].request.spec.label,
-            wait_timeout,
-            timeout.waited(),
-            Err(&error),
-        );
+        members[0]
+            .queue
+            .report_call(members[0].request.label, wait_timeout, timeout.waited(), Err(&error));
         return Err(error);
     }
 
     for guard in &guards {
         guard
             .queue
-            .report_call(guard.hold.spec().label, wait_timeout, timeout.waited(), Ok(guard));
+            .report_call(guard.label, wait_timeout, timeout.waited(), Ok(guard));
     }
     Ok(guards)
 }

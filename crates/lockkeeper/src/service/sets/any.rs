@@ -74,12 +74,7 @@ pub(crate) async fn acquire_any(queues: &[Arc<WaitQueue>], request: &Request) ->
     }
 
     let queue = result.as_ref().map_or(first, |guard| &guard.queue);
-    queue.report_call(
-        request.spec.label,
-        request.wait_timeout,
-        timeout.waited(),
-        result.as_deref(),
-    );
+    queue.report_call(request.label, request.wait_timeout, timeout.waited(), result.as_deref());
     result
 }
 

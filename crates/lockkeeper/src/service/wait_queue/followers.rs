@@ -5,7 +5,8 @@ use std::sync::Arc;
 use super::WaitQueue;
 use super::revocation::Withdrawal;
 use super::state::AttemptPlan;
-use crate::service::attempt::{Attempt, AttemptOutcome, Request};
+use super::waiter::LocalWaiter;
+use crate::service::attempt::{Attempt, AttemptOutcome};
 use crate::service::traffic::RequestClass;
 use crate::service::{OnDrop, lock};
 
@@ -14,7 +15,8 @@ impl WaitQueue {
     /// error.
     ///
     /// Every grant goes to the current head of the queue, so the order of the replies does not matter.
-    pub(super) async fn attempt_for_follower(self: &Arc<Self>, request: &Request) {
+    pub(super) async fn attempt_for_follower(self: &Arc<Self>, head: &LocalWaiter) {
+        let request = &lock(&self.state).request_for(head);
         let retry_deadline = lock(&self.state).retry_deadline(request, &self.core.settings, self.core.clock_now());
         let attempt = Arc::new(Attempt::new(
             &self.core,

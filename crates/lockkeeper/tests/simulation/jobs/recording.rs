@@ -81,11 +81,11 @@ async fn a_success_is_recorded_after_an_outage_that_the_lock_outlasts(store: Sto
 #[test(paused, model = STORES)]
 async fn a_success_that_cannot_be_recorded_says_that_it_may_run_again(store: Store) {
     // The write of the mark meets this fault, or with `None` a partition. The call ends within `longest`, which is
-    // about the default lease unless the refusal is a lasting one.
+    // about five minutes unless the refusal is a lasting one.
     for (fault, longest) in [
-        (None, secs(32)),
+        (None, secs(302)),
         // The renewals succeed in these, so the lock would last for good.
-        (Some(Fault::Refuse(Refusal::OutOfMemory)), secs(31)),
+        (Some(Fault::Refuse(Refusal::OutOfMemory)), secs(301)),
         (Some(Fault::Refuse(Refusal::Permission)), secs(1)),
     ] {
         let fleet = Fleet::on(store);

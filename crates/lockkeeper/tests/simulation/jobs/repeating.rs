@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use lockkeeper::Lease;
 
 use super::*;
-use crate::fixture::{UNREACHABLE_AFTER, WallClock, Warnings, duration_of, soon, utc};
+use crate::fixture::{UNREACHABLE_AFTER, WallClock, Warnings, duration_of, soon, timed, utc};
 use crate::winding_down::{assert_just_after, stop_slowly};
 
 const EVERY_FIVE_MINUTES: &str = "*/5 * * * *";
@@ -520,4 +520,61 @@ async fn two_schedules_of_one_name_are_warned_of_while_both_loops_run() {
     first.abort();
     sleep(secs(1)).await;
     assert_eq!(warnings_after(hourly(keeper, "job")).await, 2);
+}
+
+impl Service {
+    /// Starts a loop whose work takes a minute, and which stops after `seconds`.
+    fn repeat_for(&self, job: Job, seconds: u64) -> Loop {
+        let starts = Arc::clone(&self.starts);
+        spawn(job.repeat_until(sleep(secs(seconds)), async move |_| {
+            starts.lock().unwrap().push("run".to_owned());
+            sleep(secs(60)).await;
+            Ok(())
+        }))
+    }
+}
+
+#[test(paused, model = STORES)]
+async fn a_stop_lets_a_run_finish_and_records_it(store: Store) {
+    // The job is due after 60 seconds. The stop comes before that, or during the run.
+    for (stop, ends, starts) in [(30, 30, ""), (90, 120, "run")] {
+        let service = Service::on(store);
+        let loops = [(); 3].map(|()| service.repeat_for(service.replica(EVERY_FIVE_MINUTES).job, stop));
+
+        let (results, took) = timed(join_all(loops)).await;
+
+        assert!(results.into_iter().all(|result| result.unwrap().is_ok()));
+        assert_eq!(took.as_secs(), ends);
+        let mark = service.fleet.keeper().inspect("job").await.unwrap().mark;
+        assert_eq!(mark, (!starts.is_empty()).then(|| utc("2027-01-10 09:05:00")));
+        assert_eq!(service.starts_within(600).await, starts);
+    }
+}
+
+#[test(paused, model = STORES)]
+async fn a_stop_does_not_leave_the_mark_of_at_most_once_without_its_run(store: Store) {
+    let service = Service::on(store);
+    let replica = service.replica(EVERY_FIVE_MINUTES);
+    let repeating = service.repeat_for(replica.job.at_most_once(), 61);
+    sleep(secs(59)).await;
+    replica.link.on(mark_writes()).delay_replies(ms(1_500));
+
+    repeating.await.unwrap().unwrap();
+
+    assert_eq!(service.starts_within(0).await, "run");
+}
+
+#[test(paused, model = STORES)]
+async fn a_stop_leaves_a_failing_mark_to_the_background(store: Store) {
+    let service = Service::on(store);
+    let replica = service.replica(EVERY_FIVE_MINUTES);
+    let repeating = service.repeat_for(replica.job, 90);
+    sleep(secs(119)).await;
+    replica.link.partition_for(secs(100));
+
+    assert_eq!(duration_of(repeating).await.as_secs(), 31);
+
+    sleep(secs(100)).await;
+    let mark = replica.keeper.inspect("job").await.unwrap().mark;
+    assert_eq!(mark, Some(utc("2027-01-10 09:05:00")));
 }

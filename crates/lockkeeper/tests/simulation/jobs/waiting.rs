@@ -61,11 +61,12 @@ async fn a_call_waits_for_a_busy_job_for_one_period_or_its_timeout(store: Store)
 }
 
 #[test(paused, model = STORES)]
-async fn a_failing_server_ends_a_call_as_it_ends_a_lock(store: Store) {
-    // The period never matters. Without `max_wait` the call gives up as `lock` does, and with zero as a try does.
+async fn a_failing_server_ends_a_call_after_five_minutes_or_its_period(store: Store) {
+    // The call gives up no sooner than `lock` does, and with a `max_wait` of zero as a try does.
     for (period, wait, expected) in [
         (secs(1), None, UNREACHABLE_AFTER),
-        (secs(3_600), None, UNREACHABLE_AFTER),
+        (secs(45), None, secs(45)),
+        (secs(3_600), None, secs(300)),
         (secs(3_600), Some(secs(3)), secs(3)),
         (secs(1), Some(secs(60)), secs(60)),
         (secs(3_600), Some(Duration::ZERO), RESPONSE_TIMEOUT),

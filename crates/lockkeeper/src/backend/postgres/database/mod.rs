@@ -37,8 +37,10 @@ pub(super) struct PostgresDatabase {
     pub(super) pool: Arc<ConnectionPool>,
     /// The queue for calls such as acquires, whose commit may be flushed.
     ///
-    /// Each queue sends one request at a time. There are three, so that quick calls do not wait behind slow ones.
+    /// Each queue sends one request at a time. There are several, so that quick calls do not wait behind slow ones.
     pub(super) flushed: CallQueue,
+    /// The queue for the marks of jobs, each of which takes a request and a flush of its own.
+    pub(super) marks: CallQueue,
     /// The queue for releases, polls and the reads of single names.
     pub(super) quick: CallQueue,
     /// The queue for calls that read a range of rows, such as a listing.
@@ -78,6 +80,7 @@ impl PostgresDatabase {
         let first_session = random_id() >> 1 & !(1 << 31);
         Self {
             flushed: CallQueue::new(&pool, CallKind::Flushed),
+            marks: CallQueue::new(&pool, CallKind::Flushed),
             quick: CallQueue::new(&pool, CallKind::Unflushed),
             scans: CallQueue::new(&pool, CallKind::Unflushed),
             watches: Arc::new(PolledWatches::new(first_session >> 32)),

@@ -44,7 +44,7 @@ impl QueueState {
         // An earlier attempt of the outage may have taken effect. The outage stays on record for the other waiters.
         let failures = failures.after(self.failures.clone());
         let error = failures.error.into_error("acquiring", &self.target);
-        self.fail_waiters(&error, &|other| other.request.spec == waiter.request.spec);
+        self.fail_waiters(&error, &|other| other.request.asks_like(&waiter.request));
     }
 
     /// Adds transient failures to the outage so far, and pauses before the next attempt.
