@@ -6,9 +6,11 @@
 use std::ffi::OsStr;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
-use std::{env, io};
+use std::{env, fs, io};
 
+use nix::sys::signal::Signal;
 use rustix::process::{Resource, getrlimit, setrlimit};
+use tokio::signal::unix::{SignalKind, signal};
 
 /// The inherited variables. A `*` at either end stands for any text.
 const INHERITED: &[&str] = &[
@@ -69,12 +71,33 @@ pub(crate) fn isolated_command(program: impl AsRef<OsStr>) -> Command {
 /// Changing the variables of a running process would need `unsafe`.
 pub(crate) fn isolate_this_process() -> io::Result<()> {
     if env::var_os(RESTARTED_VARIABLE).is_some() {
-        return Ok(());
+        return catch_ignored_signals();
     }
 
     raise_open_file_limit()?;
     let mut restart = isolated_command(env::current_exe()?);
     Err(restart.args(env::args_os().skip(1)).env(RESTARTED_VARIABLE, "1").exec())
+}
+
+/// Replaces each inherited "ignore" with a handler that does nothing, which children do not inherit.
+///
+/// `nohup` ignores SIGHUP, and a script's `&` ignores SIGINT and SIGQUIT. A shell under test could not even trap those.
+fn catch_ignored_signals() -> io::Result<()> {
+    // Only Linux has this file, and only there do tests signal their children.
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let ignored = u128::from_str_radix(mask.unwrap_or("0").trim(), 16).map_err(io::Error::other)?;
+
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    let _context = runtime.enter();
+    // Rust itself ignores SIGPIPE, and restores it for children.
+    for candidate in Signal::iterator().filter(|signal| *signal != Signal::SIGPIPE) {
+        if ignored >> (candidate as i32 - 1) & 1 == 1 {
+            // The handler stays installed after the stream is dropped.
+            drop(signal(SignalKind::from_raw(candidate as i32))?);
+        }
+    }
+    Ok(())
 }
 
 fn raise_open_file_limit() -> io::Result<()> {

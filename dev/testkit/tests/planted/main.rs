@@ -3,6 +3,7 @@
 #[macro_use]
 extern crate lockkeeper_testkit;
 
+use std::os::unix::process::ExitStatusExt;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -10,6 +11,7 @@ use std::{io, thread};
 
 use lockkeeper_testkit::lanes::{self, main};
 use lockkeeper_testkit::{RedisServer, block_until, first_seed, run_length, skip};
+use nix::sys::signal::{Signal, raise};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -44,6 +46,17 @@ fn prints_its_seed() {
 fn prints_what_a_child_inherits() {
     let script = "echo; env; echo files=$(ulimit -Sn)";
     Command::new("sh").args(["-c", script]).status().expect("a shell");
+}
+
+#[test]
+fn survives_signals_of_which_a_child_dies() {
+    for signal in [Signal::SIGHUP, Signal::SIGINT, Signal::SIGUSR1] {
+        raise(signal).expect("a signal to ourselves");
+
+        let script = format!("kill -{} $$", signal as i32);
+        let child = Command::new("sh").args(["-c", &script]).status().expect("a shell");
+        assert_eq!(child.signal(), Some(signal as i32));
+    }
 }
 
 #[test]

@@ -149,6 +149,18 @@ fn tests_inherit_their_settings_but_no_other_variable(variable: &str) {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn a_signal_that_the_caller_ignores_reaches_the_children_of_tests() {
+    let script = "trap '' HUP INT USR1; exec \"$0\" survives_signals_of_which_a_child_dies";
+    let mut shell = Command::new("/bin/sh");
+    shell.args(["-c", script, env!("CARGO_BIN_EXE_planted-tests")]);
+
+    let output = shell.env_clear().output().unwrap();
+
+    assert_eq!(output.status.code(), Some(PASSED), "{output:?}");
+}
+
+#[test]
 fn the_limit_of_open_files_is_raised_as_far_as_allowed() {
     let script = r#"ulimit -Sn 100; ulimit -Hn 500; exec "$0" prints_what_a_child_inherits"#;
     let mut shell = Command::new("sh");

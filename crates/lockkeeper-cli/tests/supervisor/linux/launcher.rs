@@ -140,8 +140,7 @@ impl Launcher {
     }
 
     pub(crate) fn start(&self, command: &[&str]) -> Running {
-        // The tests may run under `nohup`, and the supervisor must not inherit its ignored SIGHUP.
-        self.start_through(&["env", "--default-signal=HUP"], command)
+        self.start_through(&[], command)
     }
 
     /// Starts a script; it runs in the folder.

@@ -21,7 +21,6 @@ mod terminal;
 mod transparency;
 
 use std::process::ExitCode;
-use tokio::signal::unix::{SignalKind, signal};
 
 pub(crate) fn main() -> ExitCode {
     if let Some(code) = lockkeeper_cli::supervisor::helper() {
@@ -36,28 +35,5 @@ pub(crate) fn main() -> ExitCode {
         _ => {}
     }
 
-    handle_interrupts().expect("the signal handlers are installed");
     lockkeeper_testkit::lanes::main()
-}
-
-/// Installs handlers for SIGINT and SIGQUIT, so that child processes start with the default action for both.
-///
-/// A shell starts background jobs with these signals ignored, and the commands under test would inherit that.
-fn handle_interrupts() -> std::io::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
-    let (mut interrupts, mut quits) = {
-        let _inside = runtime.enter();
-        (signal(SignalKind::interrupt())?, signal(SignalKind::quit())?)
-    };
-
-    std::thread::spawn(move || {
-        runtime.block_on(async {
-            tokio::select! {
-                _ = interrupts.recv() => {}
-                _ = quits.recv() => {}
-            }
-        });
-        std::process::exit(exit::BY_SIGINT)
-    });
-    Ok(())
 }

@@ -16,10 +16,7 @@ fn start_standby(launcher: &Launcher, screen: &mut Screen) -> (Pid, Pid) {
 
     let folder = launcher.path("");
     let words = launcher.shell_line(&["true"]);
-    screen.command(&format!(
-        "cd {}; env --default-signal=HUP {words} & echo $$ $! >ids",
-        shell_quoted(folder)
-    ));
+    screen.command(&format!("cd {}; {words} & echo $$ $! >ids", shell_quoted(folder)));
 
     let ids = launcher.wait_for_processes("ids");
     launcher.wait_for_busy_attempt();
