@@ -16,7 +16,7 @@ pub enum Exit {
     Failure,
     /// The command ran and ended with this code.
     Command(u8),
-    /// The command, or the wait for the lock, was ended by signal number n: 128 + n.
+    /// The command, its background work, or the wait for the lock was ended by signal number n: 128 + n.
     Signalled(i32),
     /// Bad usage: 64 (`EX_USAGE`).
     Usage,
@@ -54,7 +54,7 @@ Exit codes:
   81     doctor: a serious finding
   126    COMMAND cannot be executed
   127    COMMAND not found
-  128+n  ended by signal n (COMMAND, or the wait for the lock)";
+  128+n  ended by signal n (COMMAND, its background work, or the wait)";
 
 impl Exit {
     /// Writes the remaining messages, and returns the code for `main`. After SIGINT, the CLI dies of it instead.

@@ -10,7 +10,7 @@ use super::server::resolve;
 use super::{print_error, print_verbose};
 use crate::arguments::{Kind, RunArguments};
 use crate::exit::Exit;
-use crate::supervisor::{Mode, Supervisor, Waited};
+use crate::supervisor::{Mode, Supervisor, Termination, Waited};
 
 /// Acquires the lock, runs the command and releases the lock.
 pub(super) fn run(arguments: &RunArguments) -> Exit {
@@ -97,6 +97,12 @@ fn under_the_lock(supervisor: &mut Supervisor, arguments: &RunArguments, held: &
     };
 
     print_verbose(arguments.work.verbosity, &ended.termination);
+    if let Some(daemons) = &ended.daemons {
+        print_verbose(
+            arguments.work.verbosity,
+            format_args!("left running as daemons, without the lock: {daemons}"),
+        );
+    }
     if ended.lost {
         print_error(format_args!(
             "the lock on {} was lost while the command ran: {}",
@@ -106,9 +112,10 @@ fn under_the_lock(supervisor: &mut Supervisor, arguments: &RunArguments, held: &
     }
 
     // A command that handles a stop signal often exits with 0, although it has not done its work.
-    if arguments.records_success() && ended.asked_to_end && ended.exit() == Exit::Command(0) {
+    let seems_done = !ended.lost && matches!(ended.termination, Termination::Exited(0));
+    if arguments.records_success() && ended.asked_to_end && seems_done {
         print_error("the command was asked to stop, so this run of the job does not count");
-        return Exit::Failure;
+        return ended.work_stopped_by.map_or(Exit::Failure, Exit::Signalled);
     }
     ended.exit()
 }

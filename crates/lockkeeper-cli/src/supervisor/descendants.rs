@@ -49,8 +49,8 @@ fn child_ids(parent: Pid) -> Vec<Pid> {
     children.map(|child| child.identity.id).collect()
 }
 
-/// The `roots` and all their descendants, with parents before their children.
-pub(super) fn trees(roots: impl FnOnce() -> Vec<Process>) -> Vec<Process> {
+/// The `roots` and all their descendants but the `spared`, with parents before their children.
+pub(super) fn trees(spared: &Spared, roots: impl FnOnce() -> Vec<Process>) -> Vec<Process> {
     let processes = Process::all();
     // Read the roots last, so that they include the orphans that were adopted during the search.
     let mut found = roots();
@@ -59,7 +59,7 @@ pub(super) fn trees(roots: impl FnOnce() -> Vec<Process>) -> Vec<Process> {
     let mut children_of = HashMap::<Pid, Vec<Process>>::new();
     for process in processes
         .into_iter()
-        .filter(|process| !roots.contains(&process.identity))
+        .filter(|process| !roots.contains(&process.identity) && !spared.contains(process))
     {
         children_of.entry(process.parent).or_default().push(process);
     }
@@ -74,11 +74,11 @@ pub(super) fn trees(roots: impl FnOnce() -> Vec<Process>) -> Vec<Process> {
     found
 }
 
-/// Kills all descendants of this process except the `strangers`, and waits until they are gone.
-pub(super) fn kill_all(strangers: &Strangers) {
+/// Kills all descendants of this process except the `spared`, and waits until they are gone.
+pub(super) fn kill_all(spared: &Spared) {
     let roots = || {
         let mut roots = child_ids(getpid());
-        roots.retain(|child| !strangers.contains(*child));
+        roots.retain(|child| !spared.contains_id(*child));
         roots
     };
 
@@ -94,7 +94,7 @@ pub(super) fn kill_all(strangers: &Strangers) {
         for child in children.into_iter().rev() {
             let _ = kill(child, Signal::SIGKILL);
         }
-        for process in trees(|| roots().into_iter().map(Process::read_or_hidden).collect()) {
+        for process in trees(spared, || roots().into_iter().map(Process::read_or_hidden).collect()) {
             process.signal(Signal::SIGKILL);
         }
 
@@ -103,25 +103,45 @@ pub(super) fn kill_all(strangers: &Strangers) {
     }
 }
 
-/// The supervisor's descendants that are not the command's.
-///
-/// For example, a start script may launch a reader for its log, and then end with `exec lockkeeper`.
+/// Descendants that the lock does not cover, each with all that is below it. They get no signal.
 #[derive(Debug, Default)]
-pub(super) struct Strangers(HashSet<Identity>);
+pub(super) struct Spared(HashSet<Identity>);
 
-impl Strangers {
-    /// All descendants of this process that are outside the tree of the `guardian`.
-    pub(super) fn find(guardian: Option<Pid>) -> Self {
+impl Spared {
+    /// The *strangers*: all descendants of this process that are outside the tree of the `guardian`.
+    ///
+    /// For example, a start script may launch a reader for its log, and then end with `exec lockkeeper`.
+    pub(super) fn strangers(guardian: Option<Pid>) -> Self {
         let mut roots = children(getpid());
         roots.retain(|child| Some(child.identity.id) != guardian);
         if roots.is_empty() {
             return Self::default();
         }
-        let found = trees(|| roots);
+        let found = trees(&Self::default(), || roots);
         Self(found.iter().map(|process| process.identity).collect())
     }
 
-    fn contains(&self, id: Pid) -> bool {
-        !self.0.is_empty() && self.0.contains(&Process::read_or_hidden(id).identity)
+    pub(super) fn insert(&mut self, process: Identity) {
+        self.0.insert(process);
+    }
+
+    pub(super) fn extend(&mut self, others: &Self) {
+        self.0.extend(&others.0);
+    }
+
+    pub(super) fn contains(&self, process: &Process) -> bool {
+        self.0.contains(&process.identity)
+    }
+
+    /// Those that have not exited, in the order of their ids.
+    pub(super) fn running(&self) -> Vec<Process> {
+        let mut running: Vec<_> = self.0.iter().filter_map(|known| Process::read(known.id)).collect();
+        running.retain(|process| self.contains(process) && !process.is_zombie());
+        running.sort_by_key(|process| process.identity.id);
+        running
+    }
+
+    fn contains_id(&self, id: Pid) -> bool {
+        !self.0.is_empty() && self.contains(&Process::read_or_hidden(id))
     }
 }

@@ -13,6 +13,10 @@ pub struct CommandEnd {
     pub lost: bool,
     /// Whether a signal asked the CLI to end, or the command died of SIGINT.
     pub asked_to_end: bool,
+    /// The signal that has cut short the wait for the background work of a successful command.
+    pub work_stopped_by: Option<i32>,
+    /// Names the daemons that still run, if there are any.
+    pub daemons: Option<String>,
 }
 
 /// The exit status of the command's main process.
@@ -37,14 +41,14 @@ impl fmt::Display for Termination {
 }
 
 impl CommandEnd {
-    /// The CLI's exit code. A lost lock takes precedence over the command's own status.
+    /// The CLI's exit code. A lost lock or aborted work takes precedence over the command's own status.
     #[must_use]
     pub fn exit(&self) -> Exit {
         match &self.termination {
             Termination::NotStarted(problem) if problem.kind() == ErrorKind::NotFound => Exit::NotFound,
             Termination::NotStarted(_) => Exit::NotExecutable,
             _ if self.lost => Exit::Lost,
-            Termination::Exited(code) => Exit::Command(*code),
+            Termination::Exited(code) => self.work_stopped_by.map_or(Exit::Command(*code), Exit::Signalled),
             Termination::Signalled(signal) => Exit::Signalled(*signal),
         }
     }

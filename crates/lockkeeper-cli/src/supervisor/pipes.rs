@@ -1,16 +1,19 @@
 //! The pipes between the supervisor and its helper processes, and their messages.
 //!
-//! A helper inherits its pipes, and gets their descriptor numbers as arguments. Deadlines and reports have eight bytes,
-//! so they always arrive whole.
+//! A helper inherits its pipes, and gets their descriptor numbers as arguments. Orders and reports have a few bytes
+//! each, so they always arrive whole.
 
 use super::ended::Termination;
 use super::helper;
+use super::moment::Moment;
+use super::process::Identity;
 use nix::unistd::Pid;
 use rustix::io::{FdFlags, fcntl_setfd};
 use std::ffi::OsStr;
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::{AsFd, AsRawFd};
+use std::time::Duration;
 
 /// Makes the pipe inheritable, and returns the argument for [`take`].
 pub(super) fn lend(pipe: &(impl AsFd + AsRawFd)) -> io::Result<String> {
@@ -27,13 +30,13 @@ pub(super) fn take(argument: &OsStr, options: &OpenOptions) -> io::Result<File> 
 }
 
 /// The messages that were waiting in a pipe.
-pub(super) struct Batch {
-    pub(super) messages: Vec<[u8; 8]>,
+pub(super) struct Batch<const BYTES: usize> {
+    pub(super) messages: Vec<[u8; BYTES]>,
     pub(super) is_closed: bool,
 }
 
 /// Empties a non-blocking pipe.
-pub(super) fn receive(mut pipe: impl Read) -> io::Result<Batch> {
+pub(super) fn receive<const BYTES: usize>(mut pipe: impl Read) -> io::Result<Batch<BYTES>> {
     let mut bytes = Vec::new();
     let is_closed = match pipe.read_to_end(&mut bytes) {
         Ok(_) => true,
@@ -42,6 +45,36 @@ pub(super) fn receive(mut pipe: impl Read) -> io::Result<Batch> {
     };
     let messages = bytes.as_chunks().0.to_vec();
     Ok(Batch { messages, is_closed })
+}
+
+/// The supervisor's message to the guardian.
+pub(super) enum Order {
+    /// Kill the command at this moment, unless a later order moves it.
+    KillAt(Moment),
+    /// Never kill this daemon.
+    Spare(Identity),
+}
+
+impl Order {
+    pub(super) fn send(self, mut pipe: impl Write) -> io::Result<()> {
+        let milliseconds = |moment: Moment| u64::try_from(moment.time_since_boot().as_millis()).unwrap_or(u64::MAX);
+        let (kind, id, time) = match self {
+            Self::KillAt(moment) => (b"kill", 0, milliseconds(moment)),
+            Self::Spare(daemon) => (b"keep", daemon.id.as_raw(), daemon.started),
+        };
+        pipe.write_all(&[&kind[..], &id.to_ne_bytes(), &time.to_ne_bytes()].concat())
+    }
+
+    pub(super) fn decode(message: [u8; 16]) -> Option<Self> {
+        let (kind, numbers) = message.split_first_chunk()?;
+        let id = Pid::from_raw(i32::from_ne_bytes(*numbers.first_chunk()?));
+        let time = u64::from_ne_bytes(*numbers.last_chunk()?);
+        Some(match kind {
+            b"kill" => Self::KillAt(Moment::since_boot(Duration::from_millis(time))),
+            b"keep" => Self::Spare(Identity { id, started: time }),
+            _ => return None,
+        })
+    }
 }
 
 /// A helper's message to the supervisor about the main process.

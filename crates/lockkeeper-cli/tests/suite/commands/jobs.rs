@@ -11,7 +11,7 @@ use lockkeeper_testkit::{Matcher, Proxy, RedisCluster, RedisFeature, RedisServer
 use nix::sys::signal::Signal;
 use redis::cmd;
 
-use super::fixture::{Background, assert_ran, code, run, show, stderr, wait_for};
+use super::fixture::{Background, assert_ran, code, lockkeeper, run, show, stderr, wait_for};
 use crate::exit;
 
 /// A period that no test is likely to cross.
@@ -177,6 +177,27 @@ fn a_command_that_exits_with_0_after_a_stop_signal_has_not_succeeded() {
     let Outcome { code, printed } = outcome(&call(&server, &[], stopped));
     assert_eq!(code, exit::FAILURE, "{code}");
     assert!(printed.contains("does not count"), "{printed}");
+    assert_eq!(outcome(&call(&server, &[], "echo ran")), success("ran\n"));
+}
+
+#[test(wire)]
+fn a_job_whose_background_work_is_stopped_has_not_succeeded() {
+    let server = RedisServer::start();
+    // The work sends SIGTERM to the CLI, once that says on its standard error that it waits.
+    let script = "cli=$(cut -d ' ' -f 4 /proc/$PPID/stat); \
+                  (until grep -q 'background work' /proc/$cli/fd/2; do [ -e /proc/$cli ] || exit; \
+                  sleep 0.02; done; kill $cli; exec sleep 300) &";
+    let errors = server.folder().join("errors");
+    let mut command = lockkeeper(&server);
+    command.args(["run", ONCE, "job", "--shell", "--", script]);
+
+    let status = command
+        .stderr(std::fs::File::create(&errors).unwrap())
+        .status()
+        .unwrap();
+
+    assert_eq!(status.code(), Some(128 + Signal::SIGTERM as i32));
+    assert!(std::fs::read_to_string(errors).unwrap().contains("does not count"));
     assert_eq!(outcome(&call(&server, &[], "echo ran")), success("ran\n"));
 }
 

@@ -60,6 +60,24 @@ fn only_a_successful_run_leaves_a_daemon() {
     }
 }
 
+#[test(wire)]
+fn verbose_names_the_daemons_that_were_let_go() {
+    let server = RedisServer::start();
+    let script = "setsid sh -c 'while [ -e \"$0\" ]; do sleep 0.05; done' \"$1\" >&- 2>&- & echo $!";
+
+    for verbosity in [None, Some("--verbose")] {
+        let mut command = lockkeeper(&server);
+        command
+            .arg("run")
+            .args(verbosity)
+            .args(["job", "--shell", "--", script]);
+        let output = command.arg(server.folder()).output().unwrap();
+
+        let named = format!("without the lock: process {} (", stdout(&output).trim());
+        assert_eq!(stderr(&output).contains(&named), verbosity.is_some(), "{output:?}");
+    }
+}
+
 #[test(stores)]
 fn a_system_that_cannot_adopt_orphans_is_explained() {
     needs!(Need::CCompiler);

@@ -2,7 +2,7 @@
 
 use super::exit;
 use super::launcher::{LONG_LEASE, Launcher, MARGIN_MS, Running};
-use super::processes::{is_running, wait_for};
+use super::processes::{guardian, is_running, wait_for};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -12,6 +12,10 @@ for name in TERM USR1 USR2; do trap "echo $name >>$1.signals" $name; done
 echo $$ >$1
 while [ -e $1 ] && [ ! -e $1.go ]; do sleep 0.02; done
 "#;
+
+/// Starts the worker `daemon` in a session of its own, with the worker `child` below it, and then the worker `work`.
+const DAEMON_AND_WORK: &str = "setsid sh -c 'sh worker child & exec sh worker daemon' & \
+                               until [ -s daemon ] && [ -s child ]; do sleep 0.01; done; sh worker work &";
 
 const EXPLANATION: &str = "holding the lock until its background work has exited";
 
@@ -35,6 +39,15 @@ fn assert_ends_with_the_work(launcher: &Launcher, running: Running) {
     assert!(!is_running(work), "two holders");
     assert_eq!(launcher.read("work.signals"), "");
     assert_eq!(launcher.read("stderr").matches(EXPLANATION).count(), 1);
+}
+
+/// Asserts that the worker with this file still runs, and has had no signal.
+fn assert_untouched(launcher: &Launcher, file: &str) {
+    let worker = launcher.wait_for_processes(file)[0];
+    assert!(is_running(worker), "the {file} has ended");
+
+    kill(Pid::from_raw(worker), Signal::SIGUSR2).expect("signalled");
+    assert_eq!(launcher.wait_for_file(&format!("{file}.signals")), "USR2\n");
 }
 
 #[test]
@@ -69,10 +82,8 @@ fn a_daemon_is_let_go() {
 #[test]
 fn a_daemon_beside_the_work_is_neither_awaited_nor_signalled() {
     let launcher = launcher();
-    let running =
-        launcher.script("setsid sh worker daemon & while [ ! -s daemon ]; do sleep 0.01; done; sh worker work &");
+    let running = launcher.script(DAEMON_AND_WORK);
     let work = wait_for_explanation(&launcher);
-    let daemon = launcher.wait_for_processes("daemon")[0];
     let explanation = launcher.read("stderr");
     assert!(
         explanation.contains(&format!("too: process {work} (sh);")),
@@ -84,10 +95,50 @@ fn a_daemon_beside_the_work_is_neither_awaited_nor_signalled() {
     running.signal(Signal::SIGTERM);
     wait_for("the request", || launcher.read("work.signals") == "USR1\nTERM\n");
     launcher.touch("work.go");
-    assert_eq!(running.wait_for_exit_code(), Some(0));
+    assert_eq!(running.wait_for_exit_code(), Some(exit::BY_SIGTERM));
 
-    kill(Pid::from_raw(daemon), Signal::SIGUSR2).expect("signalled");
-    wait_for("only that signal", || launcher.read("daemon.signals") == "USR2\n");
+    assert_untouched(&launcher, "daemon");
+}
+
+/// The work survives SIGTERM, so each of these ends in SIGKILL, from the supervisor or from the guardian.
+#[derive(Clone, Copy, Debug)]
+enum Abort {
+    Loss,
+    KilledSupervisor,
+    KilledGuardian,
+}
+
+#[test(model = [Abort::Loss, Abort::KilledSupervisor, Abort::KilledGuardian])]
+fn a_daemon_and_its_child_are_spared_when_the_work_is_killed(abort: Abort) {
+    let launcher = launcher();
+    let running = launcher.script(DAEMON_AND_WORK);
+    let work = wait_for_explanation(&launcher);
+    let guardian = guardian(running.number()).expect("a guardian");
+
+    match abort {
+        Abort::Loss => launcher.lose_lock(),
+        Abort::KilledSupervisor => running.signal(Signal::SIGKILL),
+        Abort::KilledGuardian => kill(Pid::from_raw(guardian), Signal::SIGKILL).expect("signalled"),
+    }
+    running.wait_for_output();
+    wait_for("the guardian's end", || !is_running(guardian));
+
+    assert!(!is_running(work), "two holders");
+    assert_untouched(&launcher, "daemon");
+    assert_untouched(&launcher, "child");
+}
+
+#[test]
+fn setsid_before_the_command_lets_go_of_all_that_it_starts() {
+    let waiting = launcher();
+    let _running = waiting.script("sh worker work &");
+    wait_for_explanation(&waiting);
+    assert!(waiting.read("stderr").contains("put setsid -w before COMMAND"));
+
+    let launcher = launcher();
+    let running = launcher.start(&["setsid", "-w", "sh", "-c", "sh worker helper &"]);
+    assert_eq!(running.wait_for_exit_code(), Some(0));
+    assert_untouched(&launcher, "helper");
 }
 
 #[test]
@@ -99,8 +150,19 @@ fn a_stop_request_reaches_the_work_and_is_recorded() {
     running.signal(Signal::SIGTERM);
     wait_for("the signal", || launcher.read("work.signals") == "TERM\n");
     launcher.touch("work.go");
-    assert_eq!(running.wait_for_exit_code(), Some(0));
+    assert_eq!(running.wait_for_exit_code(), Some(exit::BY_SIGTERM));
     assert!(launcher.was_asked_to_end());
+}
+
+#[test(model = [Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT])]
+fn each_signal_that_aborts_the_work_decides_the_exit_code(signal: Signal) {
+    let launcher = launcher();
+    let running = launcher.script("sh worker work &");
+    wait_for_explanation(&launcher);
+
+    running.signal(signal);
+    launcher.touch("work.go");
+    assert_eq!(running.wait_for_exit_code(), Some(exit::by_signal(signal)));
 }
 
 #[test]
