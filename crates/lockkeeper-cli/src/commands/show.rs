@@ -33,7 +33,7 @@ pub(super) fn show(arguments: &ShowArguments) -> Exit {
                 print_error("show takes one exact name; to list the locks that match a pattern, use lockkeeper ls");
             }
             if let Some(slip) = slip_in_name(&report.name).filter(|_| report.kind.is_none()) {
-                print_error(format_args!("the name begins or ends with {slip}"));
+                print_error(slip);
             }
             exit_for_output(write_lock(
                 &mut io::stdout().lock(),

@@ -19,4 +19,4 @@ pub(crate) use messages::print_error;
 #[cfg(target_os = "linux")]
 pub(crate) use messages::print_in_background;
 pub(crate) use terminal::{Screen, screen};
-pub(crate) use text::{sanitized, to_json, write_json};
+pub(crate) use text::{is_hidden, sanitized, to_json, write_json};

@@ -36,7 +36,7 @@ pub(super) fn sanitized_within(max_chars: usize, text: impl Display) -> String {
 }
 
 /// Whether the character is a control character, a line separator, a bidirectional mark, or has zero width.
-fn is_hidden(character: char) -> bool {
+pub(crate) fn is_hidden(character: char) -> bool {
     character.is_control()
         || matches!(
             character,

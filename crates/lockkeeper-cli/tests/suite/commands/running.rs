@@ -3,6 +3,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::time::{Duration, Instant};
 
+use lockkeeper::Keeper;
 use lockkeeper_testkit::{RedisServer, shell_quoted};
 use nix::sys::signal::Signal;
 use serde_json::Value;
@@ -442,7 +443,9 @@ fn server_data_cannot_control_the_terminal() {
     }
 
     // Names are escaped too, in text and in JSON. The parsed JSON value is unchanged.
-    let _holder = Background::start(&server, &[], STRANGE).wait_for_start();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let keeper = runtime.block_on(Keeper::connect(&server.url())).unwrap();
+    let _guard = runtime.block_on(keeper.mutex(STRANGE).lock()).unwrap();
     for words in [
         &["show", "--json", STRANGE][..],
         &["show", STRANGE],
