@@ -62,6 +62,12 @@ impl<'a> ServerUrl<'a> {
     ) -> Result<Self, Error> {
         let scheme = scheme_of(url)?;
         let (_, rest) = url.trim().split_once("://").unwrap_or_default();
+        if rest.contains(char::is_control) {
+            return Err(invalid(
+                "the URL contains a control character, such as a carriage return from a file that was saved on \
+                 Windows; remove it, or percent-encode it",
+            ));
+        }
         let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
 
         // The `redis` crate skips the check of the TLS certificate if its URL ends in `#insecure`. Lockkeeper never
@@ -161,7 +167,9 @@ impl<'a> ServerUrl<'a> {
         }
 
         let hosts: Option<_> = hosts.split(',').map(|host| host_and_port(host, default_port)).collect();
-        hosts.ok_or_else(|| invalid("a server address has the form host, host:port or [::1]:port"))
+        hosts.ok_or_else(|| {
+            invalid("a server address has the form host, host:port or [::1]:port, and commas separate several")
+        })
     }
 
     /// Returns one URL for each host, if the hosts have logins of their own, as in `ann:pw1@host1,bob:pw2@host2`.
@@ -320,14 +328,13 @@ impl UrlParameters {
         unlisted: &[&'static str],
         text: QueryText,
     ) -> Result<Self, Error> {
-        // In `user=app?password=..`, the password would become part of a value that messages show.
-        if let Some(secret) = secret_inside_value(query) {
+        let listed = [&COMMON_PARAMETERS, own].concat();
+        if let Some(swallowed) = parameter_inside_value(query, &listed) {
             return Err(invalid(format!(
-                "the value of a parameter contains the parameter {secret}; {SEPARATOR_ADVICE}"
+                "the value of a parameter contains the parameter {swallowed}; {SEPARATOR_ADVICE}"
             )));
         }
 
-        let listed = [&COMMON_PARAMETERS, own].concat();
         let known = [&listed, unlisted].concat();
         let mut parameters = Self(Vec::new());
 
@@ -410,13 +417,26 @@ impl UrlParameters {
     }
 }
 
-/// Returns the name of a secret parameter that occurs inside a value, followed by an unescaped `=`.
-fn secret_inside_value(query: &str) -> Option<&'static str> {
+/// Returns the name of a parameter that occurs inside a value, followed by an unescaped `=`.
+///
+/// In `user=app?password=..`, messages would show the password. In `client-name=app?prefix=shop:`, the keeper would
+/// lock without its prefix.
+fn parameter_inside_value(query: &str, names: &[&'static str]) -> Option<&'static str> {
     let query = query.to_ascii_lowercase();
     let values = || query.split('&').filter_map(|pair| Some(pair.split_once('=')?.1));
-    SECRET_PARAMETERS
-        .into_iter()
-        .find(|secret| values().any(|value| value.contains(&format!("{secret}="))))
+    let is_secret_inside = |secret: &&str| values().any(|value| value.contains(&format!("{secret}=")));
+
+    // In PostgreSQL's `options=-c name=value`, the name is that of a setting for the server.
+    let settings: Vec<_> = values().map(|value| value.replace("-c ", "-c")).collect();
+    let words = || {
+        settings
+            .iter()
+            .flat_map(|value| value.split(['?', ';', ',', ' ']).skip(1))
+    };
+    let follows_separator = |name: &&str| words().any(|word| word.starts_with(&format!("{name}=")));
+
+    let secret = SECRET_PARAMETERS.into_iter().find(is_secret_inside);
+    secret.or_else(|| names.iter().copied().find(follows_separator))
 }
 
 /// Returns the scheme in lower case.
@@ -501,7 +521,9 @@ fn host_and_port(address: &str, default_port: u16) -> Option<(String, u16)> {
         None => address.split_once(':').unwrap_or((address, "")),
     };
 
-    let is_host = !host.is_empty() && !host.contains(char::is_whitespace) && !host.contains('=');
+    // Beside host names and IPv6 addresses, this admits the percent-encoded folder of PostgreSQL's socket.
+    let is_allowed = |character: char| character.is_alphanumeric() || "-._~+:%".contains(character);
+    let is_host = !host.is_empty() && host.chars().all(is_allowed);
     let port = if port.is_empty() {
         default_port
     } else {

@@ -196,6 +196,118 @@ mod tests {
         }
     }
 
+    /// Each of these paths would be valid on the server, and have other locks than `/locks`.
+    #[test]
+    fn a_path_that_runs_on_is_rejected() {
+        for (scheme, port) in [("etcd", 2379), ("etcds", 2379), ("zookeeper", 2181)] {
+            let misplaced_port = format!(":{port}");
+            for rest in [
+                ",b,c",
+                ",b",
+                ", b",
+                ",",
+                " b/locks",
+                " b c",
+                ";b/locks",
+                "|b/locks",
+                "，b",
+                "\u{a0}b",
+                "\u{200b}",
+                "\"",
+                "'",
+                "\\",
+                "/${STAGE}",
+                "/{{stage}}",
+                " ?connect-timeout=5s",
+                "&require-auth",
+                &misplaced_port,
+            ] {
+                let url = format!("{scheme}://a/locks{rest}");
+                let message = StoreUrl::parse(&url).expect_err(&url).to_string();
+                assert!(message.contains("host1:port,host2/path"), "{url}: {message}");
+            }
+        }
+    }
+
+    /// The client would take the other servers for all that there are, and never reach this one.
+    #[test]
+    fn a_server_with_a_stray_character_is_rejected() {
+        for form in [
+            "redis://HOST",
+            "redis+cluster://a,HOST",
+            "redis+sentinel://a,b,HOST/master",
+            "quorum://a,b,HOST",
+            "quorum:redis://a redis://b redis://HOST",
+            "postgres://app@a,HOST/shop",
+            "etcd://a,HOST/locks",
+            "zookeeper://a,HOST/locks",
+            "kubernetes://HOST/shop",
+        ] {
+            for host in [
+                "c;d",
+                "c|d",
+                "c，d",
+                "c\u{200b}",
+                "\u{feff}c",
+                "c\"",
+                "${HOST}",
+                "<host>",
+            ] {
+                let url = form.replace("HOST", host);
+                let message = StoreUrl::parse(&url).expect_err(&url).to_string();
+                assert!(message.contains("server address"), "{url}: {message}");
+            }
+            for host in ["db_1.example-shop.com.", "10.0.0.1:7", "[fe80::1%eth0]:7"] {
+                StoreUrl::parse(&form.replace("HOST", host)).expect(form);
+            }
+        }
+    }
+
+    /// A variable from a file that was saved on Windows ends with a carriage return.
+    #[test]
+    fn a_control_character_is_rejected_anywhere_but_at_the_ends() {
+        for url in [
+            "redis://:canary\r@host",
+            "redis://host?client-name=app\nredis://other",
+            "unix:///run/prod\r/r.sock",
+            "postgres://app@host/shop\r?sslmode=require",
+            "postgres://app@host/shop\tb",
+            "etcd://host/prod\r/locks",
+            "zookeeper://host\r/locks",
+            "kubernetes://:canary\n@host/shop",
+        ] {
+            let message = StoreUrl::parse(url).expect_err(url).to_string();
+            assert!(
+                message.contains("carriage return") && !message.contains("canary"),
+                "{message}"
+            );
+        }
+
+        StoreUrl::parse("\tredis://:a%0D@host\r\n").unwrap();
+        StoreUrl::parse("quorum:redis://a\r\nredis://b\nredis://c").unwrap();
+    }
+
+    /// The keeper would lock without that setting, such as outside its prefix.
+    #[test]
+    fn a_parameter_inside_the_value_of_another_is_rejected() {
+        for (start, parameter) in [
+            ("redis://host?client-name=app", "prefix=shop:"),
+            ("redis://host?protocol=resp3", "replicas=1"),
+            ("unix:///run/r.sock?client-name=app", "db=1"),
+            ("postgres://host/db?application_name=app", "lockkeeper-schema=shop"),
+            ("postgres://host/db?schema=public", "sslmode=verify-full"),
+            ("etcd://host?client-name=app", "require-auth=true"),
+            ("zookeeper://host?client-name=app", "election=selector"),
+            ("kubernetes://host/shop?client-name=app", "tls-ca=/ca"),
+        ] {
+            for separator in ["?", ";", ",", " ", ", "] {
+                let url = format!("{start}{separator}{parameter}");
+                let message = StoreUrl::parse(&url).expect_err(&url).to_string();
+                assert!(message.contains("begin with ? and are joined by &"), "{url}: {message}");
+            }
+        }
+    }
+
     #[test]
     fn a_password_parameter_after_the_wrong_separator_is_rejected() {
         for address in [
@@ -242,6 +354,7 @@ mod tests {
             "postgres://host/a%3Db?user=app?password%3Db",
             "postgres://user:base64==@host/db?options=-csearch_path=shop",
             "postgres://host/db?password=base64==",
+            "postgres://host/db?options=-c application_name=shop -c search_path=a,b",
             "etcd://host/team%3Dshop",
             "unix:///run/a%3Db.sock",
         ] {

@@ -1,7 +1,5 @@
 //! Parses the URLs of etcd and ZooKeeper into a `SessionConfig`. PostgreSQL has its own parser, in `postgres/config/`.
 
-use std::net::IpAddr;
-
 #[cfg(feature = "zookeeper")]
 use super::config::CuratorElection;
 use super::config::SessionConfig;
@@ -55,7 +53,7 @@ impl SessionConfig {
         let options = ConnectOptions::new(url.login()?, parameters, tls)?;
         let common = Self::new(url.hosts(syntax.default_port)?, options);
         Ok(Self {
-            root: parse_root(url.path)?,
+            root: parse_root(url.path, syntax)?,
             #[cfg(feature = "zookeeper")]
             election: match parameters.get("election") {
                 None | Some("latch") => CuratorElection::LeaderLatch,
@@ -70,11 +68,15 @@ impl SessionConfig {
 }
 
 /// Decodes and validates the URL's path, the *root* below which all names are stored. It may be empty.
-fn parse_root(root: &str) -> Result<String, Error> {
-    if continues_with_members(root) {
+///
+/// The servers accept nearly any path. So a slip, as in `a/locks,b` or `a/locks:2379`, would silently give other locks.
+fn parse_root(root: &str, syntax: &UrlSyntax) -> Result<String, Error> {
+    let is_allowed = |character: char| character.is_alphanumeric() || "/-._~+:%".contains(character);
+    if !root.chars().all(is_allowed) || root.contains(&format!(":{}", syntax.default_port)) {
         return Err(invalid(
-            "the path contains further servers; write it once, as in host1,host2/path, and a real comma as %2C. \
-             Change all clients alike, because another path has other locks",
+            "the path contains a port, or a character other than letters, digits and \"-._~+:\"; the form is \
+             host1:port,host2/path. Change all clients alike, because another path has other locks. To keep this \
+             path, percent-encode the character, such as a comma as %2C or a colon as %3A",
         ));
     }
 
@@ -85,22 +87,6 @@ fn parse_root(root: &str) -> Result<String, Error> {
     Err(invalid(
         "a part of the path is empty, is . or .., or has a control character",
     ))
-}
-
-/// Whether a path is clearly the rest of a list in which each member has one, as in `a/locks,b/locks`.
-fn continues_with_members(path: &str) -> bool {
-    let Some((first_path, others)) = path.split_once(',') else {
-        return false;
-    };
-    let first_path = first_path.trim_matches('/');
-
-    others.split(',').any(|other| {
-        let (member, path) = other.split_once('/').unwrap_or((other, ""));
-        let has_port = member
-            .rsplit_once(':')
-            .is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-        has_port || member.trim().parse::<IpAddr>().is_ok() || path.trim_matches('/') == first_path
-    })
 }
 
 #[cfg(all(test, feature = "etcd", feature = "zookeeper", feature = "tls-no-provider"))]
@@ -130,8 +116,15 @@ mod tests {
     }
 
     #[test]
-    fn a_path_may_have_a_comma() {
-        for (url, root) in [("etcd://a/eu,us/locks", "/eu,us/locks"), ("etcd://a/x%2Cb/x", "/x,b/x")] {
+    fn a_path_has_words_and_any_escaped_character() {
+        for (url, root) in [
+            (
+                "etcd://a/shop_2/v1.0-rc+1/~größe/team:42",
+                "/shop_2/v1.0-rc+1/~größe/team:42",
+            ),
+            ("etcd://a/x%2Cb/x", "/x,b/x"),
+            ("etcd://a/x%3A2379", "/x:2379"),
+        ] {
             assert_eq!(SessionConfig::from_url(url, &UrlSyntax::ETCD).unwrap().root, root);
         }
     }
@@ -145,11 +138,11 @@ mod tests {
             ("etcd://u:hunter2", "server address"),
             ("etcd://u:1/hunter2@a", "%2F"),
             ("etcd://u:p?hunter2@a", "%3F"),
-            ("etcd://a/hunter2,b/hunter2", "host1,host2/path"),
-            ("etcd://a/hunter2/, b/hunter2", "host1,host2/path"),
-            ("etcd://a:2379/hunter2,b:2379", "host1,host2/path"),
-            ("etcd://10.0.0.1/hunter2,10.0.0.2", "host1,host2/path"),
-            ("etcd://a/,b/", "host1,host2/path"),
+            ("etcd://a/hunter2,b/hunter2", "host1:port,host2/path"),
+            ("etcd://a/hunter2/, b/hunter2", "host1:port,host2/path"),
+            ("etcd://a:2379/hunter2,b:2379", "host1:port,host2/path"),
+            ("etcd://10.0.0.1/hunter2,10.0.0.2", "host1:port,host2/path"),
+            ("etcd://a/,b/", "host1:port,host2/path"),
             ("etcd://u:hunter2%ff@a", "UTF-8"),
             ("etcd://:hunter2@a", "needs a user"),
             ("etcd://a//hunter2", "path"),
