@@ -10,12 +10,14 @@ use std::time::Duration;
 /// Which messages are printed beside errors.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Verbosity {
-    /// Report each stage on standard error, and the holder every 30s while waiting. On Redis, also say whether the
-    /// holder is connected; that needs CLIENT LIST, which is too expensive for a large fleet
+    /// Report each stage and warnings about the setup on standard error, and the holder every 30s while waiting. On
+    /// Redis, also say whether the holder is connected; that needs CLIENT LIST, which is too expensive for a large
+    /// fleet
     #[arg(long, short)]
     pub verbose: bool,
 
-    /// Do not report that another client has the lock or has run the job; errors are still printed
+    /// Do not warn about the setup, or report that another client has the lock or has run the job; errors are still
+    /// printed
     #[arg(long, short, conflicts_with = "verbose")]
     pub quiet: bool,
 }

@@ -15,6 +15,7 @@ use super::outage::Outage;
 use super::request::{LockRequest, LockType};
 use super::run::failed;
 use super::server::resolve;
+use super::warnings::print_setup_warnings;
 use super::{print_error, print_verbose};
 use crate::arguments::ElectArguments;
 use crate::exit::Exit;
@@ -42,6 +43,7 @@ pub(super) fn elect(arguments: &ElectArguments) -> Exit {
         Ok(supervisor) => supervisor,
         Err(problem) => return failed(problem),
     };
+    print_setup_warnings(arguments.work.verbosity);
 
     let campaign = Campaign {
         arguments,

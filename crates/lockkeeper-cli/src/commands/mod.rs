@@ -4,7 +4,7 @@
 //!
 //! - `request.rs` describes the locks to acquire.
 //! - `holder.rs` is the thread that holds them, and `acquisition.rs` makes its library calls.
-//! - `contention.rs` explains why a lock is busy.
+//! - `contention.rs` explains why a lock is busy, and `warnings.rs` prints the library's warnings.
 //! - `timeouts.rs` and `login.rs` retry after errors, and `outage.rs` tracks when those have ended.
 
 #[cfg(target_os = "linux")]
@@ -36,6 +36,8 @@ mod show;
 #[cfg(target_os = "linux")]
 mod timeouts;
 mod unlock;
+#[cfg(target_os = "linux")]
+mod warnings;
 mod watch;
 
 use crate::arguments::{Command, Verbosity};

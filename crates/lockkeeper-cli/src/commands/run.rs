@@ -3,10 +3,13 @@
 //! A holder thread (`holder.rs`) acquires and releases the lock, and the supervisor runs the command on the main
 //! thread. This file connects the two, and chooses the exit code.
 
+use std::io::{IsTerminal, stderr};
+
 use super::holder::{Held, Holder};
 use super::outage::Outage;
 use super::request::{LockRequest, LockType};
 use super::server::resolve;
+use super::warnings::print_setup_warnings;
 use super::{print_error, print_verbose};
 use crate::arguments::{Kind, RunArguments};
 use crate::exit::Exit;
@@ -24,6 +27,11 @@ pub(super) fn run(arguments: &RunArguments) -> Exit {
         Ok(supervisor) => supervisor,
         Err(problem) => return failed(problem),
     };
+    // Cron would mail a warning after every run.
+    if arguments.work.verbosity.verbose || stderr().is_terminal() {
+        print_setup_warnings(arguments.work.verbosity);
+    }
+
     let (promise, outcome) = supervisor.promise();
     let holder = match Holder::start(server, request(arguments), supervisor.waker(), promise) {
         Ok(holder) => holder,

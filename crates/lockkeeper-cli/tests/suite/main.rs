@@ -17,6 +17,7 @@ mod consensus;
 mod console;
 mod exit;
 mod operations;
+mod terminal;
 mod usage;
 
 use lockkeeper_testkit::lanes::main;

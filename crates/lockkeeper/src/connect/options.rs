@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::TlsSettings;
 use super::credentials::CredentialsSource;
 use super::url::{Login, UrlParameters, invalid};
+use crate::base::SETUP_TARGET;
 use crate::base::process::{Process, label};
 use crate::base::timeouts::RESPONSE_TIMEOUT;
 use crate::engine::StepError;
@@ -74,6 +75,7 @@ impl ConnectOptions {
         }
         if !is_local && !self.has_credentials() {
             tracing::warn!(
+                target: SETUP_TARGET,
                 %server,
                 "connecting without a password: any client that reaches this server can acquire and release every lock"
             );

@@ -114,6 +114,11 @@ fn events_in_code() -> BTreeSet<[String; 3]> {
                     |(before, _)| before.rsplit_once('"').expect("a whole message"),
                 );
 
+                let (level, fields) = match fields.trim_start().strip_prefix("target: SETUP_TARGET,") {
+                    Some(fields) => (format!("{level}, setup"), fields),
+                    None => (level.to_owned(), fields),
+                };
+
                 let name = |field: &str| {
                     let name = field.split('=').next().unwrap_or(field);
                     name.trim().trim_start_matches(['?', '%']).to_owned()
@@ -125,7 +130,7 @@ fn events_in_code() -> BTreeSet<[String; 3]> {
                     .collect();
 
                 // `rows` drops the backticks of a message too.
-                found.insert([level.to_owned(), message.replace('`', ""), fields.join(", ")]);
+                found.insert([level, message.replace('`', ""), fields.join(", ")]);
             }
         }
     }
@@ -163,7 +168,7 @@ fn the_table_of_events_matches_the_code() {
 
 #[test]
 fn the_guide_has_every_error_and_only_events_of_the_code() {
-    let level_and_message = |row: &[String]| (row[0].clone(), row[1].clone());
+    let level_and_message = |row: &[String]| (row[0].replace(", setup", ""), row[1].clone());
     let table = rows(CHAPTER, "| level | message | when |");
     let in_guide: BTreeSet<_> = table.iter().map(|row| level_and_message(row)).collect();
     let in_code: BTreeSet<_> = events_in_code().iter().map(|event| level_and_message(event)).collect();

@@ -15,3 +15,4 @@ mod several;
 mod showing;
 mod stalls;
 mod timeouts;
+mod warnings;

@@ -15,7 +15,6 @@ mod prefix;
 #[cfg(feature = "__browser-tests")]
 mod screenshots;
 mod takeover;
-mod terminal;
 mod undecided;
 pub(crate) mod unlock;
 mod views;

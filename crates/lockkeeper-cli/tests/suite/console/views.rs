@@ -8,8 +8,8 @@ use lockkeeper_testkit::{RedisServer, Relay, ReplicatedGroup, independent_master
 use serde_json::Value;
 
 use super::fixture::{Console, TIMEOUT, execute, exists, holder, run, text};
-use super::terminal::Terminal;
 use super::watching::{next_change, start_watch};
+use crate::terminal::Terminal;
 
 const CLIENTS: usize = 30;
 /// Client `n` has a lease of `n + 1` times this, so that a time shows to which holder it belongs.

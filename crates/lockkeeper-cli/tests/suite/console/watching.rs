@@ -1,7 +1,7 @@
 //! `lockkeeper watch`.
 
 use super::fixture::{JAVA, JAVA_SHOWN, TIMEOUT, execute, lockkeeper, run, text};
-use super::terminal::Terminal;
+use crate::terminal::Terminal;
 use lockkeeper_testkit::{Process, RedisServer, wait_until};
 use serde_json::Value;
 use std::process::Stdio;

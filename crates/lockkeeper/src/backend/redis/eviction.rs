@@ -6,6 +6,7 @@ use redis::Value;
 
 use super::config::RedisConfig;
 use super::reply::info_field;
+use crate::base::SETUP_TARGET;
 
 /// A warning that is logged once. The masters of a cluster share it.
 pub(super) struct EvictionWarning(Once);
@@ -23,6 +24,7 @@ impl EvictionWarning {
 
         self.0.call_once(|| {
             tracing::warn!(
+                target: SETUP_TARGET,
                 server = %config.server(), %policy,
                 "a full server would evict held locks; set maxmemory-policy noeviction"
             );

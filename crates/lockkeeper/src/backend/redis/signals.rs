@@ -31,6 +31,7 @@ use super::reply::text;
 use super::server::Server;
 use crate::backend::recipes::message::Message;
 use crate::backend::recipes::script::PubSubKind;
+use crate::base::SETUP_TARGET;
 use crate::base::random::{HashMap, HashSet};
 use crate::base::task::spawn;
 use crate::base::timeouts::{Backoff, PING_INTERVAL};
@@ -286,6 +287,7 @@ impl Subscriber {
         if !is_passing && !std::mem::replace(&mut self.has_warned, true) {
             let error = format!("{} {}", error.code(), error.details().unwrap_or_default());
             tracing::warn!(
+                target: SETUP_TARGET,
                 server = %self.server.config.server(), %error,
                 "the server refused a subscription; waiters poll instead"
             );

@@ -22,6 +22,7 @@ use super::snapshot::{Entry, Snapshot};
 use super::store::{NameAccess, Session, SessionFuture, WatchEvent};
 use super::timeouts::{SessionChoice, SessionTimeouts};
 use super::{SessionEngine, timeouts};
+use crate::base::SETUP_TARGET;
 use crate::base::clock::{AtomicMoment, Clock, Moment};
 use crate::base::lease::DEFAULT_LEASE;
 use crate::base::{Locked, lock, task};
@@ -151,7 +152,11 @@ impl SessionEngine {
         // The session's timeout can exceed the lease, for example if the servers allow no shorter one. That deserves a
         // warning, because a crashed holder's lock is freed only when the session expires.
         if timeout > timeouts::rounded(lease) && !replace(&mut lock(&self.pool).has_warned, true) {
-            tracing::warn!(?lease, ?timeout, "the session is longer than the lease");
+            tracing::warn!(
+                target: SETUP_TARGET,
+                ?lease, ?timeout,
+                "the session is longer than the lease"
+            );
         }
 
         let has_process_record = &session.users.slot.has_process_record;

@@ -5,6 +5,7 @@ use zookeeper_client::{Acl, AuthId, Client, Error as DriverError, Permission};
 use super::error::{DriverResult, if_present};
 use super::members::ZooKeeperEnsemble;
 use super::node::or_slash;
+use crate::base::SETUP_TARGET;
 
 /// A copy of the root's ACL.
 ///
@@ -34,6 +35,7 @@ pub(super) async fn of_new_nodes(client: &Client, ensemble: &ZooKeeperEnsemble) 
             _ => {
                 ensemble.open_root_warning.call_once(|| {
                     tracing::warn!(
+                        target: SETUP_TARGET,
                         path = config.root,
                         "this path would be created open to everybody; create it with an ACL that grants cdrwa"
                     );

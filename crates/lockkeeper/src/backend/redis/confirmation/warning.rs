@@ -4,6 +4,7 @@ use std::sync::{Mutex, Once};
 use std::time::Duration;
 
 use super::verdict::Question;
+use crate::base::SETUP_TARGET;
 use crate::base::clock::Moment;
 use crate::base::lock;
 use crate::engine::StepError;
@@ -41,18 +42,24 @@ impl Warnings {
         match warning {
             Warning::CannotConfirm(error) => self.cannot_confirm.call_once(|| {
                 tracing::warn!(
+                    target: SETUP_TARGET,
                     %server, reason = %error.into_nameless_error("waiting for replicas"),
                     "cannot wait for replicas, so a failover can give a lock two holders; run `lockkeeper doctor`, or set replicas=0"
                 );
             }),
             Warning::CannotExcuse(command) => self.cannot_excuse.call_once(|| {
                 tracing::warn!(
+                    target: SETUP_TARGET,
                     %server, %command,
                     "a command is refused, so all locks stop while a replica is missing; run `lockkeeper doctor` for the remedy"
                 );
             }),
             Warning::SlowReplica => self.slow_replica.call_once(|| {
-                tracing::warn!(%server, "a replica confirms slowly, and delays every lock; run `lockkeeper doctor` to find it");
+                tracing::warn!(
+                    target: SETUP_TARGET,
+                    %server,
+                    "a replica confirms slowly, and delays every lock; run `lockkeeper doctor` to find it"
+                );
             }),
         }
     }

@@ -1,26 +1,27 @@
-//! A pseudo-terminal for the CLI's standard output.
+//! A pseudo-terminal for the CLI's output and messages.
 
 use std::fs::File;
 use std::io::Read;
 use std::process::Stdio;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use lockkeeper_testkit::wait_until;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
 
-use super::fixture::{TIMEOUT, lockkeeper};
+use crate::cli::lockkeeper;
 use crate::commands::fixture::Program;
 
 /// A terminal with 80 columns and 24 rows.
-pub(super) struct Terminal {
+pub(crate) struct Terminal {
     /// Kept open, so that the thread that reads the output ends only when this is dropped.
     device: File,
     output: Arc<Mutex<Vec<u8>>>,
 }
 
 impl Terminal {
-    pub(super) fn open() -> Self {
+    pub(crate) fn open() -> Self {
         let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
         grantpt(&master).and_then(|()| unlockpt(&master)).expect("a terminal");
         let name = ptsname(&master, Vec::new()).expect("its name");
@@ -51,18 +52,19 @@ impl Terminal {
     }
 
     /// Starts the CLI on this terminal, without colours.
-    pub(super) fn start(&self, url: &str, words: &[&str]) -> Program {
+    pub(crate) fn start(&self, url: &str, words: &[&str]) -> Program {
         let mut command = lockkeeper(url);
         command.args(words).envs([("TERM", "xterm"), ("NO_COLOR", "1")]);
         command
             .stdin(Stdio::null())
-            .stdout(self.device.try_clone().expect("the terminal"));
+            .stdout(self.device.try_clone().expect("the terminal"))
+            .stderr(self.device.try_clone().expect("the terminal"));
         Program(command.spawn().expect("the CLI"))
     }
 
     /// Waits until the output contains `text`, and returns all output so far.
-    pub(super) async fn wait_for_text(&self, text: &str) -> String {
-        wait_until(text, TIMEOUT, async || {
+    pub(crate) async fn wait_for_text(&self, text: &str) -> String {
+        wait_until(text, Duration::from_secs(30), async || {
             let seen = String::from_utf8_lossy(&self.output.lock().expect("no panic")).replace('\r', "");
             if seen.contains(text) { Ok(seen) } else { Err(seen) }
         })
