@@ -18,6 +18,7 @@ mod leaders;
 mod losses;
 mod network;
 mod own_holds;
+mod partitions;
 mod pauses;
 mod queries;
 mod quorum;
