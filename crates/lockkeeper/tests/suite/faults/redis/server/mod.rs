@@ -6,6 +6,7 @@ mod corrupt_data;
 mod dropped_calls;
 mod input;
 mod outages;
+mod readiness;
 mod refusals;
 mod replicas;
 mod restarts;
