@@ -32,6 +32,11 @@ pub(crate) fn slip_in_name(text: &str) -> Option<String> {
         return Some(format!("the name begins or ends with {}", describe(slip)));
     }
 
+    // As in `lock:$STAGE:report`, if a space follows the value. A space after a colon is ordinary prose.
+    if text.contains(" :") {
+        return Some("the name contains a space before a colon".to_owned());
+    }
+
     let mut invisible = text.chars().filter(is_invisible);
     let slip = invisible.find(|character| !ALLOWED_INSIDE.contains(character))?;
     Some(format!("the name contains {}", describe(slip)))
