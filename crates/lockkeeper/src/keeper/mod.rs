@@ -136,4 +136,13 @@ impl Keeper {
     pub fn round_trips(&self) -> u64 {
         self.core.engine.round_trips()
     }
+
+    /// A counter that rises with each lost connection to Redis and each failover.
+    ///
+    /// **Unstable:** public only for the CLI, which then lists the locks again.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn interruptions(&self) -> u64 {
+        self.core.engine.interruptions()
+    }
 }

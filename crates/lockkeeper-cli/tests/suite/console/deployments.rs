@@ -148,6 +148,14 @@ async fn assert_seen_and_freed(url: &str, stored_on: impl AsyncFn(&str) -> Vec<u
 
     wait_for_empty_list(&console).await;
     assert!(listed(url, &["order:*"]).is_empty());
+
+    // The console scans again when this counter rises.
+    let before = keeper.interruptions();
+    for index in stored_on(NAMES[0]).await {
+        execute(servers[index], &["CLIENT", "KILL", "TYPE", "normal"]).await;
+    }
+    let has_noticed = async || keeper.interruptions() > before;
+    wait_until("the lost connections are counted", TIMEOUT, has_noticed).await;
 }
 
 #[test(long, multi_thread)]

@@ -189,7 +189,11 @@ impl ReconnectingConnection {
     fn store(&self, connection: &Arc<Connection>) -> AttemptSuccess {
         match self.write().connection.replace(Arc::clone(connection)) {
             Some(previous) if previous.id == connection.id => AttemptSuccess::LateReply(as_silent(connection)),
-            _ => AttemptSuccess::Connected,
+            Some(_silent) => {
+                self.server.note_lost_connection();
+                AttemptSuccess::Connected
+            }
+            None => AttemptSuccess::Connected,
         }
     }
 

@@ -62,6 +62,8 @@ pub(super) struct Server {
     pub(super) disconnections: Arc<Notify>,
     /// How many such connections have broken, on this server alone.
     broken_connections: AtomicU64,
+    /// How many such connections have broken, or were replaced for their silence. The masters of a cluster share it.
+    pub(super) lost_connections: Arc<AtomicU64>,
     /// The cluster to which this server must belong.
     pub(super) cluster: Option<Arc<KnownNodes>>,
     pub(super) cluster_voters: Option<ClusterVoters>,
@@ -91,6 +93,7 @@ impl Server {
             has_failed_to_connect: AtomicBool::new(false),
             disconnections: Arc::default(),
             broken_connections: AtomicU64::new(0),
+            lost_connections: Arc::default(),
             cluster: None,
             cluster_voters: None,
             replica_warning: Once::new(),
@@ -158,7 +161,17 @@ impl Server {
     /// Notes that a connection for steps has broken.
     pub(super) fn note_broken_connection(&self) {
         self.broken_connections.fetch_add(1, Ordering::Relaxed);
+        self.note_lost_connection();
         self.disconnections.notify_one();
+    }
+
+    pub(super) fn note_lost_connection(&self) {
+        self.lost_connections.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn interruptions(&self) -> u64 {
+        let failovers = self.failovers().map_or(0, |failovers| *failovers.borrow());
+        self.lost_connections.load(Ordering::Relaxed) + failovers
     }
 
     pub(super) fn broken_connections(&self) -> u64 {

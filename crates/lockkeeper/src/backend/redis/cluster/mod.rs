@@ -244,6 +244,10 @@ impl Engine for ClusterEngine {
         Some(&self.shards.disconnections)
     }
 
+    fn interruptions(&self) -> u64 {
+        self.shards.lost_connections()
+    }
+
     fn round_trips(&self) -> u64 {
         self.shards.round_trips()
     }
