@@ -1,7 +1,8 @@
 //! Polls the locks that match a pattern, for `ls`, `watch` and the console.
 //!
 //! A scan of all keys finds new locks, but is expensive on a large server. So the longer a scan takes, the less often
-//! it runs. Between two scans, a poll only inspects the names that are already known.
+//! it runs. Between two scans, a poll only inspects the names that are already known. After an outage or a
+//! reconnection the server may have other data, so a scan is due at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,6 +19,8 @@ use crate::report::{LockReport, report};
 const SCAN_INTERVAL_FACTOR: u32 = 5;
 /// How many known names are inspected concurrently.
 const MAX_CONCURRENT_INSPECTIONS: usize = 16;
+/// How many of the names out of focus each poll inspects.
+const SAMPLE_SIZE: usize = 8;
 
 /// How long to pause after a scan that took `duration`. The pause is at least `every`.
 pub(crate) fn pause_after_scan(duration: Duration, every: Duration) -> Duration {
@@ -82,8 +85,10 @@ pub(crate) struct Observation {
     next_scan: Instant,
     /// The names that are inspected between two scans. `None` stands for all known names.
     focus: Option<BTreeSet<String>>,
-    /// Whether the last poll has failed. The server may have lost its data meanwhile.
-    has_failed: bool,
+    /// When the last successful scan began.
+    scanned: Option<Instant>,
+    /// The keeper's count of interruptions at that time. `None` if a poll has failed since.
+    interruptions: Option<u64>,
 }
 
 impl Observation {
@@ -109,7 +114,8 @@ impl Observation {
             snapshot: Arc::default(),
             next_scan: Instant::now(),
             focus: None,
-            has_failed: false,
+            scanned: None,
+            interruptions: None,
         })
     }
 
@@ -125,15 +131,32 @@ impl Observation {
     /// Those of [`lockkeeper::Scan::next`]. The previous snapshot is kept.
     pub(crate) async fn poll(&mut self) -> Result<&Arc<Snapshot>, Error> {
         let begun = Instant::now();
-        let had_failed = std::mem::replace(&mut self.has_failed, true);
+        let before = self.interruptions.take();
         if begun >= self.next_scan {
+            let interruptions = self.keeper.interruptions();
             self.rescan().await?;
+            self.scanned = Some(begun);
+            self.interruptions = Some(interruptions);
             self.next_scan = Instant::now() + pause_after_scan(begun.elapsed(), self.every);
         } else {
-            self.refresh(had_failed).await?;
+            self.refresh().await?;
+            self.interruptions = before;
         }
-        self.has_failed = false;
+
+        if self.is_in_doubt() {
+            self.next_scan = Instant::now();
+        }
         Ok(&self.snapshot)
+    }
+
+    /// Whether the server may have restarted or failed over since the last scan began.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.interruptions != Some(self.keeper.interruptions())
+    }
+
+    /// When the last successful scan began.
+    pub(crate) fn scanned(&self) -> Option<std::time::Instant> {
+        self.scanned.map(Instant::into_std)
     }
 
     /// Sleeps until the next poll is due.
@@ -164,18 +187,18 @@ impl Observation {
         Ok(())
     }
 
-    /// Inspects the names in focus. If the others are in doubt, it inspects all known names.
-    async fn refresh(&mut self, had_failed: bool) -> Result<(), Error> {
-        let is_in_focus = |name: &String| had_failed || self.focus.as_ref().is_none_or(|focus| focus.contains(name));
-        let (mut names, mut others): (Vec<_>, Vec<_>) = self.snapshot.locks.keys().cloned().partition(is_in_focus);
-        // A poll without a request would succeed while the server is down.
-        if names.is_empty() {
-            names.extend(others.pop());
-        }
+    /// Inspects the names in focus, and a sample of the others.
+    async fn refresh(&mut self) -> Result<(), Error> {
+        let is_in_focus = |name: &String| self.focus.as_ref().is_none_or(|focus| focus.contains(name));
+        let (mut names, others): (Vec<_>, Vec<_>) = self.snapshot.locks.keys().cloned().partition(is_in_focus);
+        let stride = others.len().div_ceil(SAMPLE_SIZE).max(1);
+        let sample: Vec<_> = others.iter().step_by(stride).cloned().collect();
+        names.extend_from_slice(&sample);
         let mut fresh = self.inspect(&names).await?;
 
-        // If most have vanished, as in a flush, the others would take their places on a page without being read again.
-        if fresh.len() * 2 < names.len() {
+        // If most of the sample has vanished, as in a flush, so have most of the others, which the totals still count.
+        let remaining = sample.iter().filter(|name| fresh.contains_key(*name)).count();
+        if remaining * 2 < sample.len() {
             fresh.extend(self.inspect(&others).await?);
             names.extend(others);
         }
@@ -252,6 +275,7 @@ mod tests {
     use std::time::Duration;
 
     const INTERVAL: Duration = Duration::from_millis(1);
+    const HOUR: Duration = Duration::from_secs(3_600);
 
     #[tokio::test]
     async fn added_changed_and_removed_locks_are_reported() {
@@ -336,42 +360,37 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn all_names_are_read_again_if_those_in_focus_have_vanished_or_a_poll_has_failed() {
-        for has_failed in [false, true] {
-            let keeper = Keeper::embedded();
-            let shown = keeper.mutex("shown").lock().await.expect("it is free");
-            let other = keeper.mutex("other").lock().await.expect("it is free");
-            let mut observation =
-                Observation::new(keeper.clone(), "*", 10, Foreign::default(), Duration::from_secs(3_600))
-                    .expect("a pattern");
-            observation.focus_on(["shown".to_owned()].into());
-            observation.poll().await.expect("a snapshot");
+    async fn all_names_are_read_again_if_most_of_those_out_of_focus_have_vanished() {
+        let keeper = Keeper::embedded();
+        let mut guards = Vec::new();
+        for number in 0..100 {
+            guards.push(keeper.mutex(format!("o:{number}")).lock().await.expect("it is free"));
+        }
+        let mut observation = Observation::new(keeper.clone(), "*", 100, Foreign::default(), HOUR).expect("a pattern");
+        observation.focus_on(["o:0".to_owned()].into());
+        observation.poll().await.expect("a snapshot");
 
-            other.unlock().await.expect("held");
-            assert!(
-                observation
-                    .poll()
-                    .await
-                    .expect("a snapshot")
-                    .locks
-                    .contains_key("other")
-            );
+        for guard in guards.drain(1..) {
+            guard.unlock().await.expect("held");
+        }
+        assert_eq!(observation.poll().await.expect("a snapshot").locks.len(), 1);
+    }
 
-            if has_failed {
-                keeper.set_embedded_reachable(false).expect("embedded");
-                observation.poll().await.expect_err("unreachable");
-                keeper.set_embedded_reachable(true).expect("embedded");
-            } else {
-                shown.unlock().await.expect("held");
-            }
-            assert!(
-                !observation
-                    .poll()
-                    .await
-                    .expect("a snapshot")
-                    .locks
-                    .contains_key("other")
-            );
+    #[tokio::test]
+    async fn the_list_is_in_doubt_after_an_outage_until_the_next_scan() {
+        let keeper = Keeper::embedded();
+        let _old = keeper.mutex("old").lock().await.expect("it is free");
+        let mut observation = Observation::new(keeper.clone(), "*", 10, Foreign::default(), HOUR).expect("a pattern");
+        observation.poll().await.expect("a snapshot");
+        let _new = keeper.mutex("new").lock().await.expect("it is free");
+
+        keeper.set_embedded_reachable(false).expect("embedded");
+        observation.poll().await.expect_err("unreachable");
+        keeper.set_embedded_reachable(true).expect("embedded");
+
+        for (locks, is_in_doubt) in [(1, true), (2, false)] {
+            assert_eq!(observation.poll().await.expect("a snapshot").locks.len(), locks);
+            assert_eq!(observation.is_in_doubt(), is_in_doubt);
         }
     }
 
@@ -379,8 +398,7 @@ mod tests {
     async fn an_outage_is_noticed_while_no_name_is_in_focus() {
         let keeper = Keeper::embedded();
         let _held = keeper.mutex("hidden").lock().await.expect("it is free");
-        let mut observation = Observation::new(keeper.clone(), "*", 10, Foreign::default(), Duration::from_secs(3_600))
-            .expect("a pattern");
+        let mut observation = Observation::new(keeper.clone(), "*", 10, Foreign::default(), HOUR).expect("a pattern");
         observation.focus_on([].into());
         observation.poll().await.expect("a snapshot");
 

@@ -51,6 +51,9 @@ pub(crate) struct HolderReport {
     /// Milliseconds since that session was renewed, if the store reports it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) renewed_ms: Option<u64>,
+    /// Whether that session has missed its renewals, as after a crash.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) overdue: bool,
     /// The address that a holder of another library has stored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) address: Option<IpAddr>,
@@ -169,6 +172,14 @@ fn is_expired_reader(found: &Inspection, holder: &Holder) -> bool {
     is_reader && holder.session.is_none() && holder.time_left == Some(Duration::ZERO)
 }
 
+/// A healthy session is renewed six times within its timeout, so after a third of it two renewals are missing.
+fn is_overdue(holder: &Holder) -> bool {
+    match (&holder.session, holder.time_left) {
+        (Some(_), Some(left)) => left.is_zero() || holder.since_renewal.is_some_and(|since| since * 2 > left),
+        _ => false,
+    }
+}
+
 /// Only the stores with sessions record every standby of an election. Redis records one once it has seen a term start
 /// or end, and Kubernetes never does.
 fn may_have_unlisted_standbys(found: &Inspection) -> bool {
@@ -226,6 +237,7 @@ fn holder_report(found: &Inspection, mut holder: Holder, is_foreign: bool) -> Ho
     let is_rwlock = found.kind == Some(ObjectKind::RwLock);
     HolderReport {
         process: process_of(&holder),
+        overdue: is_overdue(&holder),
         owner: if is_foreign { owner_hash.clone() } else { holder.owner },
         holds: holder.holds,
         ttl_ms: holder.time_left.map(milliseconds),

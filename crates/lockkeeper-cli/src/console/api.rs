@@ -4,16 +4,20 @@
 
 use super::pollers::PollResult;
 use super::problem::Problem;
-use super::table::{TablePage, TableQuery};
+use super::search::{MAX_PATTERN_BYTES, pattern_for};
+use super::table::{LockRow, TablePage, TableQuery};
 use super::unlock::UnlockRequest;
 use super::{ConsoleState, access, assets};
 use crate::output::to_json;
+use crate::report::report;
 use crate::runtime::spawn;
 use axum::extract::{DefaultBodyLimit, FromRequest, Query, Request};
 use axum::http::{Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
-use serde::Serialize;
+use lockkeeper::{Inspection, ObjectKind};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
@@ -23,8 +27,6 @@ const MAX_BODY_BYTES: usize = 8 * 1024;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a brief request waits for the first scan.
 const BRIEF_WAIT: Duration = Duration::from_secs(1);
-/// The maximum length of a pattern. The library has the same limit.
-const MAX_PATTERN_BYTES: usize = 1_024;
 
 /// The console's router. It has a single handler, because axum generates much code for each handler and layer.
 pub(super) fn router(state: Arc<ConsoleState>) -> Router {
@@ -63,6 +65,7 @@ async fn route(state: Arc<ConsoleState>, request: Request) -> Result<Response, P
         _ if !matches!(*request.method(), Method::GET | Method::HEAD) => Ok(method_not_allowed("GET,HEAD")),
         "/metrics" => Ok(state.metrics.respond().await),
         "/api/session" => json_response(&session(&state)),
+        "/api/lock" => lock(&state, &uri).await,
         "/api/locks" => locks(&state, &uri).await,
         path => assets::file(path).ok_or_else(|| Problem::new(StatusCode::NOT_FOUND, "Not found", "the page is at /")),
     }
@@ -104,12 +107,23 @@ fn session(state: &ConsoleState) -> Session<'_> {
     }
 }
 
+fn parse_query<T: DeserializeOwned>(uri: &Uri) -> Result<T, Problem> {
+    match Query::try_from_uri(uri) {
+        Ok(Query(query)) => Ok(query),
+        Err(rejection) => Err(Problem::new(
+            rejection.status(),
+            "Invalid request",
+            rejection.body_text(),
+        )),
+    }
+}
+
 /// Parses the query string, and subscribes to its pattern or else to the console's default pattern.
 fn subscribe(state: &ConsoleState, uri: &Uri) -> Result<(TableQuery, watch::Receiver<PollResult>), Problem> {
-    let Query(query) = Query::<TableQuery>::try_from_uri(uri)
-        .map_err(|rejection| Problem::new(rejection.status(), "Invalid request", rejection.body_text()))?;
+    let query: TableQuery = parse_query(uri)?;
+    let of_part = query.part.as_deref().map(pattern_for);
 
-    let latest = match &*query.pattern {
+    let latest = match of_part.as_deref().unwrap_or(&query.pattern) {
         "" => state.pollers.watch(&state.pattern),
         pattern if pattern.len() <= MAX_PATTERN_BYTES => state.pollers.watch(pattern),
         _ => Err(Problem::new(
@@ -136,6 +150,25 @@ async fn locks(state: &ConsoleState, uri: &Uri) -> Result<Response, Problem> {
     }
 
     json_response(&TablePage::new(&latest.borrow(), &query, state.unlocker.is_none()))
+}
+
+#[derive(Deserialize)]
+struct LockQuery {
+    name: String,
+}
+
+/// `GET /api/lock`: one lock as it is now, for the force-unlock dialog.
+async fn lock(state: &ConsoleState, uri: &Uri) -> Result<Response, Problem> {
+    let LockQuery { name } = parse_query(uri)?;
+    let mut found = state.foreign.classify(state.keeper.inspect(&name).await?);
+    // Like the table, this reveals nothing of the application's data, not even that a key exists.
+    if !found.kind.is_some_and(ObjectKind::has_holders) {
+        found = Inspection::default();
+        found.name = name;
+    }
+
+    state.keeper.look_up_holder_connections([&mut found]).await;
+    json_response(&LockRow::new(&report(&found), state.unlocker.is_none()))
 }
 
 /// `POST /api/unlock`: force-unlocks a lock.

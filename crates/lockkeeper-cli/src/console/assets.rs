@@ -6,9 +6,11 @@ use axum::response::{IntoResponse, Response};
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 const STYLE: &str = "text/css; charset=utf-8";
 
-const FILES: [(&str, &str, &str); 5] = [
+const FILES: [(&str, &str, &str); 9] = [
+    ("api.js", SCRIPT, include_str!("../../assets/api.js")),
     ("console.js", SCRIPT, include_str!("../../assets/console.js")),
     ("console.css", STYLE, include_str!("../../assets/console.css")),
+    ("dom.js", SCRIPT, include_str!("../../assets/dom.js")),
     ("icon.svg", "image/svg+xml", include_str!("../../assets/icon.svg")),
     (
         "page.html",
@@ -16,6 +18,8 @@ const FILES: [(&str, &str, &str); 5] = [
         include_str!("../../assets/page.html"),
     ),
     ("paper.css", STYLE, include_str!("../../assets/paper.css")),
+    ("unlock.js", SCRIPT, include_str!("../../assets/unlock.js")),
+    ("words.js", SCRIPT, include_str!("../../assets/words.js")),
 ];
 
 /// The static file at a URL path, if there is one.

@@ -10,6 +10,7 @@
 //! - `metrics`: the endpoint for Prometheus
 //! - `pollers`: one poller per pattern, shared by all open pages
 //! - `problem`: error responses
+//! - `search`: what the page's search boxes match
 //! - `table`: filtering, sorting and paging
 //! - `throttle`: the limit on guessing the password and the token
 //! - `tls`: the TLS handshake
@@ -25,6 +26,7 @@ mod http;
 mod metrics;
 mod pollers;
 mod problem;
+mod search;
 mod table;
 mod throttle;
 #[cfg(feature = "tls")]
@@ -155,7 +157,8 @@ impl Console {
 
         let chosen = std::env::var(CONSOLE_TOKEN_VARIABLE)
             .ok()
-            .filter(|token| !token.is_empty());
+            .filter(|token| !token.is_empty())
+            .map(|token| token.trim().to_owned());
         if chosen.as_ref().is_some_and(|token| token.len() < MIN_SECRET_LENGTH) {
             return Err(ConsoleError::Short(CONSOLE_TOKEN_VARIABLE));
         }

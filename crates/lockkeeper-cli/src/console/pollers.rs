@@ -34,6 +34,8 @@ pub(super) struct PollResult {
     pub(super) snapshot: Option<Arc<Snapshot>>,
     /// The error of the last poll, if it failed.
     pub(super) error: Option<String>,
+    /// When the scan for the snapshot's names began.
+    pub(super) scanned: Option<Instant>,
     /// When the next poll should have ended.
     next_due: Option<Instant>,
     /// The names that were sent to pages, and when.
@@ -42,7 +44,7 @@ pub(super) struct PollResult {
 
 impl PollResult {
     pub(super) fn is_overdue(&self) -> bool {
-        self.next_due.is_some_and(|due| due < Instant::now())
+        self.next_due.is_some_and(|due| due <= Instant::now())
     }
 
     /// Notes the rows of a page. Between two scans only such names are refreshed, however many locks match the pattern.
@@ -130,11 +132,19 @@ impl Pollers {
             let shown = sender.borrow().shown();
             observation.focus_on(shown);
 
-            let polled = observation.poll().await;
+            let polled = observation.poll().await.cloned();
+            // A list that is in doubt is overdue until the next scan has ended.
+            let allowance = if observation.is_in_doubt() {
+                Duration::ZERO
+            } else {
+                self.every.saturating_add(POLL_ALLOWANCE)
+            };
+
             sender.send_modify(|present| {
-                present.next_due = Instant::now().checked_add(self.every.saturating_add(POLL_ALLOWANCE));
+                present.next_due = Instant::now().checked_add(allowance);
+                present.scanned = observation.scanned();
                 match polled {
-                    Ok(snapshot) => (present.snapshot, present.error) = (Some(Arc::clone(snapshot)), None),
+                    Ok(snapshot) => (present.snapshot, present.error) = (Some(snapshot), None),
                     Err(error) => present.error = Some(sanitized(error)),
                 }
             });

@@ -1,6 +1,7 @@
 //! Filters, sorts and pages the locks, so that a browser gets only the rows that it shows.
 
 use super::pollers::PollResult;
+use super::search::has_holder;
 use super::unlock::holders_hash;
 use crate::output::with_abbreviated_owners;
 use crate::report::{LockReport, LockState};
@@ -19,6 +20,8 @@ const MAX_WAITERS: usize = 20;
 pub(super) struct TableQuery {
     /// A glob pattern for the names. The poller applies it.
     pub(super) pattern: String,
+    /// Any part of the names, in place of a pattern.
+    pub(super) part: Option<String>,
     kind: String,
     /// A part of a holder's description, such as its host.
     holder: String,
@@ -54,7 +57,9 @@ pub(super) struct TablePage {
     totals: PatternTotals,
     /// Whether more locks match the pattern than the limit allows.
     more: bool,
-    /// Whether the locks were read so long ago that they may have changed, as during a slow scan.
+    /// Milliseconds since the names were listed. Newer locks may be missing.
+    scanned_ms: u128,
+    /// Whether the locks may have changed since they were read, as during a slow scan or after a reconnection.
     overdue: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
@@ -70,10 +75,12 @@ struct PatternTotals {
     waiters: usize,
     /// Locks with a holder that is not connected.
     disconnected: usize,
+    /// Locks with a holder whose session has missed its renewals.
+    overdue: usize,
 }
 
 #[derive(Serialize)]
-struct LockRow {
+pub(super) struct LockRow {
     #[serde(flatten)]
     lock: LockReport,
     /// Whether the page offers a force unlock.
@@ -101,8 +108,8 @@ impl TablePage {
         let mut matching = Vec::new();
         for lock in snapshot.locks.values() {
             let kind = lock.kind.map(|kind| kind.to_string()).unwrap_or_default();
-            let has_holder = || lock.holders.iter().any(|one| one.description.contains(&query.holder));
-            if (query.kind.is_empty() || query.kind == kind) && (query.holder.is_empty() || has_holder()) {
+            let has_kind = query.kind.is_empty() || query.kind == kind;
+            if has_kind && (query.holder.is_empty() || has_holder(lock, &query.holder)) {
                 matching.push(lock);
             }
 
@@ -111,6 +118,7 @@ impl TablePage {
             totals.unknown += usize::from(lock.state == LockState::Unknown);
             totals.waiters += lock.waiters.len();
             totals.disconnected += usize::from(lock.holders.iter().any(|one| one.connected == Some(false)));
+            totals.overdue += usize::from(lock.holders.iter().any(|one| one.overdue));
         }
 
         // The sort is stable, so locks of equal rank stay in the order of their names.
@@ -130,6 +138,7 @@ impl TablePage {
             skipped,
             matching: matching.len(),
             totals,
+            scanned_ms: latest.scanned.map_or(0, |scanned| scanned.elapsed().as_millis()),
             overdue: latest.is_overdue(),
             more: snapshot.more,
             error,
@@ -138,7 +147,7 @@ impl TablePage {
 }
 
 impl LockRow {
-    fn new(whole: &LockReport, read_only: bool) -> Self {
+    pub(super) fn new(whole: &LockReport, read_only: bool) -> Self {
         let mut lock = whole.clone();
         lock.waiters.truncate(MAX_WAITERS);
         Self {

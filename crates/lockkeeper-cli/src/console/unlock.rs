@@ -20,7 +20,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 /// Maximum length of the reason.
-const MAX_REASON_BYTES: usize = 500;
+const MAX_REASON_CHARS: usize = 500;
 /// One wrong token is logged per interval. The others are only counted.
 const WRONG_TOKEN_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -194,7 +194,9 @@ impl Unlocker {
     }
 
     async fn check_token(&self, peer: SocketAddr, request: &UnlockRequest) -> Result<(), Problem> {
-        if self.throttle.verify(peer.ip(), &request.token, &self.token).await? {
+        // A copied token often has a space at its end.
+        let token = request.token.trim();
+        if self.throttle.verify(peer.ip(), token, &self.token).await? {
             return Ok(());
         }
         Err(Problem::new(
@@ -219,11 +221,11 @@ pub(super) fn holders_hash(lock: &LockReport) -> String {
 /// Checks the reason and the confirmation.
 fn check(request: &UnlockRequest) -> Result<(), Problem> {
     let reason = request.reason.trim();
-    if reason.is_empty() || reason.len() > MAX_REASON_BYTES {
+    if reason.is_empty() || reason.chars().count() > MAX_REASON_CHARS {
         return Err(Problem::new(
             StatusCode::UNPROCESSABLE_ENTITY,
-            "Reason required",
-            format!("give a reason of at most {MAX_REASON_BYTES} bytes; nothing was unlocked"),
+            "The reason is missing or too long",
+            format!("give a reason of at most {MAX_REASON_CHARS} characters; nothing was unlocked"),
         ));
     }
     if !request.confirmed {

@@ -258,7 +258,7 @@ fn first_entries(entries: impl Iterator<Item = String>, count: usize) -> Vec<Str
 }
 
 /// Returns the function that abbreviates the owner ids of a lock.
-fn abbreviation_for(lock: &LockReport) -> fn(&str) -> String {
+pub(crate) fn abbreviation_for(lock: &LockReport) -> fn(&str) -> String {
     if lock.holders.iter().all(|holder| holder.session.is_none()) {
         return abbreviated;
     }

@@ -11,7 +11,8 @@ mod text;
 pub(crate) use colour::{Paint, colour_wanted};
 pub(crate) use diagnosis::{DiagnosisReport, FindingReport, GuaranteeReport, TrialReport, write_diagnoses};
 pub(crate) use listing::{
-    fitted_table, warn_if_cut_off, whole_table, with_abbreviated_owners, write_changes, write_json_list,
+    abbreviation_for, fitted_table, warn_if_cut_off, whole_table, with_abbreviated_owners, write_changes,
+    write_json_list,
 };
 pub(crate) use locks::{UnlockReport, write_cleared_mark, write_lock, write_unlock};
 pub(crate) use messages::flush_messages;

@@ -276,3 +276,17 @@ async fn sigterm_ends_the_console_although_a_page_is_open() {
     console.process.terminate();
     assert_eq!(console.process.wait(TIMEOUT).await.expect("it ends").code(), Some(0));
 }
+
+#[test(wire, multi_thread)]
+async fn one_lock_is_read_by_its_name_but_data_is_not() {
+    let server = RedisServer::start();
+    write_redisson_objects(&server).await;
+    let console = Console::start(&server, &[]).await;
+    let read = |name: &str| console.get(&format!("/api/lock?name={name}"));
+
+    assert_eq!(read("order:1").json()["holders"][0]["owner"], JAVA_SHOWN);
+    for data in ["user:7", "hand-written"] {
+        assert_eq!(read(data).body.replace(data, "missing"), read("missing").body);
+    }
+    assert_eq!(read("").status, 400);
+}

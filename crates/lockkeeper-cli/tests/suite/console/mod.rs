@@ -2,6 +2,8 @@
 
 mod crowds;
 mod deployments;
+#[cfg(feature = "__browser-tests")]
+mod dialog;
 pub(crate) mod fixture;
 mod foreign;
 mod http;
@@ -13,7 +15,11 @@ mod on_call;
 mod page;
 mod prefix;
 #[cfg(feature = "__browser-tests")]
+mod restarts;
+#[cfg(feature = "__browser-tests")]
 mod screenshots;
+#[cfg(feature = "__browser-tests")]
+mod search;
 mod takeover;
 mod undecided;
 pub(crate) mod unlock;

@@ -186,3 +186,20 @@ async fn a_killed_holder_on_postgres_shows_when_its_session_was_renewed() {
     holder.kill().expect("it runs");
     wait_for_text(&browser, &format!("{} .holder .alarm", row("job")), "not renewed for").await;
 }
+
+#[test(long, multi_thread)]
+async fn a_fixed_lease_on_postgres_does_not_get_the_time_of_its_session() {
+    let url = PostgresServer::shared().await.fresh_url();
+    let keeper = lockkeeper::Keeper::connect(&url).await.unwrap();
+    let lease = lockkeeper::Lease::fixed(std::time::Duration::from_secs(600));
+    let _guard = keeper.mutex("job").lease(lease).lock().await.unwrap();
+
+    let console = Console::at(&url, &[], &[]).await;
+    let Some(browser) = open_browser(DESK, &console.url).await else {
+        return;
+    };
+
+    assert_eq!(browser.text("tbody .left").await, "in session");
+    browser.click(&format!("{} .expand", row("job"))).await;
+    wait_for_text(&browser, &row("job"), "left in its session").await;
+}

@@ -5,7 +5,9 @@ use super::undecided::UndecidedLock;
 use crate::exit;
 use lockkeeper_testkit::browser::{Browser, Window};
 use lockkeeper_testkit::{Authority, RedisServer, wait_until};
-use serde_json::json;
+use serde_json::{Value, json};
+
+pub(super) const ESCAPE: &str = "\u{e00c}";
 
 pub(super) const DESK: Window = Window {
     width: 1280,
@@ -49,9 +51,13 @@ pub(super) async fn wait_until_gone(browser: &Browser, selector: &str) {
     .await;
 }
 
+pub(super) async fn property(browser: &Browser, selector: &str, name: &str) -> Value {
+    let script = format!("return document.querySelector({}).{name}", json!(selector));
+    browser.run(&script).await
+}
+
 pub(super) async fn is_dialog_open(browser: &Browser) -> bool {
-    let open = browser.run("return document.querySelector('#dialog').open").await;
-    open.as_bool().expect("a bool")
+    property(browser, "#dialog", "open").await.as_bool().expect("a bool")
 }
 
 #[test(long, multi_thread)]

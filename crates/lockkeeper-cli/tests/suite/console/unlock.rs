@@ -165,7 +165,7 @@ async fn an_invalid_request_unlocks_nothing() {
     };
 
     // Each row spoils one field. The statuses mean: 400 bad name, 403 wrong token, 409 the lock differs from the
-    // request, 422 invalid form. A reason may have at most 500 bytes.
+    // request, 422 invalid form. A reason may have at most 500 characters.
     for (unlock_request, status) in [
         (with("token", "0".repeat(32).into()), 403),
         (with("token", "".into()), 403),

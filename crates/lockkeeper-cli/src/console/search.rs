@@ -1,0 +1,76 @@
+//! What the page's search boxes match: any part of a name or of a holder, in any case.
+
+use crate::output::abbreviation_for;
+use crate::report::LockReport;
+
+/// The maximum length of a pattern. The library has the same limit.
+pub(super) const MAX_PATTERN_BYTES: usize = 1_024;
+
+/// The pattern for the names that contain `part`. It ignores case, unless that would make it too long.
+pub(super) fn pattern_for(part: &str) -> String {
+    if part.is_empty() {
+        return "*".to_owned();
+    }
+
+    let containing = |element: fn(char) -> String| format!("*{}*", part.chars().map(element).collect::<String>());
+    let pattern = containing(in_any_case);
+    if pattern.len() <= MAX_PATTERN_BYTES {
+        pattern
+    } else {
+        containing(literal)
+    }
+}
+
+fn literal(character: char) -> String {
+    match character {
+        '*' | '?' | '[' | '\\' => format!("\\{character}"),
+        _ => character.to_string(),
+    }
+}
+
+/// A class matches one byte, so it is repeated for each byte of the letter. That may also match a related letter.
+fn in_any_case(character: char) -> String {
+    let lower = character.to_lowercase().to_string();
+    let upper = character.to_uppercase().to_string();
+    if lower == upper || lower.len() != upper.len() {
+        return literal(character);
+    }
+    format!("[{lower}{upper}]").repeat(lower.len())
+}
+
+/// Whether the page's words for a holder contain `part`. They have only the abbreviated owner id, which is no secret.
+pub(super) fn has_holder(lock: &LockReport, part: &str) -> bool {
+    let part = part.to_lowercase();
+    let abbreviated = abbreviation_for(lock);
+    lock.holders.iter().any(|holder| {
+        let alarm = if holder.overdue { ", not renewed" } else { "" };
+        let words = format!("{}{alarm} {}", holder.description, abbreviated(&holder.owner));
+        words.to_lowercase().contains(&part)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::pattern_for;
+    use lockkeeper::Keeper;
+
+    #[tokio::test]
+    async fn a_part_finds_its_name_and_not_a_similar_one() {
+        let long = "x".repeat(300);
+        for (part, name, other) in [
+            ("acme", "Invoice:ACME", "Invoice:ACNE"),
+            ("ÉTÉ", "un été", "un ete"),
+            ("straße", "Straße", "Strafe"),
+            ("[a]?*\\", "x[A]?*\\", "xa-b\\"),
+            (&long, &long, "x"),
+        ] {
+            let keeper = Keeper::embedded();
+            let _named = keeper.mutex(name).lock().await.expect("it is free");
+            let _other = keeper.mutex(other).lock().await.expect("it is free");
+
+            let mut scan = keeper.scan(pattern_for(part)).expect("a pattern");
+            assert_eq!(scan.next().await.expect("a scan").expect(part).name, name);
+            assert!(scan.next().await.expect("a scan").is_none(), "{part}");
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! The page's search boxes.
+
+use super::fixture::{Console, JAVA, JAVA_SHOWN, TIMEOUT, execute, holder};
+use super::page::{DESK, ESCAPE, open_browser, property, visit};
+use lockkeeper_testkit::browser::Browser;
+use lockkeeper_testkit::{RedisServer, wait_until};
+use serde_json::json;
+
+async fn search(browser: &Browser, selector: &str, text: &str) {
+    browser.fill(selector, text).await;
+    browser.click("#filter button").await;
+}
+
+async fn wait_for_names(browser: &Browser, names: &[&str]) {
+    let script = "return [...document.querySelectorAll('tbody')].map((body) => body.dataset.name)";
+    wait_until(&format!("the rows are {names:?}"), TIMEOUT, async || {
+        let shown = browser.run(script).await;
+        if shown == json!(names) { Ok(()) } else { Err(shown) }
+    })
+    .await;
+}
+
+#[test(long, multi_thread)]
+async fn a_name_is_found_in_any_case_and_as_the_page_shows_it() {
+    let server = RedisServer::start();
+    let odd = ["a  b ", "a\u{a0}b", "a\u{2423}b", "a\\u{41}b"];
+    for name in ["Invoice:ACME", "lock:order:1", "Счёт"].iter().chain(&odd) {
+        execute(&server, &["HSET", name, JAVA, "1"]).await;
+    }
+    let console = Console::start(&server, &[]).await;
+    let Some(browser) = open_browser(DESK, &console.url).await else {
+        return;
+    };
+
+    let placeholder = property(&browser, "#pattern", "placeholder").await;
+    let example = placeholder.as_str().and_then(|text| text.rsplit(' ').next());
+    let mut searches = vec![
+        ("acme".to_owned(), "Invoice:ACME"),
+        (example.expect("an example").to_owned(), "lock:order:1"),
+        ("сЧЁТ".to_owned(), "Счёт"),
+    ];
+    for name in odd {
+        let script = format!(
+            "return [...document.querySelectorAll('tbody')].find((body) => body.dataset.name === {})
+                .querySelector('.name').textContent",
+            json!(name)
+        );
+        searches.push((browser.run(&script).await.as_str().expect("text").to_owned(), name));
+    }
+
+    for (text, name) in searches {
+        search(&browser, "#pattern", &text).await;
+        wait_for_names(&browser, &[name]).await;
+    }
+}
+
+#[test(long, multi_thread)]
+async fn a_holder_is_found_in_any_case_and_as_the_page_shows_it() {
+    let server = RedisServer::start();
+    execute(&server, &["HSET", "java", JAVA, "1"]).await;
+    let _holder = holder(&server, &[], "shell").await;
+    let console = Console::start(&server, &[]).await;
+    let Some(browser) = open_browser(DESK, &console.url).await else {
+        return;
+    };
+
+    // The whole owner id is a secret, which a search must not confirm.
+    for (text, names) in [("SH ON", &["shell"][..]), (JAVA_SHOWN, &["java"]), (JAVA, &[])] {
+        search(&browser, "#holder", text).await;
+        wait_for_names(&browser, names).await;
+    }
+}
+
+#[test(long, multi_thread)]
+async fn the_boxes_agree_with_the_list_after_a_reload_and_after_escape() {
+    let server = RedisServer::start();
+    execute(&server, &["HSET", "order:1", JAVA, "1"]).await;
+    let _order = holder(&server, &[], "order:2").await;
+    let _report = holder(&server, &[], "report").await;
+    let console = Console::start(&server, &[]).await;
+    let Some(browser) = open_browser(DESK, &console.url).await else {
+        return;
+    };
+
+    browser.fill("#holder", "sh on").await;
+    search(&browser, "#pattern", "order").await;
+    wait_for_names(&browser, &["order:2"]).await;
+
+    let url = browser.run("return location.href").await;
+    visit(&browser, url.as_str().expect("text")).await;
+    wait_for_names(&browser, &["order:2"]).await;
+
+    for (selector, text, names) in [
+        ("#pattern", "order", &["order:2", "report"][..]),
+        ("#holder", "sh on", &["order:1", "order:2", "report"]),
+    ] {
+        assert_eq!(property(&browser, selector, "value").await, text);
+        browser.click(selector).await;
+        browser.press(ESCAPE).await;
+        wait_for_names(&browser, names).await;
+    }
+}
