@@ -85,7 +85,7 @@ export function curves(place, lines, { mark, sayX, sayY, label, height = 260 }) 
   const [top, bottom, right] = [14, 26, 14];
   const x = (value) => left + ((width - left - right) * value) / mostX;
   const y = (value) => height - bottom - ((height - top - bottom) * value) / highest;
-  const step = roundUp(highest / 4);
+  const step = Math.ceil(roundUp(highest / 4));
   for (let value = 0; value <= highest; value += step) {
     drawing.append(
       shape("line", { x1: left, x2: width - right, y1: y(value), y2: y(value), class: "rule" }),
@@ -94,7 +94,8 @@ export function curves(place, lines, { mark, sayX, sayY, label, height = 260 }) 
   }
   const stride = roundUp(mostX / Math.max(2, Math.min(8, width / 110)));
   for (let value = 0; value <= mostX; value += stride) {
-    drawing.append(text(sayX(value), { x: x(value), y: height - 6, "text-anchor": value === 0 ? "start" : "middle" }));
+    const anchor = value === 0 ? "start" : value > mostX * 0.95 ? "end" : "middle";
+    drawing.append(text(sayX(value), { x: x(value), y: height - 6, "text-anchor": anchor }));
   }
   if (mark !== undefined) {
     if (all.some(([, value]) => value > mark)) {

@@ -13,15 +13,20 @@ const STRATEGIES = [
   ["fair", "one at a time, first come, first served", "buyers who must not be overtaken", true],
   ["semaphore", "eight at a time, and a conditional write", "protecting a database from overload", false],
 ];
-const COLUMNS = ["requests", "stock", "sold", "oversold", "lost_updates", "sold_out", "turned_away", "failed"];
+// A phone shows only the first columns.
+const COLUMNS = ["sold", "oversold", "lost_updates", "failed", "stock", "requests", "sold_out", "turned_away"];
 const HARMFUL = new Set(["oversold", "lost_updates", "failed"]);
-// The service sends a view at least every three seconds.
-const SILENCE_MS = 5000;
+// A service that takes longer to reply counts as frozen.
+const REPLY_TIMEOUT_MS = 5000;
+const RUNNING_PAUSE_MS = 150;
+const IDLE_PAUSE_MS = 500;
 
 const at = (id) => document.getElementById(id);
 const number = new Intl.NumberFormat("en");
 const count = (value) => number.format(value);
 let latest = null;
+// Why the user's last request failed. It is dropped once the run or the connection changes.
+let complaint = "";
 // The page width that the ResizeObserver last reported.
 let width = 0;
 
@@ -41,12 +46,13 @@ function time(us) {
 }
 
 const seconds = (ms) => `${short(ms / 1000, 1)} s`;
+// Unlike `time`, this does not round, so that the ticks of an axis differ.
+const tick = (ms) => (ms < 1000 ? `${short(ms, 2)} ms` : `${short(ms / 1000, 2)} s`);
 const about = (strategy) => STRATEGIES.find(([name]) => name === strategy)?.[1] ?? "";
 
 function chips() {
-  for (const [name, says, , chosen] of STRATEGIES) {
+  for (const [name, , , chosen] of STRATEGIES) {
     const label = make("label", undefined, `chip colour-${name}`);
-    label.title = says;
     const box = make("input");
     box.type = "checkbox";
     box.name = "strategy";
@@ -101,7 +107,7 @@ function tickets(view) {
     card.dataset.drawn = drawn;
     card.dataset.state = state;
     card.dataset.harm = figures.oversold > 0 || figures.lost_updates > 0 ? "yes" : "no";
-    card.querySelector("header .say").textContent = { waiting: "pending", running: "selling", done: seconds(figures.seconds * 1000), stopped: "stopped", skipped: "skipped" }[state];
+    card.querySelector("header .say").textContent = { waiting: "pending", running: "selling", done: time(figures.seconds * 1_000_000), stopped: "stopped", skipped: "skipped" }[state];
     card.querySelector(".big b").textContent = count(figures.sold);
     card.querySelector(".big small").textContent = `of ${count(figures.stock)} tickets`;
     bar(card.querySelector(".chart"), figures);
@@ -135,8 +141,8 @@ function charts(view) {
   curves(at("chart-sold"), begun.map((lap) => ({
     label: lap.figures.strategy,
     colour: lap.figures.strategy,
-    points: [[0, 0], ...lap.curve.map((point) => [point.ms, point.bought])],
-  })), { mark: view.order.stock, sayX: seconds, sayY: count, label: "Tickets sold over time" });
+    points: [[0, 0], ...lap.curve.map((point) => [point.ms, point.sold])],
+  })), { mark: view.order.stock, sayX: tick, sayY: count, label: "Tickets sold over time" });
   bars(at("chart-rate"), begun.map(({ figures }) => ({
     label: figures.strategy, colour: figures.strategy, value: figures.per_second, text: `${count(Math.round(figures.per_second))}/s`,
   })), "Responses per second");
@@ -218,48 +224,49 @@ function state(view) {
   at("ordered").textContent = order ? `${count(order.requests)} requests for ${count(order.stock)} tickets each, ${count(order.concurrency)} at once.` : "";
   at("start").disabled = view.state === "running";
   at("stop").hidden = view.state !== "running";
-  // A view arrives every second, and must not bring back an error that the user has moved on from.
-  if (view.error && view.error !== latest?.error) complain(view.error);
   const causes = view.laps.flatMap(({ figures }) => Object.entries(figures.failures).map(([cause, failed]) => `${figures.strategy}: ${count(failed)} failed. ${cause}.`));
   at("failures").textContent = causes.join(" ");
   at("failures").hidden = causes.length === 0;
   at("engine").textContent = `locks: ${view.engine}`;
   for (const box of document.querySelectorAll("input[name=strategy]")) {
-    if (!view.unsupported.includes(box.value) || box.disabled) continue;
-    box.disabled = true;
-    box.checked = false;
-    box.parentElement.title = `not supported on a ${view.engine}`;
+    box.disabled = view.unsupported.includes(box.value);
+    box.checked &&= !box.disabled;
+    box.parentElement.title = box.disabled ? `not supported on a ${view.engine}` : about(box.value);
   }
   at("database").textContent = `stock: ${view.database}`;
 }
 
 function show(view) {
-  state(view);
+  const isSame = document.body.dataset.stale === "no" && ["id", "state", "outage"].every((key) => view[key] === latest[key]);
   latest = view;
+  link(view.outage ? "lost" : "open", view.outage ?? "live");
+  document.body.dataset.stale = "no";
+  complain(isSame ? complaint : "");
+  state(view);
   counter(view);
   tickets(view);
   charts(view);
   table(view);
 }
 
+// Shows the complaint, or else the error of the run.
 function complain(words) {
-  at("error").textContent = words;
-  at("error").hidden = !words;
+  complaint = words;
+  const shown = complaint || (latest?.error ?? "");
+  // A screen reader would announce the same text again.
+  if (at("error").textContent !== shown) at("error").textContent = shown;
+  at("error").hidden = !shown;
 }
 
-async function ask(method, path, body) {
-  const options = { method };
-  if (body) {
-    options.headers = { "content-type": "application/json" };
-    options.body = JSON.stringify(body);
-  }
-  const answer = await fetch(path, options).catch(() => {
-    throw new Error("The service does not answer. Is it running?");
+async function ask(path, options) {
+  const answer = await fetch(path, options).catch((error) => {
+    throw new Error("The service does not answer. Is it running?", { cause: error.name });
   });
   if (!answer.ok) {
     const problem = await answer.json().catch(() => ({}));
     throw new Error([problem.title ?? `Status ${answer.status}`, problem.detail].filter(Boolean).join(": "));
   }
+  return answer;
 }
 
 async function order(event) {
@@ -269,12 +276,13 @@ async function order(event) {
   if (strategies.length === 0) return complain("Choose at least one strategy.");
   at("start").disabled = true;
   try {
-    await ask("POST", "/api/v1/runs", {
+    const body = JSON.stringify({
       stock: at("stock").valueAsNumber,
       requests: at("requests").valueAsNumber,
       concurrency: at("concurrency").valueAsNumber,
       strategies,
     });
+    await ask("/api/v1/runs", { method: "POST", headers: { "content-type": "application/json" }, body });
   } catch (error) {
     complain(error.message);
     at("start").disabled = latest?.state === "running";
@@ -296,37 +304,22 @@ function lose(says) {
   at("start").disabled = false;
 }
 
-function listen() {
-  const events = new EventSource("/api/v1/runs/events");
-  let silence = setTimeout(lose, SILENCE_MS, "stale");
-  events.addEventListener("error", () => {
-    clearTimeout(silence);
-    newest = null;
-    lose("not connected");
-  });
-  // Draw only the latest view per frame, so that the page stays responsive when updates arrive faster.
-  let newest = null;
-  events.addEventListener("run", (event) => {
-    clearTimeout(silence);
-    silence = setTimeout(lose, SILENCE_MS, "stale");
-    if (newest === null) {
-      requestAnimationFrame(() => {
-        if (newest === null) return;
-        const view = JSON.parse(newest);
-        newest = null;
-        link(view.outage ? "lost" : "open", view.outage ?? "live");
-        document.body.dataset.stale = "no";
-        show(view);
-      });
-    }
-    newest = event.data;
-  });
+async function poll() {
+  try {
+    const answer = await ask("/api/v1/runs/current", { signal: AbortSignal.timeout(REPLY_TIMEOUT_MS) });
+    show(await answer.json());
+  } catch (error) {
+    lose(error.cause === "TypeError" ? "not connected" : "stale");
+  }
+  // A hidden tab gets no frames, and so does not poll.
+  const isRunning = latest?.state === "running" && document.body.dataset.stale === "no";
+  setTimeout(() => requestAnimationFrame(poll), isRunning ? RUNNING_PAUSE_MS : IDLE_PAUSE_MS);
 }
 
 chips();
-listen();
+poll();
 at("order").addEventListener("submit", order);
-at("stop").addEventListener("click", () => ask("DELETE", "/api/v1/runs/current").catch((error) => complain(error.message)));
+at("stop").addEventListener("click", () => ask("/api/v1/runs/current", { method: "DELETE" }).catch((error) => complain(error.message)));
 new ResizeObserver(() => {
   if (document.body.clientWidth !== width && latest) {
     width = document.body.clientWidth;

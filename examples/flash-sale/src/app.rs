@@ -9,9 +9,7 @@ use axum::extract::DefaultBodyLimit;
 use axum::routing::get;
 use axum::{Router, middleware};
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use utoipa::OpenApi;
 use utoipa_axum::router::OpenApiRouter;
@@ -19,28 +17,14 @@ use utoipa_axum::routes;
 
 /// The largest accepted request body. Valid bodies have about 200 bytes at most.
 const MAX_BODY_BYTES: usize = 4 * 1024;
-/// The limit on concurrent event streams.
-const MAX_WATCHERS: usize = 64;
 
 /// What the handlers share.
 #[derive(Clone)]
 pub(crate) struct State {
     pub(crate) shop: Shop,
     pub(crate) runs: Runs,
-    pub(crate) watchers: Arc<Semaphore>,
     /// Cancelled when shutdown begins.
     pub(crate) stop: CancellationToken,
-}
-
-impl State {
-    pub(crate) fn new(shop: Shop, runs: Runs, stop: CancellationToken) -> Self {
-        Self {
-            shop,
-            runs,
-            watchers: Arc::new(Semaphore::new(MAX_WATCHERS)),
-            stop,
-        }
-    }
 }
 
 #[derive(OpenApi)]
@@ -66,7 +50,6 @@ fn api() -> OpenApiRouter<State> {
         .routes(routes!(stock::show, stock::put))
         .routes(routes!(run::start))
         .routes(routes!(run::show, run::stop))
-        .routes(routes!(run::events))
         .routes(routes!(health::live))
         .routes(routes!(health::ready))
 }

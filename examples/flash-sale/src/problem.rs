@@ -25,6 +25,7 @@ pub(crate) enum Kind {
     LockServer,
     MethodNotAllowed,
     Misdirected,
+    NoConnection,
     NoRun,
     Unsupported,
     NotFound,
@@ -54,7 +55,7 @@ impl Kind {
             Self::Database => (
                 Is::SERVICE_UNAVAILABLE,
                 "database-unavailable",
-                "The database is unavailable",
+                "The database request failed",
             ),
             Self::FencedOff => (
                 Is::SERVICE_UNAVAILABLE,
@@ -69,6 +70,11 @@ impl Kind {
             ),
             Self::MethodNotAllowed => (Is::METHOD_NOT_ALLOWED, "method-not-allowed", "Method not allowed"),
             Self::Misdirected => (Is::MISDIRECTED_REQUEST, "misdirected", "Unknown host name"),
+            Self::NoConnection => (
+                Is::SERVICE_UNAVAILABLE,
+                "no-database-connection",
+                "Timed out waiting for a database connection",
+            ),
             Self::NoRun => (Is::NOT_FOUND, "no-run", "No run is in progress here"),
             Self::Unsupported => (
                 Is::UNPROCESSABLE_ENTITY,
@@ -109,7 +115,12 @@ impl Kind {
             | Self::LockTimeout
             | Self::LockLost
             | Self::StockReset => Some(1),
-            Self::Database | Self::LockServer | Self::NotReady | Self::Stopping | Self::TimedOut => Some(5),
+            Self::Database
+            | Self::LockServer
+            | Self::NoConnection
+            | Self::NotReady
+            | Self::Stopping
+            | Self::TimedOut => Some(5),
             _ => None,
         }
     }
@@ -190,6 +201,10 @@ impl From<SaleError> for Problem {
             SaleError::Stock(StockError::OtherStrategy(strategy)) => Self::new(
                 Kind::OtherStrategy,
                 format!("nothing was sold; use strategy={strategy}, or reset the stock with PUT /api/v1/stock"),
+            ),
+            SaleError::Stock(StockError::Database(sqlx::Error::PoolTimedOut)) => Self::new(
+                Kind::NoConnection,
+                "all connections are in use, or none can be opened; nothing was sold",
             ),
             SaleError::Stock(error) => {
                 tracing::warn!(%error, "database request failed");

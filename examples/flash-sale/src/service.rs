@@ -108,11 +108,12 @@ impl Service {
         let kept = shop.clone();
         let runs = Runs::new(shop.clone(), address, arguments.allows_runs(), stop.clone());
         let hosts = Hosts::from(arguments.hosts.as_slice());
-        let router = app::router(
-            State::new(shop.clone(), runs.clone(), stop.clone()),
-            hosts.clone(),
-            arguments.request_timeout,
-        );
+        let state = State {
+            shop: shop.clone(),
+            runs: runs.clone(),
+            stop: stop.clone(),
+        };
+        let router = app::router(state, hosts.clone(), arguments.request_timeout);
 
         let metrics = connections::serve(
             metrics_listener,

@@ -8,9 +8,6 @@ use axum::extract::State as From;
 use axum::extract::rejection::JsonRejection;
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
-use axum::response::sse::{Event, Sse};
-use futures_util::stream;
-use std::convert::Infallible;
 
 const VIEW: &str = "/api/v1/runs/current";
 
@@ -41,6 +38,8 @@ pub(crate) async fn start(
 }
 
 /// Returns the current run, or the last one.
+///
+/// The page polls this. A stream would occupy one of the six connections that a browser shares between its tabs.
 #[utoipa::path(
     get,
     path = "/api/v1/runs/current",
@@ -48,7 +47,7 @@ pub(crate) async fn start(
     responses((status = 200, description = "The run", body = RunView))
 )]
 pub(crate) async fn show(From(state): From<State>) -> Json<RunView> {
-    Json(state.runs.watch().borrow().clone())
+    Json(state.runs.view())
 }
 
 /// Stops the current run.
@@ -67,34 +66,4 @@ pub(crate) async fn stop(From(state): From<State>) -> Result<StatusCode, Problem
     } else {
         Err(Problem::new(Kind::NoRun, "it may be running in another instance"))
     }
-}
-
-/// Streams progress as server-sent events named `run`, with the same data as `GET /api/v1/runs/current`.
-#[utoipa::path(
-    get,
-    path = "/api/v1/runs/events",
-    tag = "runs",
-    responses(
-        (status = 200, description = "An endless event stream", body = String, content_type = "text/event-stream"),
-        (status = 429, description = "Too many event streams are open: see Retry-After", body = ProblemBody, content_type = PROBLEM_JSON),
-    )
-)]
-pub(crate) async fn events(From(state): From<State>) -> Result<impl IntoResponse, Problem> {
-    let watcher = state.watchers.try_acquire_owned();
-    let watcher = watcher.map_err(|_full| Problem::new(Kind::TooManyWaiters, "too many event streams are open"))?;
-
-    let mut views = state.runs.watch();
-    views.mark_changed();
-    let stop = state.stop;
-    let events = stream::unfold((views, stop, watcher), |(mut views, stop, watcher)| async move {
-        // End the stream on shutdown, so that an open page does not delay it.
-        stop.run_until_cancelled(views.changed()).await?.ok()?;
-        let event = Event::default()
-            .event("run")
-            .json_data(&*views.borrow_and_update())
-            .ok()?;
-        Some((Ok::<_, Infallible>(event), (views, stop, watcher)))
-    });
-
-    Ok(Sse::new(events))
 }

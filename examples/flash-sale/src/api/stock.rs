@@ -45,7 +45,7 @@ pub(crate) async fn show(From(state): From<State>) -> Result<Json<Books>, Proble
     responses(
         (status = 200, description = "The new stock", body = Books),
         (status = 400, description = "Invalid body", body = ProblemBody, content_type = PROBLEM_JSON),
-        (status = 409, description = "A run of this instance is in progress, or a lock stayed busy: see `type`", body = ProblemBody, content_type = PROBLEM_JSON),
+        (status = 409, description = "A run is in progress, here or on another instance", body = ProblemBody, content_type = PROBLEM_JSON),
         (status = 413, description = "The body is too large", body = ProblemBody, content_type = PROBLEM_JSON),
         (status = 415, description = "The body is not JSON", body = ProblemBody, content_type = PROBLEM_JSON),
         (status = 503, description = "The database or the lock server is unavailable", body = ProblemBody, content_type = PROBLEM_JSON),
@@ -62,13 +62,7 @@ pub(crate) async fn put(
             format!("left must be at most {MAX_STOCK}"),
         ));
     }
-    if state.runs.is_running() {
-        return Err(Problem::new(
-            Kind::RunInProgress,
-            "resetting the stock would distort its results; wait for the run to finish, or stop it",
-        ));
-    }
 
-    state.shop.restock(left, None).await?;
+    state.runs.restock(left).await?;
     show(From(state)).await
 }

@@ -20,7 +20,7 @@ pub struct Client(Connections<HttpConnector, Full<Bytes>>);
 /// Why a request got no response.
 #[derive(Debug, thiserror::Error)]
 #[error("no response: {0}")]
-pub struct NoResponse(String);
+pub struct NoResponse(pub(super) String);
 
 impl Client {
     /// A client without connections yet.
@@ -68,7 +68,7 @@ impl Client {
                 .0
                 .request(request)
                 .await
-                .map_err(|error| NoResponse(with_source(&error)))?;
+                .map_err(|error| NoResponse(root_cause(&error)))?;
             let (parts, body) = response.into_parts();
             let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
             let body = body.map_err(|error| NoResponse(error.to_string()))?;
@@ -82,12 +82,9 @@ impl Client {
     }
 }
 
-/// Formats an error with its sources, because the outer error names only the step that failed.
-fn with_source(error: &dyn Error) -> String {
-    match error.source() {
-        Some(source) => format!("{error}: {}", with_source(source)),
-        None => error.to_string(),
-    }
+/// The innermost error, because the outer ones name only the steps that failed.
+fn root_cause(error: &dyn Error) -> String {
+    error.source().map_or_else(|| error.to_string(), root_cause)
 }
 
 impl Default for Client {

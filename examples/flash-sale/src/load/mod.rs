@@ -77,10 +77,7 @@ async fn buy(client: &Client, load: &Load, next: &AtomicU64, tally: &Tally) {
                 StatusCode::TOO_MANY_REQUESTS => Ending::TurnedAway,
                 status => Ending::Failed(title_of(answer.body()).unwrap_or_else(|| format!("Status {status}"))),
             },
-            Err(error) => {
-                tracing::debug!(%error, "a request was not answered");
-                Ending::Failed("No response".to_owned())
-            }
+            Err(NoResponse(cause)) => Ending::Failed(format!("No response: {cause}")),
         };
         tally.count(ending, asked.elapsed());
     }

@@ -77,6 +77,13 @@ impl Tally {
         counts.waits.saturating_record(waited.clamp(1, MAX_WAIT_US));
     }
 
+    /// Whether a request has failed. Its sale may still be recorded.
+    #[must_use]
+    pub fn has_failures(&self) -> bool {
+        let counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        !counts.failures.is_empty()
+    }
+
     /// Combines the counts so far with the totals from the database.
     #[must_use]
     pub fn figures(&self, strategy: Strategy, requests: u64, books: Books) -> Figures {

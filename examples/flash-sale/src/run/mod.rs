@@ -2,7 +2,8 @@
 //!
 //! A run sends purchases over real HTTP, for one strategy after another.
 //!
-//! A run holds a mutex, so only one is active among all instances that share the lock server.
+//! A run holds a mutex, so only one is active among all instances that share the lock server. A reset of the stock
+//! takes that mutex too, because it would distort the run's results.
 
 mod order;
 mod outages;
@@ -14,23 +15,26 @@ pub(crate) use view::{RunState, RunView};
 use crate::load::{Load, Tally};
 use crate::problem::{Kind, Problem};
 use crate::sale::{SaleError, Shop, Strategy, TICKET};
-use crate::stock::Dialect;
-use lockkeeper::HoldView;
+use crate::stock::{Dialect, StockError};
+use lockkeeper::MutexGuard;
+use outages::Outages;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use view::{Counter, EngineView, Lap, LapState};
 
-/// How often the page is updated.
+/// How often a run updates its view.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(150);
-/// How long a stopped run waits for its last sales.
+/// How long a run waits for the sales that outlast their requests.
 const MAX_SETTLING_TIME: Duration = Duration::from_secs(10);
 /// The lock that an instance holds during its run.
 const RUN_LOCK: &str = "lock:sale:run";
+/// How long to wait for that lock. A reset holds it only briefly, and must not be taken for a run.
+const RUN_LOCK_WAIT: Duration = Duration::from_secs(1);
 
 /// Starts and tracks this process's runs. Cheap to clone.
 #[derive(Clone)]
@@ -41,7 +45,8 @@ struct Inner {
     /// Where this service listens.
     address: SocketAddr,
     allowed: bool,
-    view: watch::Sender<RunView>,
+    view: Mutex<RunView>,
+    outages: Outages,
     /// The current run.
     running: Mutex<Option<Running>>,
     stop: CancellationToken,
@@ -73,28 +78,38 @@ impl Runs {
             counter: None,
         };
 
-        let view = watch::Sender::new(idle);
-        let reporting = outages::report(shop.clone(), view.clone());
-        tokio::spawn(stop.clone().run_until_cancelled_owned(reporting));
-
-        Self(Arc::new(Inner {
+        let inner = Arc::new(Inner {
             shop,
             address,
             allowed,
-            view,
+            view: Mutex::new(idle),
+            outages: Outages::default(),
             running: Mutex::default(),
-            stop,
+            stop: stop.clone(),
             tasks: TaskTracker::new(),
-        }))
+        });
+
+        let probing = Arc::clone(&inner);
+        tokio::spawn(stop.run_until_cancelled_owned(async move { probing.outages.probe(&probing.shop).await }));
+        Self(inner)
     }
 
-    /// Subscribes to the current view and its updates.
-    pub(crate) fn watch(&self) -> watch::Receiver<RunView> {
-        self.0.view.subscribe()
+    /// The current run, or the last one.
+    pub(crate) fn view(&self) -> RunView {
+        RunView {
+            outage: self.0.outages.latest(),
+            ..self.0.view().clone()
+        }
     }
 
-    pub(crate) fn is_running(&self) -> bool {
+    fn is_running(&self) -> bool {
         self.0.running().is_some()
+    }
+
+    /// Resets the stock, unless any instance has a run.
+    pub(crate) async fn restock(&self, tickets: u64) -> Result<(), Problem> {
+        let guard = self.lock().await?;
+        Ok(guard.run(|_| self.0.shop.restock(tickets, None)).await?)
     }
 
     /// Starts a run.
@@ -110,14 +125,7 @@ impl Runs {
             return Err(Problem::new(Kind::Unsupported, unsupported_reason));
         }
 
-        let guard = match self.0.shop.keeper.mutex(RUN_LOCK).try_lock().await {
-            Ok(guard) => guard,
-            Err(error) if error.is_busy() => {
-                return Err(Problem::new(Kind::RunInProgress, self.describe_other_run().await));
-            }
-            Err(error) => return Err(error.into()),
-        };
-
+        let guard = self.lock().await?;
         let stop = self.0.stop.child_token();
         let id = format!("{:016x}", fastrand::u64(..));
         *self.0.running() = Some(Running {
@@ -126,38 +134,28 @@ impl Runs {
         });
 
         let laps = order.strategies.iter().map(|strategy| Lap::waiting(*strategy, &order));
-        let laps = laps.collect();
-        self.0.view.send_modify(|view| {
-            view.id.clone_from(&id);
-            view.state = RunState::Running;
-            view.error = None;
-            view.laps = laps;
-            view.order = Some(order.clone());
-        });
-        let view = self.0.view.borrow().clone();
+        let mut view = self.0.view();
+        view.id.clone_from(&id);
+        view.state = RunState::Running;
+        view.error = None;
+        view.laps = laps.collect();
+        view.order = Some(order.clone());
 
         let inner = Arc::clone(&self.0);
         self.0.tasks.spawn(async move {
+            let ending = inner.conduct_under(&guard, &order, &stop).await;
             // A run that has finished keeps its result, even if the release finds the lock lost.
-            let mut ran = None;
-            let held = guard
-                .run(|hold| async {
-                    ran = Some(inner.conduct(&order, stop, hold).await);
-                    Ok::<_, lockkeeper::Error>(())
-                })
-                .await;
-
-            let state = match ran {
-                Some(Ok(state)) => (state, None),
-                Some(Err(error)) => (RunState::Failed, Some(error.to_string())),
-                None => (
-                    RunState::Failed,
-                    held.err().map(|error| format!("the run has lost its lock: {error}")),
-                ),
-            };
-            inner.end(&id, state);
+            let _ = guard.unlock().await;
+            inner.end(&id, ending);
         });
-        Ok(view)
+        Ok(view.clone())
+    }
+
+    async fn lock(&self) -> Result<MutexGuard, Problem> {
+        match self.0.shop.keeper.mutex(RUN_LOCK).max_wait(RUN_LOCK_WAIT).lock().await {
+            Err(error) if error.is_busy() => Err(Problem::new(Kind::RunInProgress, self.describe_other_run().await)),
+            locked => Ok(locked?),
+        }
     }
 
     /// Says who holds the lock of a run, and what the user can do about it.
@@ -201,38 +199,60 @@ impl Inner {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn view(&self) -> std::sync::MutexGuard<'_, RunView> {
+        self.view.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Publishes a run's final state. Its lock is already released, so a newer run may have started and must not be
     /// changed.
-    fn end(&self, id: &str, (state, error): (RunState, Option<String>)) {
-        if let Some(error) = &error {
+    fn end(&self, id: &str, ending: Result<RunState, String>) {
+        if let Err(error) = &ending {
             tracing::warn!(error, "a run failed");
         }
 
         self.running().take_if(|running| running.id == id);
-        self.view.send_if_modified(|view| {
-            if view.id != id {
-                return false;
-            }
-            view.state = state;
-            view.error = error;
-            view.counter = None;
-            for lap in &mut view.laps {
-                lap.state = match lap.state {
-                    LapState::Waiting => LapState::Skipped,
-                    LapState::Running => LapState::Stopped,
-                    ended => ended,
-                };
-            }
-            true
-        });
+        let mut view = self.view();
+        if view.id != id {
+            return;
+        }
+
+        view.state = *ending.as_ref().unwrap_or(&RunState::Failed);
+        view.error = ending.err();
+        view.counter = None;
+        for lap in &mut view.laps {
+            lap.state = match lap.state {
+                LapState::Waiting => LapState::Skipped,
+                LapState::Running => LapState::Stopped,
+                ended => ended,
+            };
+        }
     }
 
-    async fn conduct(&self, order: &RunOrder, stop: CancellationToken, _hold: HoldView) -> Result<RunState, SaleError> {
+    /// Stops the run if its lock is lost. `guard.run` would cancel it, and its last sales would not be counted.
+    async fn conduct_under(
+        &self,
+        guard: &MutexGuard,
+        order: &RunOrder,
+        stop: &CancellationToken,
+    ) -> Result<RunState, String> {
+        let mut conducting = pin!(self.conduct(order, stop));
+        tokio::select! {
+            ran = &mut conducting => ran.map_err(|error| error.to_string()),
+            reason = guard.lost() => {
+                stop.cancel();
+                // The loss is the cause, whatever fails after it.
+                let _ = conducting.await;
+                Err(format!("the run has lost its lock: {reason}"))
+            }
+        }
+    }
+
+    async fn conduct(&self, order: &RunOrder, stop: &CancellationToken) -> Result<RunState, SaleError> {
         for (number, strategy) in order.strategies.iter().enumerate() {
             if stop.is_cancelled() {
                 break;
             }
-            self.lap(number, *strategy, order, &stop).await?;
+            self.lap(number, *strategy, order, stop).await?;
         }
         Ok(if stop.is_cancelled() {
             RunState::Stopped
@@ -250,6 +270,8 @@ impl Inner {
         stop: &CancellationToken,
     ) -> Result<(), SaleError> {
         self.shop.restock(order.stock, Some(strategy)).await?;
+        let id = self.view().id.clone();
+        let (_, resets) = self.shop.stock.count(TICKET).await?;
 
         let load = Load {
             targets: vec![self.address],
@@ -259,7 +281,7 @@ impl Inner {
         };
         let tally = Arc::new(Tally::begin());
         let begun = Instant::now();
-        let mut sending = std::pin::pin!(crate::load::send(load, &tally, stop));
+        let mut sending = pin!(crate::load::send(load, &tally, stop));
 
         let mut samples = tokio::time::interval(UPDATE_INTERVAL);
         samples.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -270,32 +292,40 @@ impl Inner {
                 _ = samples.tick() => {}
             }
 
+            let ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
             let is_cut_short = over && stop.is_cancelled();
-            if is_cut_short {
+            if is_cut_short || (over && tally.has_failures()) {
                 self.wait_for_carried_sales(strategy).await;
             }
 
-            let books = self.shop.stock.books(TICKET).await?;
+            // An instance with another lock server can reset the stock, and so can any once the run's lock is lost.
+            let (books, resets_now) = self.shop.stock.count(TICKET).await?;
+            if resets_now != resets {
+                return Err(StockError::Reset.into());
+            }
+
             let figures = tally.figures(strategy, order.requests, books);
             let counter = if over { None } else { Some(self.counter(strategy).await) };
-            let ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
 
-            self.view.send_modify(|view| {
-                view.counter = counter;
-                if let Some(lap) = view.laps.get_mut(number) {
-                    lap.state = if over && !is_cut_short {
-                        LapState::Done
-                    } else {
-                        LapState::Running
-                    };
-                    lap.note(figures, ms, over);
-                }
-            });
+            // After the loss of the lock, a newer run may have started.
+            let mut view = self.view();
+            if view.id != id {
+                break;
+            }
+            view.counter = counter;
+            if let Some(lap) = view.laps.get_mut(number) {
+                lap.state = if over && !is_cut_short {
+                    LapState::Done
+                } else {
+                    LapState::Running
+                };
+                lap.note(figures, ms, over);
+            }
         }
         Ok(())
     }
 
-    /// Waits a while for the sales that go on after their buyers have left, so that the last count includes them.
+    /// Waits a while for the sales that go on after their requests have ended, so that the last count includes them.
     async fn wait_for_carried_sales(&self, strategy: Strategy) {
         let emptied = async {
             loop {
@@ -305,6 +335,8 @@ impl Inner {
                     break;
                 }
             }
+            // A sale that was cancelled has left the room, but its commit goes on.
+            self.shop.stock.wait_for_commits(TICKET).await
         };
         // Other buyers may keep the shop busy, and a shutdown has its own time for such sales.
         let _ = tokio::time::timeout(MAX_SETTLING_TIME, self.stop.run_until_cancelled(emptied)).await;
@@ -381,13 +413,13 @@ mod tests {
         };
         let begun = runs.start(order).await.expect("it begins");
 
-        runs.0.end("the one before", (RunState::Done, None));
-        let seen = runs.watch().borrow().clone();
+        runs.0.end("the one before", Ok(RunState::Done));
+        let seen = runs.view();
         assert_eq!((seen.id, seen.state), (begun.id, RunState::Running));
 
         assert!(runs.stop(), "it can still be stopped");
         runs.ended().await;
-        assert_eq!(runs.watch().borrow().state, RunState::Stopped);
+        assert_eq!(runs.view().state, RunState::Stopped);
         assert!(!runs.is_running());
     }
 }

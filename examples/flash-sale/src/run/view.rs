@@ -52,7 +52,7 @@ pub(crate) struct RunView {
     /// Why it failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) error: Option<String>,
-    /// Which of the database and the lock server is unreachable. It is checked only while an event stream is open.
+    /// Which of the database and the lock server was unreachable at the latest check, which follows each request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) outage: Option<&'static str>,
     /// Where the locks are kept: `embedded`, `postgres`, `redis`, `sentinel`, `cluster` or `quorum`.
@@ -92,8 +92,8 @@ pub(crate) struct Lap {
 pub(crate) struct Point {
     /// Milliseconds since the sale started.
     ms: u64,
-    /// Buyers who got a ticket.
-    bought: u64,
+    /// Sales, as counted in the database.
+    sold: u64,
     /// Finished requests.
     answered: u64,
 }
@@ -148,7 +148,7 @@ impl Lap {
     pub(super) fn note(&mut self, figures: Figures, ms: u64, last: bool) {
         let point = Point {
             ms,
-            bought: figures.bought,
+            sold: figures.books.sold,
             answered: figures.answered,
         };
         self.figures = figures;

@@ -17,7 +17,7 @@ pub enum StockError {
     #[error("nothing is for sale under \"{0}\"")]
     NotForSale(String),
     /// The stock was reset after the buyer had read it.
-    #[error("the stock was reset during the purchase")]
+    #[error("the stock was reset during the sale")]
     Reset,
     /// The stock belongs to the strategy with this name.
     #[error("this stock is sold under the strategy {0}")]

@@ -3,7 +3,7 @@
 //! A sale updates the stock and inserts its row in one transaction, so the stock never falls without a recorded sale.
 //! The strategies differ in the condition on the update.
 //!
-//! Each strategy has its own lock, and a reset takes none. So the row names the one strategy that sells this stock, and
+//! Each strategy has its own lock, and a reset takes none of them. So the row names the one strategy that sells this stock, and
 //! counts the resets. Between the buyers of one stock, only the strategy prevents overselling.
 
 mod books;
@@ -41,6 +41,9 @@ struct Pools {
     reading: AnyPool,
     /// SQLite allows one writer at a time. With a single connection, writers queue in the pool instead of polling.
     writing: AnyPool,
+    /// One connection that stays open for a run's counts and for probes. Buyers may use up the other pools, and even
+    /// the process's file descriptors.
+    watching: AnyPool,
     /// The temporary SQLite folder, deleted on drop.
     _folder: Option<TempDir>,
 }
@@ -105,19 +108,21 @@ impl Stock {
         };
 
         let dialect = Dialect::of_url(&url)?;
-        let (reading, writing) = match dialect {
+        let kept_open = options(1).idle_timeout(None).max_lifetime(None);
+        let (reading, writing, watching) = match dialect {
             Dialect::Sqlite => {
                 let url = for_sqlite(&url)?;
                 // Open the writer first. It creates the file and switches it permanently to write-ahead logging.
-                let writing = sqlite_pool(&url, 1).await?;
+                let writing = sqlite_pool(&url, options(1)).await?;
                 make_tables(dialect, &writing).await?;
-                (sqlite_pool(&url, CONNECTIONS).await?, writing)
+                let reading = sqlite_pool(&url, options(CONNECTIONS)).await?;
+                (reading, writing, sqlite_pool(&url, kept_open).await?)
             }
             _ => {
                 check_connection(&url).await?;
                 let pool = options(CONNECTIONS).connect(&url).await?;
                 make_tables(dialect, &pool).await?;
-                (pool.clone(), pool)
+                (pool.clone(), pool, kept_open.connect(&url).await?)
             }
         };
 
@@ -125,6 +130,7 @@ impl Stock {
             dialect,
             reading,
             writing,
+            watching,
             _folder: folder,
         })))
     }
@@ -214,21 +220,39 @@ impl Stock {
     /// # Errors
     /// If the database fails, or [`StockError::NotForSale`] for an unknown event.
     pub async fn books(&self, event: &str) -> Result<Books, StockError> {
+        Ok(self.count_on(&self.0.reading, event).await?.0)
+    }
+
+    /// Returns the [`books`](Self::books) and the stock's [`resets`](Snapshot::resets), without waiting for buyers.
+    pub(crate) async fn count(&self, event: &str) -> Result<(Books, i64), StockError> {
+        self.count_on(&self.0.watching, event).await
+    }
+
+    async fn count_on(&self, pool: &AnyPool, event: &str) -> Result<(Books, i64), StockError> {
         let statement = self.adapt(
-            "select s.stock, s.remaining, (select count(*) from ticket_sale t where t.event = s.event) \
+            "select s.stock, s.remaining, (select count(*) from ticket_sale t where t.event = s.event), s.resets \
              from ticket_stock s where s.event = $1",
         );
         let row = sqlx::query(&statement)
             .bind(event.to_owned())
-            .fetch_optional(&self.0.reading)
+            .fetch_optional(pool)
             .await?
             .ok_or_else(|| StockError::NotForSale(event.to_owned()))?;
 
-        Ok(Books::new(
+        let books = Books::new(
             loaded(row.try_get(0)?),
             loaded(row.try_get(1)?),
             loaded(row.try_get(2)?),
-        ))
+        );
+        Ok((books, row.try_get(3)?))
+    }
+
+    /// Waits for the commits that are on their way, by taking the lock of the event's row.
+    pub(crate) async fn wait_for_commits(&self, event: &str) -> Result<(), StockError> {
+        let statement = self.adapt("update ticket_stock set version = version where event = $1");
+        let query = sqlx::query(&statement).bind(event.to_owned());
+        query.execute(&self.0.writing).await?;
+        Ok(())
     }
 
     /// Checks that the database replies.
@@ -236,7 +260,7 @@ impl Stock {
     /// # Errors
     /// If the database fails.
     pub async fn ping(&self) -> Result<(), StockError> {
-        self.0.reading.execute("select 1").await?;
+        self.0.watching.execute("select 1").await?;
         Ok(())
     }
 
@@ -244,6 +268,7 @@ impl Stock {
     pub async fn close(&self) {
         self.0.reading.close().await;
         self.0.writing.close().await;
+        self.0.watching.close().await;
     }
 
     fn adapt(&self, statement: &str) -> String {
@@ -291,8 +316,8 @@ fn options(connections: u32) -> AnyPoolOptions {
         .acquire_timeout(ACQUIRE_TIMEOUT)
 }
 
-async fn sqlite_pool(url: &str, connections: u32) -> Result<AnyPool, StockError> {
-    let pool = options(connections).after_connect(|connection, _| {
+async fn sqlite_pool(url: &str, options: AnyPoolOptions) -> Result<AnyPool, StockError> {
+    let pool = options.after_connect(|connection, _| {
         Box::pin(async move {
             // Set the timeout first, because the other two pragmas may have to wait for a lock.
             for pragma in [

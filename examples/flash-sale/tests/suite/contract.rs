@@ -332,7 +332,7 @@ async fn the_description_in_the_tree_is_that_of_the_service() {
     // Each described path exists: an unsupported method gets 405 there, and not 404.
     let description = served.json();
     let paths = description["paths"].as_object().expect("paths");
-    for path in paths.keys().filter(|path| !path.ends_with("events")) {
+    for path in paths.keys() {
         let answer = ask(service.address(), "PATCH", path, None).await;
         answer.assert_problem(405, "method-not-allowed");
     }

@@ -133,9 +133,14 @@ pub(crate) fn program() -> Command {
 
 /// Starts the built program on free ports, and waits until it serves.
 pub(crate) async fn start_process(arguments: &[&str]) -> (Process, SocketAddr) {
-    let ports = ["--listen", "127.0.0.1:0", "--metrics-listen", "127.0.0.1:0"];
     let mut command = program();
-    command.args(ports).args(arguments);
+    command.args(arguments);
+    serve(command).await
+}
+
+/// Like [`start_process`], for a command that runs the program.
+pub(crate) async fn serve(mut command: Command) -> (Process, SocketAddr) {
+    command.args(["--listen", "127.0.0.1:0", "--metrics-listen", "127.0.0.1:0"]);
     let mut process = Process::from_command(command).expect("a process");
 
     let line = process.line_starting_with(LISTENS, SOON).await.expect("it serves");

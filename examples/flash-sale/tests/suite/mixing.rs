@@ -129,3 +129,12 @@ async fn a_run_keeps_its_stock_from_other_buyers() {
     assert_eq!(fleet.sold().await, 5);
     fleet.stop().await;
 }
+
+#[test(stores)]
+async fn resets_do_not_take_each_other_for_a_run() {
+    let fleet = Fleet::start().await;
+    let addresses = fleet.instances.iter().map(Service::address).cycle();
+    let resets: JoinSet<_> = addresses.take(4).map(|at| restock(at, 3)).collect();
+    resets.join_all().await;
+    fleet.stop().await;
+}

@@ -95,7 +95,7 @@ async fn a_finished_run_reports_the_database_totals() {
         assert_eq!(figures["left"], 0);
 
         let curve = lap["curve"].as_array().expect("a curve");
-        assert_eq!(curve.last().expect("a point")["bought"], 30);
+        assert_eq!(curve.last().expect("a point")["sold"], 30);
     }
 
     let books = service.stock().books(TICKET).await.expect("the books");
@@ -118,9 +118,9 @@ async fn one_run_at_a_time_over_all_instances_and_it_can_be_stopped() {
     // Meanwhile neither instance starts another run, and the stock cannot be reset.
     for at in [first.address(), second.address()] {
         start_run(at, &order).await.assert_problem(409, "run-in-progress");
+        let put = ask(at, "PUT", "/api/v1/stock", Some(&json!({"left": 1}))).await;
+        put.assert_problem(409, "run-in-progress");
     }
-    let put = ask(first.address(), "PUT", "/api/v1/stock", Some(&json!({"left": 1}))).await;
-    put.assert_problem(409, "run-in-progress");
 
     let stopping = ask(first.address(), "DELETE", "/api/v1/runs/current", None).await;
     assert_eq!(stopping.status, 202);

@@ -2,6 +2,7 @@
 //!
 //! To update the README's screenshots, run `FLASH_SALE_SCREENSHOTS=1 ./test --lanes long -p flash-sale browser`.
 
+mod neighbours;
 mod outages;
 
 use crate::fixture::{SOON, buy, current_run, on_redis, start, start_run};
@@ -10,6 +11,7 @@ use flash_sale::service::Service;
 use lockkeeper_testkit::browser::{Browser, Window};
 use lockkeeper_testkit::{independent_masters, wait_until};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -72,6 +74,18 @@ async fn choose(browser: &Browser, strategies: &[&str]) {
             json!(strategies)
         ))
         .await;
+}
+
+fn endless_run() -> Value {
+    json!({"stock": 90_000, "requests": 90_000, "concurrency": 8, "strategies": ["mutex", "fair"]})
+}
+
+async fn wait_for_text(browser: &Browser, selector: &str, text: &str) {
+    wait_until(&format!("{selector} shows {text}"), SOON, async || {
+        let seen = browser.text(selector).await;
+        if seen.contains(text) { Ok(()) } else { Err(seen) }
+    })
+    .await;
 }
 
 /// Waits until the page shows that the run has finished.
@@ -203,6 +217,29 @@ async fn it_is_readable_at_night_and_on_a_phone() {
     pictures.take(&phone, "phone.png").await;
     pictures.take(&night, "night.png").await;
     assert_eq!(phone.complaints().await, Vec::<String>::new());
+    service.stop().await;
+}
+
+#[test(long)]
+async fn a_short_sale_is_readable_on_a_phone() {
+    let service = start(|_| {}).await;
+    let Some(phone) = opened(Window { width: 320, ..PHONE }, &service).await else {
+        return;
+    };
+
+    let order = json!({"stock": 1, "requests": 1, "concurrency": 1, "strategies": ["optimistic"]});
+    assert_eq!(start_run(service.address(), &order).await.status, 202);
+    wait_for_end_of_run(&phone).await;
+
+    let labels = "return [...document.querySelectorAll('#chart-sold text')].map((label) => label.textContent)";
+    let labels: Vec<String> = serde_json::from_value(phone.run(labels).await).expect("texts");
+    assert_eq!(labels.iter().collect::<BTreeSet<_>>().len(), labels.len(), "{labels:?}");
+    assert_ne!(phone.text(".ticket header .say").await, "0 s");
+
+    let is_in_view = "const right = (selector) => document.querySelector(selector).getBoundingClientRect().right;
+        return right('td[data-column=oversold]') <= right('#figures .scroll')";
+    assert_eq!(phone.run(is_in_view).await, true);
+
     service.stop().await;
 }
 

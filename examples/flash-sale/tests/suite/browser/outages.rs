@@ -1,24 +1,13 @@
 //! What the page says when a server or the service fails, and after Stop.
 
-use super::{DESK, cell, opened};
-use crate::fixture::{SOON, on_redis, start, start_process, start_run};
+use super::{DESK, cell, choose, endless_run, opened, wait_for_end_of_run, wait_for_text};
+use crate::fixture::{SOON, on_redis, program, serve, start, start_process, start_run};
 use flash_sale::sale::TICKET;
 use lockkeeper_testkit::browser::Browser;
-use lockkeeper_testkit::{RedisServer, wait_until};
-use serde_json::{Value, json};
+use lockkeeper_testkit::{RedisServer, independent_masters, wait_until};
+use serde_json::json;
+use std::process::{Command, Stdio};
 use std::time::Duration;
-
-fn endless_run() -> Value {
-    json!({"stock": 90_000, "requests": 90_000, "concurrency": 8, "strategies": ["mutex", "fair"]})
-}
-
-async fn wait_for_text(browser: &Browser, selector: &str, text: &str) {
-    wait_until(&format!("{selector} shows {text}"), SOON, async || {
-        let seen = browser.text(selector).await;
-        if seen.contains(text) { Ok(()) } else { Err(seen) }
-    })
-    .await;
-}
 
 #[test(long)]
 async fn an_unreachable_lock_server_is_named_as_the_cause() {
@@ -42,7 +31,94 @@ async fn an_unreachable_lock_server_is_named_as_the_cause() {
     wait_for_text(&browser, "#link", "live").await;
     wait_for_text(&browser, "#error", "the run has lost its lock: ").await;
     wait_for_text(&browser, ".ticket.colour-mutex header", "stopped").await;
+
+    // The error belongs to that run, and this page does not start the next one.
+    let order = json!({"stock": 1, "requests": 1, "concurrency": 1, "strategies": ["none"]});
+    wait_until("another run starts", SOON, async || {
+        start_run(service.address(), &order).await.status == 202
+    })
+    .await;
+    wait_for_end_of_run(&browser).await;
+    assert_eq!(browser.text("#error").await, "");
     service.stop().await;
+}
+
+#[test(long)]
+async fn a_restarted_service_leaves_nothing_of_the_old_one_on_the_page() {
+    let (_masters, url) = independent_masters(3);
+    let service = start(|arguments| arguments.stores = on_redis(&url)).await;
+    let Some(browser) = opened(DESK, &service).await else {
+        return;
+    };
+
+    let address = service.address();
+    service.stop().await;
+    wait_for_text(&browser, "#link", "not connected").await;
+    browser.click("#start").await;
+    wait_for_text(&browser, "#error", "does not answer").await;
+
+    // Unlike the quorum, the embedded engine supports every strategy.
+    let service = start(|arguments| arguments.listen = address).await;
+    wait_for_text(&browser, "#engine", "embedded").await;
+    assert_eq!(browser.text("#error").await, "");
+    let disabled = browser.run("return document.querySelectorAll('input:disabled').length");
+    assert_eq!(disabled.await, 0);
+    service.stop().await;
+}
+
+#[test(long)]
+async fn after_a_lost_lock_the_page_has_the_count_of_the_database() {
+    let redis = RedisServer::start();
+    let service = start(|arguments| arguments.stores = on_redis(&redis.url())).await;
+    let Some(browser) = opened(DESK, &service).await else {
+        return;
+    };
+
+    // These sales need no lock, so they go on until the very moment at which the run loses its own.
+    let order = json!({"stock": 90_000, "requests": 90_000, "concurrency": 8, "strategies": ["optimistic"]});
+    assert_eq!(start_run(service.address(), &order).await.status, 202);
+    wait_for_text(&browser, "#legend", "optimistic").await;
+    redis.kill();
+    redis.restart_empty();
+    wait_for_text(&browser, "#error", "the run has lost its lock: ").await;
+    wait_until("the shop is empty", SOON, async || service.buyers() == 0).await;
+
+    let books = service.stock().books(TICKET).await.expect("the books");
+    assert_eq!(cell(&browser, "optimistic", "sold").await, books.sold);
+    let tip = browser.run("return document.querySelector('#chart-sold .tip').textContent.replaceAll(',', '')");
+    assert_eq!(tip.await, format!("optimistic: {}", books.sold));
+    service.stop().await;
+}
+
+#[test(long)]
+async fn a_run_outlasts_more_buyers_than_the_service_may_open_files() {
+    let mut limited = Command::new("sh");
+    limited.args(["-c", "ulimit -n 256 && exec \"$0\" \"$@\""]);
+    limited.arg(program().get_program()).stderr(Stdio::null());
+    let (_process, address) = serve(limited).await;
+    let Some(browser) = Browser::open(DESK).await else {
+        return;
+    };
+    browser.visit(&format!("http://{address}/")).await;
+    wait_for_text(&browser, "#link", "live").await;
+    browser
+        .run(
+            "const link = document.querySelector('#link');
+            window.said = new Set();
+            new MutationObserver(() => said.add(link.textContent)).observe(link, { childList: true });",
+        )
+        .await;
+
+    choose(&browser, &["read-write"]).await;
+    browser.fill("#stock", "100").await;
+    browser.fill("#requests", "3000").await;
+    browser.fill("#concurrency", "1000").await;
+    browser.click("#start").await;
+
+    wait_for_end_of_run(&browser).await;
+    wait_for_text(&browser, "#failures", "Too many open files").await;
+    let blamed = browser.run("return said.has('the database is unreachable')").await;
+    assert_eq!(blamed, false);
 }
 
 #[test(long)]
