@@ -152,7 +152,13 @@ impl Runs {
     }
 
     async fn lock(&self) -> Result<MutexGuard, Problem> {
-        match self.0.shop.keeper.mutex(RUN_LOCK).max_wait(RUN_LOCK_WAIT).lock().await {
+        let mutex = self.0.shop.keeper.mutex(RUN_LOCK).max_wait(RUN_LOCK_WAIT);
+        let locked = match mutex.try_lock().await {
+            Err(error) if error.is_busy() && !self.is_running() => mutex.lock().await,
+            tried => tried,
+        };
+
+        match locked {
             Err(error) if error.is_busy() => Err(Problem::new(Kind::RunInProgress, self.describe_other_run().await)),
             locked => Ok(locked?),
         }
@@ -269,8 +275,8 @@ impl Inner {
         order: &RunOrder,
         stop: &CancellationToken,
     ) -> Result<(), SaleError> {
-        self.shop.restock(order.stock, Some(strategy)).await?;
         let id = self.view().id.clone();
+        self.shop.restock(order.stock, Some(strategy)).await?;
         let (_, resets) = self.shop.stock.count(TICKET).await?;
 
         let load = Load {

@@ -130,11 +130,19 @@ async fn a_run_keeps_its_stock_from_other_buyers() {
     fleet.stop().await;
 }
 
-#[test(stores)]
-async fn resets_do_not_take_each_other_for_a_run() {
-    let fleet = Fleet::start().await;
-    let addresses = fleet.instances.iter().map(Service::address).cycle();
-    let resets: JoinSet<_> = addresses.take(4).map(|at| restock(at, 3)).collect();
-    resets.join_all().await;
-    fleet.stop().await;
+#[test(timed)]
+async fn a_reset_waits_for_another_one() {
+    let service = start(|_| {}).await;
+    let other = service.keeper().mutex("lock:sale:run").lock().await.expect("the lock");
+
+    let at = service.address();
+    let releasing = async {
+        wait_until("the reset finds the lock busy", SOON, async || {
+            service.keeper().stats().busy > 0
+        })
+        .await;
+        other.unlock().await.expect("held");
+    };
+    tokio::join!(restock(at, 3), releasing);
+    service.stop().await;
 }
