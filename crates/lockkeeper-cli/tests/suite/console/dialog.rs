@@ -52,7 +52,7 @@ async fn it_outlasts_a_hidden_tab() {
     execute(&server, &["HSET", "report", JAVA, "1"]).await;
     fill_first_page(&server).await;
     let proxy = Proxy::start(server.address());
-    let console = Console::at(&proxy.url(), &[], &[]).await;
+    let mut console = Console::at(&proxy.url(), &[], &[]).await;
     let Some(browser) = open_browser(DESK, &console.url).await else {
         return;
     };
@@ -68,19 +68,14 @@ async fn it_outlasts_a_hidden_tab() {
         browser.run(&script).await;
     };
     set_hidden(true).await;
-    wait_until("the console stops polling", TIMEOUT, async || {
-        let scans = proxy.requests_of("SCAN");
-        tokio::time::sleep(Duration::from_secs(2)).await;
-        proxy.requests_of("SCAN") == scans
-    })
-    .await;
 
-    // The console starts again without a list, and its first scan is slow.
-    let scans = proxy.on(Matcher::command("SCAN"));
-    let slow = scans.delay_replies(Duration::from_millis(1_500));
+    // A console forgets a list that no page asks for, and a new one has none either. Its first scan is slow.
+    console.process.kill().expect("it runs");
+    let _restarted = Console::at(&proxy.url(), &["--listen", console.authority()], &[]).await;
+    let slow = proxy.on(Matcher::command("SCAN")).hold_replies();
     set_hidden(false).await;
     wait_until_gone(&browser, &row("report")).await;
-    slow.remove();
+    slow.release();
 
     wait_for_text(&browser, "#link", "live").await;
     assert_ready_to_send(&browser).await;
