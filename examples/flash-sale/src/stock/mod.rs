@@ -3,8 +3,8 @@
 //! A sale updates the stock and inserts its row in one transaction, so the stock never falls without a recorded sale.
 //! The strategies differ in the condition on the update.
 //!
-//! Each strategy has its own lock, and a reset takes none of them. So the row names the one strategy that sells this stock, and
-//! counts the resets. Between the buyers of one stock, only the strategy prevents overselling.
+//! Each strategy has its own lock, and a reset takes none of them. So the row names the one strategy that sells this
+//! stock, and counts the resets. Between the buyers of one stock, only the strategy prevents overselling.
 
 mod books;
 mod dialect;
