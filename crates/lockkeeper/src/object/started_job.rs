@@ -9,7 +9,6 @@ use futures_util::FutureExt;
 use tokio::sync::oneshot;
 
 use super::hold_view::HoldView;
-use super::job::Job;
 use super::job_run::JobRun;
 use super::work::{WorkEnd, WorkHold};
 use crate::base::clock::Moment;
@@ -18,6 +17,13 @@ use crate::error::{Effect, Error, LossReason, in_utc};
 use crate::service::drain::{RunningWork, WorkKind};
 use crate::service::job::JobCall;
 use crate::service::wait_queue::GuardInner;
+
+/// When the mark of a run is written.
+#[derive(Clone, Copy)]
+pub(super) enum Recording {
+    BeforeWork,
+    AfterSuccess(MarkRetries),
+}
 
 /// How long the mark of a success is retried, if that is longer than a lease.
 #[derive(Clone, Copy)]
@@ -37,24 +43,16 @@ pub(super) struct StartedJob {
 
 impl StartedJob {
     /// Begins the run of a call that has got the lock, and has found no mark of its time.
-    pub(super) async fn begin(
-        job: &Job,
-        call: JobCall,
-        guard: Arc<GuardInner>,
-        retries: MarkRetries,
-    ) -> Result<Self, Error> {
+    pub(super) async fn begin(call: JobCall, guard: Arc<GuardInner>, recording: Recording) -> Result<Self, Error> {
         // With `at_most_once`, a run that was rejected after the write of its mark would be lost.
         let running = RunningWork::admit(WorkKind::JobRun, std::slice::from_ref(&guard))?;
         let due = call.due();
 
         // The lock may have been lost while the mark was read or written. Another replica may then have found the old
         // mark and started the work, so this call must not start it too.
-        let unrecorded = if job.is_at_most_once {
-            record_start(&call, &guard).await?;
-            None
-        } else {
-            guard.check()?;
-            Some((call, retries))
+        let unrecorded = match recording {
+            Recording::BeforeWork => record_start(&call, &guard).await.map(|()| None)?,
+            Recording::AfterSuccess(retries) => guard.check().map(|()| Some((call, retries)))?,
         };
 
         let name = &guard.hold.target().name;
@@ -122,7 +120,7 @@ async fn record_start(call: &JobCall, guard: &Arc<GuardInner>) -> Result<(), Err
 /// Records work that has succeeded, and then releases the lock, even if the mark was not written.
 async fn record_and_release(call: JobCall, retries: MarkRetries, guard: Arc<GuardInner>) -> Result<(), Error> {
     let core = guard.core();
-    let earliest_end = guard.end_of_mark_write();
+    let earliest_end = guard.hold.end_of_mark_write(core.now());
     let longest = match retries {
         MarkRetries::For(longest) => longest,
         MarkRetries::UntilNextTime => length(&(core.wall_time()..call.gap.end)),

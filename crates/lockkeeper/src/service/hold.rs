@@ -16,8 +16,8 @@ use super::hold_users::HoldUsers;
 use super::meters::{Counted, Meters};
 use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::owner::Owner;
-use crate::base::timeouts::{RETRY_WINDOW, ReplyPace};
-use crate::engine::{NewTtl, Release, Renew, RenewalKind, RenewalStatus, Target};
+use crate::base::timeouts::{NO_REPLY_AFTER, RETRY_WINDOW, ReplyPace};
+use crate::engine::{Cause, NewTtl, Release, Renew, RenewalKind, RenewalStatus, Target};
 use crate::error::LossReason;
 
 /// The state of a hold, judged by the local clock without a request.
@@ -187,12 +187,19 @@ impl Hold {
             .grant
             .session
             .as_ref()
-            .and_then(|(session, _)| session.heartbeats.failure(now));
+            .and_then(|(session, _)| session.heartbeats.failure(now))
+            .filter(|error| !matches!(error.cause, Cause::NoReply(_, silence) if silence < self.time_to_reply()));
 
         match of_session.or_else(|| self.renewals.failure(now)) {
             Some(error) if !is_used_up => LossReason::RenewalFailed(error.into_error("renewing", self.target()).into()),
             _ => LossReason::DeadlinePassed,
         }
+    }
+
+    /// The least time that a server must have had to be blamed for a loss. A process that resumes from a pause just
+    /// before the deadline leaves it less.
+    pub(super) fn time_to_reply(&self) -> Duration {
+        NO_REPLY_AFTER.min(self.spec().terms.renewal_period() / 4)
     }
 
     pub(crate) fn is_lost(&self, now: Moment) -> bool {

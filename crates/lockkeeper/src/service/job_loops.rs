@@ -3,15 +3,15 @@
 //! Such jobs share their mark too, so a run of one counts for the other. It is no error, because a job that gets a new
 //! schedule has two loops for a moment.
 
+use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use super::{OnDrop, lock};
 use crate::base::name::Name;
-use crate::base::random::HashMap;
 use crate::base::schedule::Schedule;
 
 #[derive(Debug, Default)]
-pub(crate) struct JobLoops(Mutex<HashMap<Name, Vec<Schedule>>>);
+pub(crate) struct JobLoops(Mutex<BTreeMap<Name, Vec<Schedule>>>);
 
 impl JobLoops {
     /// Registers a loop until the returned value is dropped.

@@ -3,13 +3,17 @@
 //! With `at_most_once`, the mark comes before the work, and is worth writing only while the lock is held. Otherwise it
 //! records a success, which stays true without the lock.
 
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::Poll;
 
 use futures_util::future::BoxFuture;
 
 use super::OnDrop;
+use super::hold::Hold;
 use super::job::JobCall;
 use super::job_outage::Outage;
+use super::retry::FailureStreak;
 use super::traffic::RequestClass;
 use super::wait_queue::GuardInner;
 use crate::base::clock::Moment;
@@ -18,13 +22,23 @@ use crate::engine::{Cause, Operation, StepError, StepOrigin};
 use crate::error::{Error, Refusal};
 
 impl JobCall {
-    /// Raises the mark to the call's time before its work, and retries for about a lease.
+    /// Raises the mark to the call's time before its work. It retries for about a lease, and never after a loss.
     ///
-    /// The caller also cancels this future if the hold is lost. But that alone might never happen, because a server may
-    /// accept renewals and still refuse to write the mark.
+    /// A loss alone might never end it, because a server may accept renewals and still refuse to write the mark.
     pub(crate) async fn record_start(&self, guard: &GuardInner) -> Result<(), Error> {
-        let retry_deadline = RetryDeadline::until(guard.end_of_mark_write(), self.core().now());
-        self.write_mark(retry_deadline).await
+        let hold = Arc::clone(&guard.hold);
+        self.write_in_turn(move |call| async move {
+            let (core, now) = (call.core(), call.core().now());
+            let not_held = FailureStreak::of(StepError::possible(Cause::NotHeld), now);
+
+            // The caller's future may be blocked, so it cannot be relied on to cancel this.
+            tokio::select! {
+                biased;
+                () = poll_fn(|_| if hold.is_lost(core.now()) { Poll::Ready(()) } else { Poll::Pending }) => Err(not_held),
+                written = call.write(RetryDeadline::until(hold.end_of_mark_write(now), now)) => written,
+            }
+        })
+        .await
     }
 
     /// Raises the mark to the call's time after its work has succeeded, and retries an outage until `end`.
@@ -34,7 +48,11 @@ impl JobCall {
         let mut outage = Outage::new(self.core(), &self.mark.name, self.on_outage);
         loop {
             let round = outage.round(end).at_most(end);
-            let Err(error) = self.write_mark(round).await else {
+            let written = self.write_in_turn(move |call| async move {
+                let since = call.core().now();
+                call.write(RetryDeadline { since, ..round }).await
+            });
+            let Err(error) = written.await else {
                 return Ok(());
             };
 
@@ -44,31 +62,43 @@ impl JobCall {
         }
     }
 
-    async fn write_mark(&self, mut retry_deadline: RetryDeadline) -> Result<(), Error> {
-        let core = Arc::clone(self.core());
-        let write = Operation::new(&self.mark, self.raising_to(self.due()), &core.owners.next());
+    /// Runs `write` on the keeper's thread, once it has a slot. A closing keeper does not end that wait.
+    async fn write_in_turn<F>(&self, write: impl FnOnce(Self) -> F + Send + 'static) -> Result<(), Error>
+    where
+        F: Future<Output = Result<(), FailureStreak>> + Send,
+    {
+        let call = self.clone();
         let writing = async move {
-            let name = &write.target.name;
-            let server = core.server_of(name);
-            let _slot = (core.turn(&server, name, RequestClass::StartedJob, &mut retry_deadline)).await?;
-            let written = core.ask_until(StepOrigin::Background, name, retry_deadline, is_worth_retrying, || {
-                write.clone()
-            });
-            written.await.map(drop)
+            let (core, name) = (Arc::clone(call.core()), call.mark.name.clone());
+            let server = core.server_of(&name);
+            let mut silence = RetryDeadline::for_silence(core.settings.unreachable_after, core.now());
+            let slot = server.slot(RequestClass::StartedJob);
+            let _slot = core.wait_while_answered(&name, "reply", &mut silence, slot).await?;
+            write(call).await
         };
 
         let written = self.core().overflow(writing, drop).await.and_then(|written| written);
         written.map_err(|failures| (failures.error_at(self.core().now())).into_error("writing the mark of", &self.mark))
     }
+
+    async fn write(&self, retry_deadline: RetryDeadline) -> Result<(), FailureStreak> {
+        let (core, name) = (self.core(), &self.mark.name);
+        let write = Operation::new(&self.mark, self.raising_to(self.due()), &core.owners.next());
+        let written = core.ask_until(StepOrigin::Background, name, retry_deadline, is_worth_retrying, || {
+            write.clone()
+        });
+        written.await.map(drop)
+    }
+}
+
+impl Hold {
+    /// Until when a mark whose write begins `now` is retried at least: for a lease, or until the deadline.
+    pub(crate) fn end_of_mark_write(&self, now: Moment) -> Moment {
+        now.plus(self.spec().terms.lease.duration()).max(self.deadline())
+    }
 }
 
 impl GuardInner {
-    /// Until when a mark whose write begins now is retried at least: for a lease, or until the hold's deadline.
-    pub(crate) fn end_of_mark_write(&self) -> Moment {
-        let lease = self.hold.spec().terms.lease.duration();
-        self.core().now().plus(lease).max(self.hold.deadline())
-    }
-
     /// Starts the task that writes the mark of a successful run and then releases this guard.
     ///
     /// A closing keeper keeps the lock until this task has ended, and the exit of the process waits for it too.

@@ -28,7 +28,6 @@ use super::traffic::TrafficTable;
 use super::{CLOCK_CHECK_INTERVAL, Timebase, lock};
 use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::random::HashMap;
-use crate::base::timeouts::NO_REPLY_AFTER;
 use crate::engine::{Answer, Engine, NewTtl, Renew, RenewalKind, Renewed, StepError, StepOrigin};
 
 /// The most holds in one renewal step. The engine may split the step into several scripts.
@@ -433,8 +432,7 @@ fn batch_window(hold: &Hold) -> Duration {
 fn steps(batch: &[Arc<Hold>], now: Moment, timeout: Duration) -> Vec<Renew> {
     let mut steps = Vec::with_capacity(batch.len());
     for hold in batch {
-        // A process that resumes from a pause just before the deadline leaves the server no time to reply.
-        if hold.deadline().since(now) >= NO_REPLY_AFTER.min(hold.spec().terms.renewal_period() / 4) {
+        if hold.deadline().since(now) >= hold.time_to_reply() {
             hold.renewals.sending(now, timeout);
         }
         let ttl = if hold.is_renewed() {

@@ -44,19 +44,18 @@ impl JobCall {
     pub(crate) async fn clear_start_mark(&self) -> Result<(), Error> {
         const CLEARING: &str = "clearing the start mark of";
         let call = self.clone();
-        let cleared = self.core().overflow(
-            async move {
-                let (core, name) = (call.core(), &call.mark.name);
-                let server = core.server_of(name);
-                let _slot = server.slot(RequestClass::StartedJob).await;
-                ask_once(core, ForceRelease(call.start_mark()), CLEARING, name, JOB.kind).await
-            },
-            drop,
-        );
-        let cleared = cleared
-            .await
-            .map_err(|failures| failures.error.into_error(CLEARING, &self.mark))?;
-        cleared.map(drop)
+        let clearing = async move {
+            let (core, name) = (call.core(), &call.mark.name);
+            let server = core.server_of(name);
+            let mut silence = core.settings.retry_deadline(WaitTimeout::Unlimited, core.now());
+            let _slot = core.turn(&server, name, RequestClass::StartedJob, &mut silence).await?;
+            Ok(ask_once(core, ForceRelease(call.start_mark()), CLEARING, name, JOB.kind).await)
+        };
+
+        match self.core().overflow(clearing, drop).await.and_then(|cleared| cleared) {
+            Ok(cleared) => cleared.map(drop),
+            Err(failures) => Err(failures.error.into_error(CLEARING, &self.mark)),
+        }
     }
 
     fn start_mark(&self) -> Arc<Target> {

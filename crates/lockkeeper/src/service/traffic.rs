@@ -55,8 +55,8 @@ const MAX_LEFTOVERS: usize = 4_096;
 pub(super) enum RequestClass {
     /// Releases, for which other processes may be waiting.
     Release,
-    /// The attempts of dispatchers. If they waited behind a burst, their queue entries or handed-off locks could
-    /// expire.
+    /// The attempts of dispatchers, except for jobs. If they waited behind a burst, their queue entries or handed-off
+    /// locks could expire.
     Waiter,
     /// The last releases of a closing keeper on a minority of a quorum's masters.
     Leftover,

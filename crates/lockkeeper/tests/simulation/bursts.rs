@@ -321,8 +321,13 @@ async fn a_burst_of_reads_keeps_to_the_limit_on_requests_in_flight(reader: Reade
     }
     sleep(ms(100)).await;
 
-    // The callers' own futures have 128 slots, and so has the keeper's thread.
-    assert_eq!(reads.times_fired(), 2 * 128);
+    // The callers' own futures have 128 slots, and so has the keeper's thread. Jobs have fewer.
+    let slots = if matches!(reader, Reader::Repeat) {
+        4 + 32
+    } else {
+        2 * 128
+    };
+    assert_eq!(reads.times_fired(), slots);
 
     reads.release();
     sleep(ms(100)).await;

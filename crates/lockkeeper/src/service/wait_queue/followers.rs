@@ -16,7 +16,7 @@ impl WaitQueue {
     ///
     /// Every grant goes to the current head of the queue, so the order of the replies does not matter.
     pub(super) async fn attempt_for_follower(self: &Arc<Self>, head: &LocalWaiter) {
-        let request = &lock(&self.state).request_for(head);
+        let request = &lock(&self.state).with_latest_total(&head.request);
         let retry_deadline = lock(&self.state).retry_deadline(request, &self.core.settings, self.core.clock_now());
         let attempt = Arc::new(Attempt::new(
             &self.core,

@@ -36,3 +36,20 @@ async fn jobs_do_not_starve_the_other_locks_of_their_keeper(store: Store) {
     }
     assert_eq!(runs.load(Ordering::Relaxed), JOBS);
 }
+
+#[test(paused, model = STORES)]
+async fn marks_that_wait_for_a_slot_get_the_margin_of_a_closing_keeper(store: Store) {
+    let fleet = Fleet::on(store);
+    let Replica { link, keeper, .. } = fleet.replica();
+    link.on(mark_writes()).delay_replies(ms(100));
+    let calls: Vec<_> = (0..100)
+        .map(|number| working(&hourly(&keeper, &format!("job:{number}")), secs(5)))
+        .collect();
+    sleep(ms(5_080)).await;
+
+    keeper.close_within(secs(2)).await;
+
+    for call in calls {
+        assert!(call.await.unwrap().unwrap());
+    }
+}

@@ -160,3 +160,21 @@ async fn no_mark_is_written_late_for_at_most_once_or_for_work_that_was_cut_short
         assert_eq!(keeper.inspect("job").await.unwrap().mark, None);
     }
 }
+
+/// The caller's future is not polled while its lock expires and the server recovers.
+#[test(paused, model = STORES)]
+async fn a_blocked_caller_of_at_most_once_writes_no_mark_after_its_loss(store: Store) {
+    let fleet = Fleet::on(store);
+    let Replica { link, job, keeper } = fleet.replica();
+    let refusals = link.on(mark_writes()).refuse(Refusal::OutOfMemory);
+    let job = job.at_most_once().max_hold(secs(5));
+    let mut call = std::pin::pin!(runs(&job));
+    tokio::time::timeout(secs(1), &mut call).await.unwrap_err();
+
+    sleep(secs(5)).await;
+    refusals.remove();
+    sleep(secs(5)).await;
+
+    assert!(call.await.unwrap_err().is_lost());
+    assert_eq!(keeper.inspect("job").await.unwrap().mark, None);
+}

@@ -118,7 +118,8 @@ async fn a_mark_that_arrives_after_its_lock_was_lost_leaves_the_next_run_alone(s
     // The write arrives after the default lease has ended, in the middle of the second replica's run.
     let _late = first.link.on(mark_writes()).inject(Fault::DelayRequest(secs(40)));
 
-    assert!(matches!(runs(&first.job).await, Err(Error::Unrecorded { .. })));
+    let _recording = working(&first.job.max_hold(secs(5)), Duration::ZERO);
+    sleep(secs(1)).await;
 
     let outlasting = |_| succeeding(sleep(secs(60)));
     assert_eq!(second.job.run(outlasting).await.unwrap(), Some(()));

@@ -268,8 +268,8 @@ async fn a_repeated_job_exports_its_mark_and_its_runs() {
     expected.mark = 400;
     expected.assert_exported_by(&exporter);
 
-    // The run at 500 s cuts its keeper off, so it cannot be recorded.
-    advance(150).await;
+    // The run at 500 s cuts its keeper off, so it cannot be recorded before the next is due.
+    advance(200).await;
     expected.unrecorded = 1;
     expected.assert_exported_by(&exporter);
     keeper.set_embedded_reachable(true).unwrap();

@@ -2,12 +2,9 @@
 //!
 //! Each attempt writes its total. A queue of callers with an old one would undo a change for as long as it lasts.
 
-use std::borrow::Cow;
-
 use super::QueueState;
 use crate::error::{Error, InvalidInput};
 use crate::service::attempt::Request;
-use crate::service::wait_queue::waiter::LocalWaiter;
 
 impl QueueState {
     /// Notes the total of a caller that has just arrived.
@@ -30,19 +27,31 @@ impl QueueState {
     /// Fails the waiters that want more permits than the total that they would now declare.
     pub(super) fn fail_exceeding_total(&mut self) {
         let Some(total) = self.total_permits else { return };
-
-        let detail = format!("a later call has lowered the total, so at most {total} permits are allowed");
-        self.fail_waiters(&Error::invalid(InvalidInput::Permits, detail), &|waiter| {
-            waiter.request.total_permits.is_some() && waiter.request.spec.permits > total
-        });
+        self.fail_waiters(&lowered_to(total), &|waiter| exceeds(&waiter.request, total));
     }
 
-    /// The request that the dispatcher makes for `waiter`. One that declares no total still writes none.
-    pub(crate) fn request_for<'a>(&self, waiter: &'a LocalWaiter) -> Cow<'a, Request> {
-        let mut request = Cow::Borrowed(&waiter.request);
-        if request.total_permits.is_some() {
-            request.to_mut().total_permits = self.total_permits;
+    /// `request` with the latest total. One that declares no total still writes none.
+    pub(crate) fn with_latest_total(&self, request: &Request) -> Request {
+        Request {
+            total_permits: request.total_permits.and(self.total_permits),
+            ..request.clone()
         }
-        request
     }
+
+    /// The request of a caller that starts over. It is no later call, so it must not bring its old total back.
+    pub(crate) fn request_again(&self, request: &Request) -> Result<Request, Error> {
+        match self.total_permits {
+            Some(total) if exceeds(request, total) => Err(lowered_to(total)),
+            _ => Ok(self.with_latest_total(request)),
+        }
+    }
+}
+
+const fn exceeds(request: &Request, total: u32) -> bool {
+    request.total_permits.is_some() && request.spec.permits > total
+}
+
+fn lowered_to(total: u32) -> Error {
+    let detail = format!("a later call has lowered the total, so at most {total} permits are allowed");
+    Error::invalid(InvalidInput::Permits, detail)
 }
