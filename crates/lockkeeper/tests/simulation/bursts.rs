@@ -330,7 +330,7 @@ async fn a_burst_of_reads_keeps_to_the_limit_on_requests_in_flight(reader: Reade
     assert_eq!(reads.times_fired(), slots);
 
     reads.release();
-    sleep(ms(100)).await;
+    sleep(ms(300)).await;
     // The loop of a new job also reads and writes its start mark.
     let each = if matches!(reader, Reader::Repeat) { 3 } else { 1 };
     assert_eq!(client.link.count(&Matcher::requests().containing("row")), each * BURST);

@@ -3,7 +3,7 @@
 use lockkeeper::Effect;
 
 use super::*;
-use crate::fixture::{Warnings, hour, timed};
+use crate::fixture::{WallClock, Warnings, hour, timed};
 
 /// As long as a default failover under Sentinel. It outlasts the default lease.
 const FAILOVER: Duration = secs(35);
@@ -101,7 +101,8 @@ async fn a_success_is_recorded_after_an_outage_that_has_cost_the_lock(store: Sto
 #[test(paused, model = STORES)]
 async fn a_loop_retries_its_mark_until_the_next_time(store: Store) {
     let fleet = Fleet::on(store);
-    let Replica { link, job, keeper } = fleet.replica();
+    let (link, keeper) = fleet.process(Keeper::builder().clock(WallClock::at("2027-01-10 09:59:00")));
+    let job = hourly(&keeper, "job");
     let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
     let _loop = spawn(job.repeat(async move |run| {
         link.partition_for(secs(3_000));
