@@ -45,7 +45,7 @@ const OTHERS: [(&str, &str); 12] = [
     ("fixed", "Never renew the lease"),
     ("max_hold", "Stop renewing, and stop COMMAND, after this time"),
     ("shell", "Run COMMAND as a /bin/sh script"),
-    ("quiet", "Do not report that another client has the lock"),
+    ("quiet", "Do not report a busy lock, or warnings about the setup"),
 ];
 
 /// The end of `--help`. `own_codes` are the exit codes that differ between the subcommands.

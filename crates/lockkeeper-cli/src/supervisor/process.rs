@@ -27,6 +27,11 @@ pub(super) struct Process {
     state: char,
     /// One bit for each signal.
     ignored: u64,
+    caught: u64,
+}
+
+const fn bit_of(signal: Signal) -> u64 {
+    1 << (signal as i32 - 1)
 }
 
 impl Process {
@@ -42,12 +47,14 @@ impl Process {
         let parent = Pid::from_raw(fields.next()?.parse().ok()?);
         let started = fields.nth(17)?.parse().ok()?;
         let ignored = fields.nth(10)?.parse().ok()?;
+        let caught = fields.next()?.parse().ok()?;
         Some(Self {
             identity: Identity { id, started },
             parent,
             name: name.to_owned(),
             state,
             ignored,
+            caught,
         })
     }
 
@@ -59,6 +66,7 @@ impl Process {
             name: "hidden".to_owned(),
             state: '?',
             ignored: 0,
+            caught: 0,
         })
     }
 
@@ -83,7 +91,11 @@ impl Process {
     }
 
     pub(super) fn ignores(&self, signal: Signal) -> bool {
-        self.ignored >> (signal as i32 - 1) & 1 == 1
+        self.ignored & bit_of(signal) != 0
+    }
+
+    pub(super) fn catches(&self, signal: Signal) -> bool {
+        self.caught & bit_of(signal) != 0
     }
 
     /// Lets a suspended process handle the signals that it was sent.

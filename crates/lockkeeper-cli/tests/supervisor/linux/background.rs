@@ -100,6 +100,25 @@ fn a_daemon_beside_the_work_is_neither_awaited_nor_signalled() {
     assert_untouched(&launcher, "daemon");
 }
 
+/// The work would die of such a signal, and the run would still count as a success.
+#[test(model = [Signal::SIGUSR1, Signal::SIGUSR2, Signal::SIGALRM])]
+fn a_signal_that_is_no_stop_request_reaches_only_work_that_handles_it(signal: Signal) {
+    let launcher = launcher();
+    let script = format!(
+        "sh -c 'echo $$ >work; until [ -e go ]; do sleep 0.02; done; echo >finished' & \
+         sh -c 'trap \"echo >go\" {}; echo >ready; until [ -e go ]; do sleep 0.02; done' &",
+        signal as i32
+    );
+    let running = launcher.script(&script);
+    wait_for_explanation(&launcher);
+    wait_for("the handler", || launcher.path("ready").exists());
+
+    running.signal(signal);
+
+    assert_eq!(running.wait_for_exit_code(), Some(0));
+    assert!(launcher.path("finished").exists());
+}
+
 /// The work survives SIGTERM, so each of these ends in SIGKILL, from the supervisor or from the guardian.
 #[derive(Clone, Copy, Debug)]
 enum Abort {
