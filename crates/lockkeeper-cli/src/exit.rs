@@ -60,7 +60,6 @@ impl Exit {
     /// Writes the remaining messages, and returns the code for `main`. After SIGINT, the CLI dies of it instead.
     ///
     /// Bash takes any exit code to mean that a program has handled Ctrl-C, and would go on with the calling script.
-    #[must_use]
     pub fn finish(self) -> ExitCode {
         flush_messages();
         if self == Self::Signalled(SIGINT) {

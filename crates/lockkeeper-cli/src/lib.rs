@@ -30,7 +30,6 @@ pub mod supervisor;
 use std::process::ExitCode;
 
 #[doc(hidden)]
-#[must_use]
 pub fn main() -> ExitCode {
     #[cfg(target_os = "linux")]
     if let Some(code) = supervisor::helper() {

@@ -65,7 +65,6 @@ pub fn description() -> String {
 }
 
 /// Prints the description.
-#[must_use]
 pub fn print_description() -> ExitCode {
     use std::io::Write;
     match writeln!(std::io::stdout().lock(), "{}", description()) {

@@ -64,7 +64,7 @@ impl<S: Stock> Shop<S> {
             .keeper
             .as_ref()
             .map(|keeper| keeper.mutex(mutex_name(&self.plan.prefix)));
-        let requests = Arc::new(AtomicU64::new(self.plan.requests));
+        let begun = Arc::new(AtomicU64::new(0));
 
         // The buyers share one tally, because a histogram per buyer would take too much memory.
         let tally = Arc::new(Shared::new(Tally::default()));
@@ -73,11 +73,11 @@ impl<S: Stock> Shop<S> {
         let mut buyers = JoinSet::new();
         for number in 0..self.plan.buyers {
             let buyer = run_buyer(
-                self.plan.strategy,
+                self.plan.clone(),
                 self.stock.clone(),
                 mutex.clone(),
                 Buyer::new(self.plan.process, number).with_work(self.plan.work),
-                Arc::clone(&requests),
+                Arc::clone(&begun),
                 Arc::clone(&tally),
                 Arc::clone(&done),
             );
@@ -108,22 +108,19 @@ impl<S: Stock> Shop<S> {
 
 /// Runs one buyer, who makes purchases until no requests are left.
 async fn run_buyer<S: Stock>(
-    strategy: Strategy,
+    plan: Plan,
     stock: S,
     mutex: Option<Mutex>,
     mut buyer: Buyer,
-    requests: Arc<AtomicU64>,
+    begun: Arc<AtomicU64>,
     tally: Arc<Shared<Tally>>,
     done: Arc<AtomicU64>,
 ) -> Result<(), SaleError> {
-    while requests
-        .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1))
-        .is_ok()
-    {
+    while begun.fetch_add(1, Ordering::Relaxed) < plan.requests {
         think().await;
 
         let started = Instant::now();
-        let outcome = match (strategy, &mutex) {
+        let outcome = match (plan.strategy, &mutex) {
             (Strategy::None, _) => none::buy(&stock, &mut buyer).await?,
             (Strategy::Optimistic, _) => optimistic::buy(&stock, &mut buyer).await?,
             (Strategy::Spin, _) => spin::buy(&stock, &mut buyer).await?,

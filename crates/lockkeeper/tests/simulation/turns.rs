@@ -299,16 +299,15 @@ async fn a_label_changes_no_order(store: Store) {
     let fleet = Fleet::on(store);
     let [holder, first, second] = [(); 3].map(|()| fleet.keeper());
     let guard = holder.mutex("a").lock().await.unwrap();
-    let call = async |mutex: lockkeeper::Mutex| {
-        let call = spawn_call(async move { mutex.lock().await }, secs(1));
-        sleep(SETTLE).await;
-        call
-    };
+    let call = |mutex: lockkeeper::Mutex| spawn_call(async move { mutex.lock().await }, secs(1));
 
     // The first process keeps its place when its first caller leaves.
-    let leaving = call(first.mutex("a").label("leaving")).await;
-    let later = call(second.mutex("a")).await;
-    let staying = call(first.mutex("a").label("staying")).await;
+    let leaving = call(first.mutex("a").label("leaving"));
+    sleep(SETTLE).await;
+    let later = call(second.mutex("a"));
+    sleep(SETTLE).await;
+    let staying = call(first.mutex("a").label("staying"));
+    sleep(SETTLE).await;
     leaving.abort();
     sleep(SETTLE).await;
     drop(guard);

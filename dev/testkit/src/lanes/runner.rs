@@ -24,7 +24,6 @@ use crate::environment::isolate_this_process;
 /// # Panics
 ///
 /// If a case has no row, or two rows have the same name.
-#[must_use]
 pub fn main() -> ExitCode {
     if env::args().nth(1).as_deref() == Some(WORKER_FLAG) {
         let path = env::args().nth(2).unwrap_or_default();

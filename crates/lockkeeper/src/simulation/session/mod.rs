@@ -237,7 +237,7 @@ impl SessionModel {
     /// The network's latency must not be zero. A watch that starts from a stale read ends at once, so a waiter would
     /// otherwise loop without any virtual time passing.
     pub fn depose(&self) {
-        self.with(|state| state.deposed_at = Some(state.revision).filter(|_| state.freedoms.loses_releases));
+        self.with(|state| state.deposed_at = state.freedoms.loses_releases.then_some(state.revision));
     }
 
     /// Copies the names and the sessions.

@@ -30,7 +30,7 @@ fn acquires(engine: &ClockedEngine) -> Vec<Acquire> {
     for spec in all_specs().filter(|spec| spec.kind.has_holders() && **spec != JOB) {
         let target = named(spec, &format!("hold{}", acquires.len()));
         acquires.push(Acquire {
-            total_permits: Some(1).filter(|_| spec == &SEMAPHORE),
+            total_permits: (spec == &SEMAPHORE).then_some(1),
             ..Acquire::new(&target, &owner_of(spec), LEASE)
         });
     }
