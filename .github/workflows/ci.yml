@@ -27,10 +27,10 @@ jobs:
   all-checks:
     runs-on: ubuntu-latest
     timeout-minutes: ${{ (github.event_name == 'schedule' || inputs.nightly) && 150 || 60 }}
-    # As root on Debian, the script installs its own servers, browser and peers.
+    # As root on Debian, the script installs its own servers and browser.
     # The Rust version is fixed, so that new lints do not fail an unrelated change.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests wait for killed processes to disappear, so orphans must be reaped.
       options: --init --shm-size 1g
     env:
@@ -42,11 +42,23 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      # Debian's Go is too old for redsync.
+      # Debian's tools are too old for the peers.
       - uses: actions/setup-go@v6
         with:
-          go-version: stable
+          go-version-file: dev/interop/redlock/go/go.mod
           cache: false
+      - uses: actions/setup-java@v5
+        with: { distribution: temurin, java-version: 25 }
+      - uses: stCarolas/setup-maven@v5
+        with: { maven-version: 3.10.3 }
+      - uses: actions/setup-node@v6
+        with:
+          node-version-file: dev/interop/redlock/node/package.json
+      # The builds of setup-python need a newer C library than this container has.
+      - run: |
+          micromamba create --yes --prefix /opt/python --override-channels --channel conda-forge \
+            "python=$(cat dev/interop/python/.python-version)"
+          echo /opt/python/bin >>"$GITHUB_PATH"
       # The built dependencies.
       - uses: Swatinem/rust-cache@v2
         with:

@@ -43,9 +43,9 @@ pub(crate) fn build(contender: Contender) -> bool {
 
     if !is_built {
         let tools = if contender.needs_jvm() {
-            "JDK 17 and Maven"
+            "JDK 25 and Maven 3.10"
         } else {
-            "Go"
+            "Go 1.27"
         };
         eprintln!(
             "skipping {}, because its build failed; it needs {tools}",

@@ -17,7 +17,7 @@ pub const VERSION_VARIABLE: &str = "LOCKKEEPER_REDISSON";
 /// The version of Redisson that the tests run with.
 #[must_use]
 pub fn version() -> String {
-    env::var(VERSION_VARIABLE).unwrap_or_else(|_| "4.8.0".to_owned())
+    env::var(VERSION_VARIABLE).unwrap_or_else(|_| "4.9.0".to_owned())
 }
 
 /// Whether each unlock leaves a latch key behind, for up to 20 seconds.
@@ -98,6 +98,8 @@ fn java(server: &RedisServer, times: Times, archive_option: &str) -> Command {
         .args([
             "-XX:TieredStopAtLevel=1",
             "-XX:+UseSerialGC",
+            // The Netty of Redisson 3 uses `Unsafe`, and each start would warn of it.
+            "--sun-misc-unsafe-memory-access=allow",
             "-Xshare:auto",
             "-Xmx256m",
             // The JVM logs to standard output, where the driver's replies are.

@@ -33,8 +33,7 @@ final class ClientKind implements Objects.Kind {
     }
 
     /** Redisson's owner id for the calling thread. */
-    @SuppressWarnings("deprecation") // Its successor is not in every JDK that this runs on.
     static String owner(RedissonClient client) {
-        return client.getId() + ":" + Thread.currentThread().getId();
+        return client.getId() + ":" + Thread.currentThread().threadId();
     }
 }

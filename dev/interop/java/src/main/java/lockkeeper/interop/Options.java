@@ -13,6 +13,7 @@ record Options(String address, long watchdog, long fairWait) {
         return new Options(arguments[0], Long.parseLong(arguments[1]), Long.parseLong(arguments[2]));
     }
 
+    @SuppressWarnings("deprecation") // Only the fair queue timeout limits a dead waiter in Redisson 3.
     RedissonClient connect() {
         Config config = new Config();
         config.setLockWatchdogTimeout(watchdog);
