@@ -146,8 +146,8 @@ impl ReconnectingConnection {
 
     /// Starts an attempt to connect if the pace allows it, unless there is an open connection other than `silent`.
     ///
-    /// A connection that waits for replicas is not silent yet. A new one would only wait too, and load the master. A very
-    /// short lease cannot wait to find out.
+    /// A connection that waits for replicas is not silent yet. A new one would only wait too, and load the master. A
+    /// very short lease cannot wait to find out.
     ///
     /// Returns when the caller should call again.
     fn start_connecting(self: &Arc<Self>, silent: Option<u64>, urgency: ConnectUrgency) -> Instant {

@@ -189,7 +189,8 @@ fn unless_refused<T>(connection: &dyn MasterConnection, result: Result<T, StepEr
     }
 }
 
-/// Waits for a recent inquiry. It may run on another caller's runtime, which need not be driven, so the wait is bounded.
+/// Waits for a recent inquiry. It may run on another caller's runtime, which need not be driven, so the wait is
+/// bounded.
 async fn inquire(connection: &Arc<dyn MasterConnection>) {
     let inquiry = start_inquiry(connection);
     let ended = timeout(2 * POLL_INTERVAL, inquiry.wait());
