@@ -1,4 +1,4 @@
-//! A query does not overtake the release of a guard that its keeper has just dropped.
+//! A query has no effect, and does not overtake the release of a guard that its keeper has just dropped.
 //!
 //! The query first waits for that release. The embedded engine releases before `drop` returns, so only a network can
 //! show this.
@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use lockkeeper::simulation::{CallKind, Matcher, ModelOptions};
-use lockkeeper::{Keeper, Layout};
+use lockkeeper::{Effect, Keeper, Layout};
 use tokio::time::{sleep, timeout};
 
 use crate::fixture::fleet::{Fleet, STORES, Store};
@@ -142,4 +142,23 @@ async fn an_inspection_after_a_drop_has_its_whole_response_timeout() {
     drop(guard);
 
     assert!(!client.inspect("a").await.unwrap().is_held());
+}
+
+#[test(paused, model = STORES)]
+async fn an_unanswered_query_has_had_no_effect(store: Store) {
+    let (fleet, keeper) = connect(store);
+    keeper.mutex("a").lock().await.unwrap().unlock().await.unwrap();
+    fleet.network.on(Matcher::requests()).lose_replies();
+
+    let errors = [
+        keeper.inspect("a").await.unwrap_err(),
+        keeper.scan("*").unwrap().next().await.unwrap_err(),
+        keeper.mutex("a").is_locked().await.unwrap_err(),
+        keeper.election("a").leader().await.unwrap_err(),
+        keeper.latch("a").count().await.unwrap_err(),
+        keeper.semaphore("a").available_permits().await.unwrap_err(),
+    ];
+    for error in errors {
+        assert_eq!(error.effect(), Effect::None, "{error}");
+    }
 }
