@@ -86,6 +86,8 @@ struct AuditRecord<'a> {
     kind: &'a str,
     /// The abbreviated owner ids of the holders, if the unlock was accepted.
     holders: Vec<&'a str>,
+    /// The short ids of those holders, as the page and their own logs show them.
+    owner_hashes: Vec<&'a str>,
     /// The processes of those holders.
     processes: Vec<&'a ProcessReport>,
     reason: &'a str,
@@ -132,6 +134,7 @@ impl Unlocker {
             name: &request.name,
             kind: &request.kind,
             holders: holders.clone().map(|holder| holder.owner.as_str()).collect(),
+            owner_hashes: holders.clone().map(|holder| holder.owner_hash.as_str()).collect(),
             processes: holders.filter_map(|holder| holder.process.as_ref()).collect(),
             reason: request.reason.trim(),
             peer,

@@ -161,6 +161,7 @@ async fn a_dead_holder_on_postgres_is_marked_and_can_be_listed() {
         browser.text("tbody .alarm").await.contains("not renewed for 9 h")
     })
     .await;
+    wait_for_text(&browser, &format!("{} .left", row("exports")), "for this holder").await;
 
     browser.click(&format!("{} .unlock", row("exports"))).await;
     let choice = browser.text("#unlock-choice").await;

@@ -201,5 +201,7 @@ async fn a_fixed_lease_on_postgres_does_not_get_the_time_of_its_session() {
 
     assert_eq!(browser.text("tbody .left").await, "in session");
     browser.click(&format!("{} .expand", row("job"))).await;
-    wait_for_text(&browser, &row("job"), "left in its session").await;
+    wait_for_text(&browser, &row("job"), "owner=").await;
+    let details = browser.text(".details").await;
+    assert!(!details.contains(" left"), "{details}");
 }

@@ -294,6 +294,8 @@ async fn a_frozen_server_is_not_shown_as_live() {
     server.freeze();
     wait_for_text(&browser, "#count", "when they were last seen").await;
     assert_eq!(browser.text("#link").await, "stale");
+    let error = browser.text("#error").await;
+    assert!(!error.contains("taken effect"), "{error}");
     server.thaw();
     wait_for_text(&browser, "#link", "live").await;
 }
@@ -315,6 +317,11 @@ async fn an_open_page_follows_a_restart_with_another_server() {
     wait_for_text(&browser, "#link", "not connected").await;
     let stale = browser.run("return document.body.dataset.stale").await;
     assert_eq!(stale, "yes");
+    assert_eq!(
+        browser.text("#count").await,
+        "1 in total, 1 held, when they were last seen"
+    );
+    assert_eq!(browser.text("#scanned").await, "");
 
     let _restarted = Console::start(&new, &["--listen", console.authority(), "--read-only"]).await;
     wait_for_text(&browser, &row("new"), JAVA_SHOWN).await;

@@ -78,6 +78,10 @@ async fn a_lock_of_another_process_is_freed_and_the_reason_recorded() {
     assert_eq!(record["name"], "job");
     assert_eq!(record["reason"], "its machine is gone");
     assert_eq!(record["holders"], json!([response.json()["holders"][0]["owner"]]));
+    assert_eq!(
+        record["owner_hashes"],
+        json!([response.json()["holders"][0]["owner_hash"]])
+    );
     assert_eq!(record["processes"][0]["program"], "sh");
     assert!(
         record["peer"].as_str().expect("a peer").starts_with("127.0.0.1:"),
