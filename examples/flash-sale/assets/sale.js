@@ -16,6 +16,8 @@ const STRATEGIES = [
 // A phone shows only the first columns.
 const COLUMNS = ["sold", "oversold", "lost_updates", "failed", "stock", "requests", "sold_out", "turned_away"];
 const HARMFUL = new Set(["oversold", "lost_updates", "failed"]);
+// In an incomplete count, these are lower bounds.
+const RISING = new Set(["sold", "oversold"]);
 // A service that takes longer to reply counts as frozen.
 const REPLY_TIMEOUT_MS = 5000;
 const RUNNING_PAUSE_MS = 150;
@@ -27,6 +29,8 @@ const count = (value) => number.format(value);
 let latest = null;
 // Why the user's last request failed. It is dropped once the run or the connection changes.
 let complaint = "";
+// The id of the run that the user has asked to stop.
+let stopping = null;
 // The page width that the ResizeObserver last reported.
 let width = 0;
 
@@ -37,6 +41,7 @@ function make(tag, content, className) {
   return made;
 }
 
+const counted = ({ figures, state }, column) => `${state === "incomplete" && RISING.has(column) ? "≥ " : ""}${count(figures[column])}`;
 const short = (value, digits) => String(Number(value.toFixed(digits)));
 
 function time(us) {
@@ -107,8 +112,8 @@ function tickets(view) {
     card.dataset.drawn = drawn;
     card.dataset.state = state;
     card.dataset.harm = figures.oversold > 0 || figures.lost_updates > 0 ? "yes" : "no";
-    card.querySelector("header .say").textContent = { waiting: "pending", running: "selling", done: time(figures.seconds * 1_000_000), stopped: "stopped", skipped: "skipped" }[state];
-    card.querySelector(".big b").textContent = count(figures.sold);
+    card.querySelector("header .say").textContent = { waiting: "pending", running: "selling", done: time(figures.seconds * 1_000_000), stopped: "stopped", incomplete: "count incomplete", skipped: "skipped" }[state];
+    card.querySelector(".big b").textContent = counted(lap, "sold");
     card.querySelector(".big small").textContent = `of ${count(figures.stock)} tickets`;
     bar(card.querySelector(".chart"), figures);
     const verdict = card.querySelector(".verdict");
@@ -157,20 +162,21 @@ function charts(view) {
 
 function table(view) {
   at("figures").hidden = view.laps.length === 0;
-  at("rows").replaceChildren(...view.laps.map(({ figures }) => {
+  at("rows").replaceChildren(...view.laps.map((lap) => {
+    const { figures } = lap;
     const row = make("tr", undefined, `colour-${figures.strategy}`);
     row.dataset.strategy = figures.strategy;
     const head = make("th", figures.strategy);
     head.scope = "row";
     row.append(head);
     for (const column of COLUMNS) {
-      const cell = make("td", count(figures[column]), HARMFUL.has(column) && figures[column] > 0 ? "harm" : "");
+      const cell = make("td", counted(lap, column), HARMFUL.has(column) && figures[column] > 0 ? "harm" : "");
       cell.dataset.column = column;
       row.append(cell);
     }
     const { p50, p99, max } = figures.wait;
     const measured = [count(Math.round(figures.per_second)), time(p50), time(p99), time(max)];
-    row.append(...measured.map((says) => make("td", figures.answered > 0 ? says : "–")));
+    row.append(...measured.map((says) => make("td", max > 0 ? says : "–")));
     return row;
   }));
 }
@@ -210,10 +216,10 @@ function counter(view) {
 }
 
 function state(view) {
-  const done = view.laps.filter((lap) => lap.state === "done").length;
+  const done = view.laps.filter((lap) => !["waiting", "running"].includes(lap.state)).length;
   const says = {
     idle: "No sale yet.",
-    running: `Sale ${Math.min(done + 1, view.laps.length)} of ${view.laps.length}.`,
+    running: stopping === view.id ? "Stopping…" : `Sale ${Math.min(done + 1, view.laps.length)} of ${view.laps.length}.`,
     done: "All sales have finished.",
     stopped: "Stopped before the end.",
     failed: "The run failed.",
@@ -221,7 +227,8 @@ function state(view) {
   // A screen reader would announce the same text again.
   if (at("state").textContent !== says[view.state]) at("state").textContent = says[view.state];
   const { order } = view;
-  at("ordered").textContent = order ? `${count(order.requests)} requests for ${count(order.stock)} tickets each, ${count(order.concurrency)} at once.` : "";
+  const limit = view.short_of_files ? " The limit on open files (ulimit -n) allows no more." : "";
+  at("ordered").textContent = order ? `${count(order.requests)} requests for ${count(order.stock)} tickets each, ${count(order.concurrency)} at once.${limit}` : "";
   at("start").disabled = view.state === "running";
   at("stop").hidden = view.state !== "running";
   const causes = view.laps.flatMap(({ figures }) => Object.entries(figures.failures).map(([cause, failed]) => `${figures.strategy}: ${count(failed)} failed. ${cause}.`));
@@ -284,8 +291,19 @@ async function order(event) {
     });
     await ask("/api/v1/runs", { method: "POST", headers: { "content-type": "application/json" }, body });
   } catch (error) {
-    complain(error.message);
+    // The page cannot tell when a cause on another instance ends.
+    complain(error.cause ? error.message : `Not started at ${new Date().toLocaleTimeString()}. ${error.message}`);
     at("start").disabled = latest?.state === "running";
+  }
+}
+
+async function stop() {
+  const { id } = latest;
+  try {
+    await ask("/api/v1/runs/current", { method: "DELETE" });
+    stopping = id;
+  } catch (error) {
+    complain(error.message);
   }
 }
 
@@ -319,7 +337,7 @@ async function poll() {
 chips();
 poll();
 at("order").addEventListener("submit", order);
-at("stop").addEventListener("click", () => ask("/api/v1/runs/current", { method: "DELETE" }).catch((error) => complain(error.message)));
+at("stop").addEventListener("click", stop);
 new ResizeObserver(() => {
   if (document.body.clientWidth !== width && latest) {
     width = document.body.clientWidth;

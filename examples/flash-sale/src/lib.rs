@@ -10,13 +10,14 @@
 //! deployment  the kinds of lock deployment and the strategies they support
 //! waiting_room  tracks and limits the buyers in this process
 //! load/       the load generator           run/        runs that the page starts and watches
-//! meters      metrics
+//! meters      metrics                      open_files  the limit on open files
 //! ```
 
 pub mod app;
 pub mod arguments;
 pub mod deployment;
 pub mod load;
+pub mod open_files;
 pub mod sale;
 pub mod service;
 pub mod stock;

@@ -14,6 +14,10 @@ fn main() -> ExitCode {
         .with_writer(std::io::stderr)
         .init();
 
+    if let Err(error) = flash_sale::open_files::raise_limit() {
+        tracing::warn!(%error, "cannot raise the limit on open files");
+    }
+
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {

@@ -16,7 +16,7 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -29,6 +29,8 @@ const SHUTDOWN_STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The last part of its timeout, in which `close_within` cancels the remaining sales and releases their locks.
 const RELEASE_TIME: Duration = Duration::from_secs(2);
+/// Connections that may wait to be accepted. With the default of 128, a burst of buyers would have to connect again.
+const BACKLOG: u32 = 4_096;
 /// Limit on concurrent connections to the metrics port.
 const MAX_METRICS_CONNECTIONS: usize = 16;
 /// How often the metrics recorder drains its histogram samples.
@@ -86,8 +88,8 @@ impl Service {
         // Install the recorder first, so that the keeper's metrics appear before the first sale.
         let recorder = meters::recorder().map_err(StartError::Metrics)?;
 
-        let listener = listen(arguments.listen, "--listen").await?;
-        let metrics_listener = listen(arguments.metrics_listen, "--metrics-listen").await?;
+        let listener = listen(arguments.listen, "--listen")?;
+        let metrics_listener = listen(arguments.metrics_listen, "--metrics-listen")?;
         let address = local_address(&listener, arguments.listen);
         let metrics_address = local_address(&metrics_listener, arguments.metrics_listen);
 
@@ -226,9 +228,18 @@ impl fmt::Debug for Service {
     }
 }
 
-async fn listen(address: SocketAddr, option: &'static str) -> Result<TcpListener, StartError> {
-    let listener = TcpListener::bind(address).await;
-    listener.map_err(|error| StartError::Listen { address, option, error })
+fn listen(address: SocketAddr, option: &'static str) -> Result<TcpListener, StartError> {
+    let bind = || {
+        let socket = if address.is_ipv4() {
+            TcpSocket::new_v4()?
+        } else {
+            TcpSocket::new_v6()?
+        };
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)?;
+        socket.listen(BACKLOG)
+    };
+    bind().map_err(|error| StartError::Listen { address, option, error })
 }
 
 fn local_address(listener: &TcpListener, wanted: SocketAddr) -> SocketAddr {

@@ -77,7 +77,7 @@ async fn buy(client: &Client, load: &Load, next: &AtomicU64, tally: &Tally) {
                 StatusCode::TOO_MANY_REQUESTS => Ending::TurnedAway,
                 status => Ending::Failed(title_of(answer.body()).unwrap_or_else(|| format!("Status {status}"))),
             },
-            Err(NoResponse(cause)) => Ending::Failed(format!("No response: {cause}")),
+            Err(NoResponse(cause)) => Ending::Unanswered(cause),
         };
         tally.count(ending, asked.elapsed());
     }

@@ -16,8 +16,10 @@ const MAX_WAIT_US: u64 = 120_000_000;
 pub enum Ending {
     /// 200.
     Bought,
-    /// Any other status, or no response. The text is the cause.
+    /// Any other status. The text is the cause.
     Failed(String),
+    /// No response. The text is the cause.
+    Unanswered(String),
     /// 409, without `Retry-After`.
     SoldOut,
     /// 429.
@@ -33,6 +35,7 @@ pub struct Tally {
 
 #[derive(Debug)]
 struct Counts {
+    finished: u64,
     bought: u64,
     failures: BTreeMap<String, u64>,
     sold_out: u64,
@@ -52,6 +55,7 @@ impl Tally {
         Self {
             begun: Instant::now(),
             counts: Mutex::new(Counts {
+                finished: 0,
                 bought: 0,
                 failures: BTreeMap::new(),
                 sold_out: 0,
@@ -65,11 +69,17 @@ impl Tally {
     /// Records a finished request and its duration.
     pub fn count(&self, ending: Ending, waited: Duration) {
         let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        counts.finished += 1;
         match ending {
             Ending::Bought => counts.bought += 1,
             Ending::Failed(cause) => *counts.failures.entry(cause).or_default() += 1,
             Ending::SoldOut => counts.sold_out += 1,
             Ending::TurnedAway => counts.turned_away += 1,
+            // It has no response time, and must not raise the throughput.
+            Ending::Unanswered(cause) => {
+                *counts.failures.entry(format!("No response: {cause}")).or_default() += 1;
+                return;
+            }
         }
 
         counts.last = self.begun.elapsed();
@@ -88,15 +98,15 @@ impl Tally {
     #[must_use]
     pub fn figures(&self, strategy: Strategy, requests: u64, books: Books) -> Figures {
         let counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
-        let answered = counts.waits.len();
+        let responses = counts.waits.len();
         let seconds = counts.last.as_secs_f64();
         #[allow(clippy::cast_precision_loss, reason = "far below 2^52")]
-        let per_second = if seconds > 0.0 { answered as f64 / seconds } else { 0.0 };
+        let per_second = if seconds > 0.0 { responses as f64 / seconds } else { 0.0 };
 
         Figures {
             strategy,
             requests,
-            answered,
+            answered: counts.finished,
             bought: counts.bought,
             sold_out: counts.sold_out,
             turned_away: counts.turned_away,
@@ -126,7 +136,7 @@ mod tests {
             let ending = if wait <= 60 { Ending::Bought } else { Ending::SoldOut };
             tally.count(ending, Duration::from_millis(wait));
         }
-        tally.count(Ending::Failed("No response".to_owned()), Duration::from_secs(3_600));
+        tally.count(Ending::Failed("Internal error".to_owned()), Duration::from_secs(3_600));
 
         let figures = tally.figures(Strategy::Mutex, 101, Books::new(60, 0, 60));
         assert_eq!(
@@ -135,5 +145,15 @@ mod tests {
         );
         assert!((50_000..52_000).contains(&figures.wait.p50), "{:?}", figures.wait);
         assert!(figures.wait.max >= MAX_WAIT_US && !figures.broke_a_promise());
+    }
+
+    #[test]
+    fn a_request_without_a_response_has_no_time_and_adds_no_throughput() {
+        let tally = Tally::begin();
+        tally.count(Ending::Unanswered("refused".to_owned()), Duration::from_micros(13));
+
+        let figures = tally.figures(Strategy::Mutex, 1, Books::new(1, 1, 0));
+        assert_eq!((figures.answered, figures.failed), (1, 1));
+        assert_eq!((figures.per_second, figures.wait), (0.0, Waits::default()));
     }
 }

@@ -13,6 +13,7 @@ pub(crate) use order::RunOrder;
 pub(crate) use view::{RunState, RunView};
 
 use crate::load::{Load, Tally};
+use crate::open_files;
 use crate::problem::{Kind, Problem};
 use crate::sale::{SaleError, Shop, Strategy, TICKET};
 use crate::stock::{Dialect, StockError};
@@ -74,6 +75,7 @@ impl Runs {
                 Dialect::Sqlite => "sqlite",
             },
             order: None,
+            short_of_files: false,
             laps: Vec::new(),
             counter: None,
         };
@@ -113,7 +115,7 @@ impl Runs {
     }
 
     /// Starts a run.
-    pub(crate) async fn start(&self, order: RunOrder) -> Result<RunView, Problem> {
+    pub(crate) async fn start(&self, mut order: RunOrder) -> Result<RunView, Problem> {
         if !self.0.allowed {
             return Err(Problem::new(
                 Kind::RunsOff,
@@ -124,6 +126,11 @@ impl Runs {
         if let Some(unsupported_reason) = self.0.shop.deployment.unsupported_reason(&order.strategies) {
             return Err(Problem::new(Kind::Unsupported, unsupported_reason));
         }
+
+        // More buyers would take the files that the database and the page need.
+        let max_buyers = open_files::max_buyers();
+        let short_of_files = order.concurrency > max_buyers;
+        order.concurrency = order.concurrency.min(max_buyers);
 
         let guard = self.lock().await?;
         let stop = self.0.stop.child_token();
@@ -140,6 +147,7 @@ impl Runs {
         view.error = None;
         view.laps = laps.collect();
         view.order = Some(order.clone());
+        view.short_of_files = short_of_files;
 
         let inner = Arc::clone(&self.0);
         self.0.tasks.spawn(async move {
@@ -228,7 +236,7 @@ impl Inner {
         for lap in &mut view.laps {
             lap.state = match lap.state {
                 LapState::Waiting => LapState::Skipped,
-                LapState::Running => LapState::Stopped,
+                LapState::Running => LapState::Incomplete,
                 ended => ended,
             };
         }
@@ -300,9 +308,8 @@ impl Inner {
 
             let ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
             let is_cut_short = over && stop.is_cancelled();
-            if is_cut_short || (over && tally.has_failures()) {
-                self.wait_for_carried_sales(strategy).await;
-            }
+            let may_have_carried_sales = is_cut_short || (over && tally.has_failures());
+            let is_settled = !may_have_carried_sales || self.wait_for_carried_sales(strategy).await;
 
             // An instance with another lock server can reset the stock, and so can any once the run's lock is lost.
             let (books, resets_now) = self.shop.stock.count(TICKET).await?;
@@ -320,10 +327,11 @@ impl Inner {
             }
             view.counter = counter;
             if let Some(lap) = view.laps.get_mut(number) {
-                lap.state = if over && !is_cut_short {
-                    LapState::Done
-                } else {
-                    LapState::Running
+                lap.state = match over {
+                    false => LapState::Running,
+                    true if !is_settled => LapState::Incomplete,
+                    true if is_cut_short => LapState::Stopped,
+                    true => LapState::Done,
                 };
                 lap.note(figures, ms, over);
             }
@@ -332,7 +340,8 @@ impl Inner {
     }
 
     /// Waits a while for the sales that go on after their requests have ended, so that the last count includes them.
-    async fn wait_for_carried_sales(&self, strategy: Strategy) {
+    /// Returns whether they have all ended.
+    async fn wait_for_carried_sales(&self, strategy: Strategy) -> bool {
         let emptied = async {
             loop {
                 tokio::time::sleep(UPDATE_INTERVAL).await;
@@ -345,7 +354,8 @@ impl Inner {
             self.shop.stock.wait_for_commits(TICKET).await
         };
         // Other buyers may keep the shop busy, and a shutdown has its own time for such sales.
-        let _ = tokio::time::timeout(MAX_SETTLING_TIME, self.stop.run_until_cancelled(emptied)).await;
+        let waited = tokio::time::timeout(MAX_SETTLING_TIME, self.stop.run_until_cancelled(emptied)).await;
+        matches!(waited, Ok(Some(Ok(()))))
     }
 
     /// The current holders and waiters. This is only for display, so a slow reply from the lock server is left out.

@@ -38,6 +38,8 @@ pub(crate) enum LapState {
     Done,
     /// The run has ended during this sale.
     Stopped,
+    /// The sale has ended without a final count, so the database may hold more sales than the figures show.
+    Incomplete,
     /// The run has ended before this sale.
     Skipped,
 }
@@ -64,6 +66,8 @@ pub(crate) struct RunView {
     /// The run's parameters.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) order: Option<RunOrder>,
+    /// Whether the order's concurrency was lowered to fit the process's limit on open files.
+    pub(crate) short_of_files: bool,
     /// A sale for each strategy, in order.
     pub(crate) laps: Vec<Lap>,
     /// The current holders and waiters.

@@ -38,3 +38,24 @@ async fn clients_that_never_read_shut_nobody_out() {
     drop(crowd);
     service.stop().await;
 }
+
+/// A dropped connection attempt is repeated only after a second, which would count as the strategy's response time.
+#[test(long)]
+async fn a_burst_of_clients_fits_into_the_backlog() {
+    let service = start(|arguments| arguments.max_connections = 1).await;
+
+    let mut crowd = Vec::new();
+    let connecting = async {
+        for _ in 0..500 {
+            crowd.push(
+                TcpStream::connect(service.address())
+                    .await
+                    .expect("the service listens"),
+            );
+        }
+    };
+    tokio::time::timeout(SOON, connecting).await.expect("all are connected");
+
+    drop(crowd);
+    service.stop().await;
+}

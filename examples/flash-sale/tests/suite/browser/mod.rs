@@ -240,6 +240,13 @@ async fn a_short_sale_is_readable_on_a_phone() {
         return right('td[data-column=oversold]') <= right('#figures .scroll')";
     assert_eq!(phone.run(is_in_view).await, true);
 
+    let broken = "return [...document.querySelectorAll('thead th')].filter((heading) => {
+            const range = new Range();
+            range.selectNodeContents(heading);
+            return range.getClientRects().length > heading.textContent.split(/[ /]/).length;
+        }).map((heading) => heading.textContent)";
+    assert_eq!(phone.run(broken).await, json!([]), "no word is broken over lines");
+
     service.stop().await;
 }
 

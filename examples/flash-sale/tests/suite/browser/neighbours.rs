@@ -32,6 +32,12 @@ async fn a_reset_on_another_instance_does_not_distort_a_run() {
     let refused = ask(peer.address(), "PUT", "/api/v1/stock", Some(&json!({"left": 7}))).await;
     refused.assert_problem(409, "run-in-progress");
 
+    // The peer's page cannot tell when the run ends, so it says when its own was refused.
+    let other = opened(DESK, &peer).await.expect("a browser");
+    other.click("#start").await;
+    wait_for_text(&other, "#error", "A run is in progress").await;
+    wait_for_text(&other, "#error", "Not started at ").await;
+
     // An instance with other locks cannot know of the run, which then ends with its last true figures.
     restock(stranger.address(), 7).await;
     wait_for_text(&browser, "#error", "the stock was reset").await;

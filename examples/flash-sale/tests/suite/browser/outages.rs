@@ -4,7 +4,7 @@ use super::{DESK, cell, choose, endless_run, opened, wait_for_end_of_run, wait_f
 use crate::fixture::{SOON, on_redis, program, serve, start, start_process, start_run};
 use flash_sale::sale::TICKET;
 use lockkeeper_testkit::browser::Browser;
-use lockkeeper_testkit::{RedisServer, independent_masters, wait_until};
+use lockkeeper_testkit::{PostgresServer, RedisServer, independent_masters, wait_until};
 use serde_json::json;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -90,35 +90,69 @@ async fn after_a_lost_lock_the_page_has_the_count_of_the_database() {
     service.stop().await;
 }
 
-#[test(long)]
-async fn a_run_outlasts_more_buyers_than_the_service_may_open_files() {
+/// Lets 1,000 buyers at once buy from a service that was started after `ulimit`, and checks that none of them fails.
+/// Returns how the page describes the order, or `None` if no browser is installed.
+async fn sell_to_a_crowd(ulimit: &str) -> Option<String> {
+    // Unoptimized, the embedded engine is too slow for this many waiting readers.
+    let redis = RedisServer::start();
     let mut limited = Command::new("sh");
-    limited.args(["-c", "ulimit -n 256 && exec \"$0\" \"$@\""]);
+    limited.args(["-c", &format!("{ulimit} && exec \"$0\" \"$@\"")]);
     limited.arg(program().get_program()).stderr(Stdio::null());
+    limited.args(["--locks", &redis.url(), "--wait", "1m", "--request-timeout", "2m"]);
     let (_process, address) = serve(limited).await;
-    let Some(browser) = Browser::open(DESK).await else {
-        return;
-    };
+    let browser = Browser::open(DESK).await?;
     browser.visit(&format!("http://{address}/")).await;
     wait_for_text(&browser, "#link", "live").await;
-    browser
-        .run(
-            "const link = document.querySelector('#link');
-            window.said = new Set();
-            new MutationObserver(() => said.add(link.textContent)).observe(link, { childList: true });",
-        )
-        .await;
 
-    choose(&browser, &["read-write"]).await;
+    choose(&browser, &["mutex", "read-write"]).await;
     browser.fill("#stock", "100").await;
     browser.fill("#requests", "3000").await;
     browser.fill("#concurrency", "1000").await;
     browser.click("#start").await;
 
     wait_for_end_of_run(&browser).await;
-    wait_for_text(&browser, "#failures", "Too many open files").await;
-    let blamed = browser.run("return said.has('the database is unreachable')").await;
-    assert_eq!(blamed, false);
+    assert_eq!(browser.text("#failures").await, "");
+    assert_eq!(cell(&browser, "read-write", "sold").await, 100);
+    Some(browser.text("#ordered").await)
+}
+
+#[test(long)]
+async fn a_soft_limit_on_open_files_does_not_limit_a_run() {
+    if let Some(ordered) = sell_to_a_crowd("ulimit -S -n 256").await {
+        assert!(ordered.ends_with("1,000 at once."), "{ordered}");
+    }
+}
+
+#[test(long)]
+async fn under_a_hard_limit_on_open_files_a_run_has_fewer_buyers_and_says_why() {
+    if let Some(ordered) = sell_to_a_crowd("ulimit -n 256").await {
+        assert!(ordered.contains("ulimit -n"), "{ordered}");
+    }
+}
+
+#[test(long)]
+async fn a_count_that_the_database_has_cut_short_is_not_shown_as_final() {
+    let database = PostgresServer::start().await;
+    let redis = RedisServer::start();
+    let service = start(|arguments| {
+        arguments.stores = on_redis(&redis.url());
+        arguments.stores.database = Some(database.url());
+    })
+    .await;
+    let Some(browser) = opened(DESK, &service).await else {
+        return;
+    };
+    assert_eq!(start_run(service.address(), &endless_run()).await.status, 202);
+    wait_for_text(&browser, "#legend", "mutex").await;
+
+    database.freeze();
+    browser.click("#stop").await;
+    wait_for_text(&browser, "#state", "Stopping").await;
+    database.kill();
+
+    wait_for_text(&browser, ".ticket.colour-mutex header", "count incomplete").await;
+    wait_for_text(&browser, "tr[data-strategy=mutex] td[data-column=oversold]", "≥ 0").await;
+    service.stop().await;
 }
 
 #[test(long)]
