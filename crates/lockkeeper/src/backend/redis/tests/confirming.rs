@@ -237,11 +237,17 @@ async fn callers_that_queue_get_a_few_more_connections_for_a_while() {
     let _distance = proxy.on(Matcher::any()).delay_replies(Duration::from_millis(40));
     let call = async |number: u64| {
         tokio::time::sleep(Duration::from_millis(2 * number)).await;
-        let name = format!("call:{number}");
+        let name = owner().to_string();
         redis.granted(&asking(&target(Layout::Redisson, &name), &owner())).await;
     };
-    futures_util::future::join_all((0..3_000).map(call)).await;
-    assert_in_time!(have(7).await.is_ok(), "{}", proxy.open_connections());
+    let have_after_load = async |count: usize| {
+        futures_util::future::join_all((0..2_000).map(call)).await;
+        have(count).await
+    };
+
+    // Spares are earned by delayed batches, which take longer to add up on a busy machine.
+    wait_until("three spares", 4 * LONG_TIMEOUT, async || have_after_load(7).await).await;
+    assert_eq!(have_after_load(7).await, Ok(()), "there is no fourth");
 
     wait_until("the end of the spares", 4 * LONG_TIMEOUT, async || have(4).await).await;
 }
