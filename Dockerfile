@@ -2,7 +2,7 @@
 # your own image:
 #
 #   COPY --from=lockkeeper /lockkeeper /usr/local/bin/
-FROM rust:1-alpine AS build
+FROM rust:1.100-alpine AS build
 RUN apk add --no-cache ca-certificates musl-dev
 WORKDIR /source
 COPY . .

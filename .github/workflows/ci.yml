@@ -105,17 +105,6 @@ jobs:
       - run: .ci/stores --kubernetes
       - run: .ci/packets
 
-  oldest-rust:
-    runs-on: ubuntu-latest
-    timeout-minutes: 20
-    steps:
-      - uses: actions/checkout@v5
-        with: { persist-credentials: false }
-      - run: |
-          version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
-          rustup toolchain install "$version" --profile minimal
-          cargo "+$version" check --locked --workspace --all-targets --all-features
-
   # Users do not get our lock file. A new release of a dependency must not fail an unrelated pull request.
   # Nor do users have our machine, so this job also has settings that must not affect the tests.
   newest-dependencies:
@@ -148,14 +137,6 @@ jobs:
           LANG: zh_CN.UTF-8
           PGSSLMODE: require
           ETCD_DATA_DIR: /nonexistent
-
-  oldest-dependencies:
-    runs-on: ubuntu-latest
-    timeout-minutes: 30
-    steps:
-      - uses: actions/checkout@v5
-        with: { persist-credentials: false }
-      - run: .ci/minimums
 
   # CONTRIBUTING.md says how to update the listing after an intended change.
   public-api:

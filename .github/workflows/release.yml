@@ -1,4 +1,4 @@
-# Builds the CLI for a tag such as v0.1.0, and attaches the archives to a draft of the release.
+# Builds the CLI for a tag such as v0.2.0, and attaches the archives to a draft of the release.
 # Started by hand on a branch, it only builds the archives.
 name: Release
 

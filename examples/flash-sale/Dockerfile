@@ -1,5 +1,5 @@
 # The image for compose.yaml, with the programs `lockkeeper` and `flash-sale`.
-FROM rust:1-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN cargo build --release --locked -p lockkeeper-cli -p flash-sale

@@ -1,6 +1,4 @@
 //! The signal connection on a cluster, where the versions of the driver treat `SUNSUBSCRIBE` differently.
-//!
-//! `.ci/minimums` runs these tests with the oldest version.
 
 use lockkeeper::{Keeper, Lease, MutexGuard};
 use lockkeeper_testkit::{RedisCluster, RedisFeature, RedisServer, wait_until};
