@@ -1,6 +1,7 @@
 //! The SQL differences between the supported databases.
 
 use super::StockError;
+use sqlx::{AssertSqlSafe, SqlSafeStr, SqlStr};
 
 /// The columns of `ticket_stock` that are added to the table if it lacks them, each with its definition.
 pub(super) const ADDED_COLUMNS: [(&str, &str); 2] = [
@@ -34,9 +35,9 @@ impl Dialect {
     }
 
     /// The statement in this dialect. It must use `$1`, `$2`, .. once each and in this order.
-    pub(super) fn adapt(self, statement: &str) -> String {
+    pub(super) fn adapt(self, statement: &'static str) -> SqlStr {
         if self != Self::MySql {
-            return statement.to_owned();
+            return SqlStr::from_static(statement);
         }
 
         let mut adapted = String::with_capacity(statement.len());
@@ -49,7 +50,7 @@ impl Dialect {
             adapted.push('?');
             while rest.next_if(char::is_ascii_digit).is_some() {}
         }
-        adapted
+        AssertSqlSafe(adapted).into_sql_str()
     }
 
     /// The statements that create missing tables.
@@ -118,7 +119,7 @@ mod tests {
     #[test]
     fn mysql_counts_its_parameters_itself() {
         let statement = "update t set a = $1 where b = $12";
-        assert_eq!(Dialect::MySql.adapt(statement), "update t set a = ? where b = ?");
-        assert_eq!(Dialect::Sqlite.adapt(statement), statement);
+        assert_eq!(Dialect::MySql.adapt(statement).as_str(), "update t set a = ? where b = ?");
+        assert_eq!(Dialect::Sqlite.adapt(statement).as_str(), statement);
     }
 }

@@ -21,7 +21,7 @@ use dialect::ADDED_COLUMNS;
 use lockkeeper::postgres::DEFAULT_SCHEMA;
 use row::{read, record};
 use sqlx::any::AnyPoolOptions;
-use sqlx::{AnyConnection, AnyPool, Connection, Executor, Row};
+use sqlx::{AnyConnection, AnyPool, AssertSqlSafe, Connection, Executor, Row, SqlStr};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -154,7 +154,7 @@ impl Stock {
         let mut writing = self.0.writing.begin().await?;
         let reset = "update ticket_stock set stock = $1, remaining = $2, strategy = $3, \
                      version = version + 1, resets = resets + 1 where event = $4";
-        sqlx::query(&self.adapt(reset))
+        sqlx::query(self.adapt(reset))
             .bind(left)
             .bind(left)
             .bind(strategy.unwrap_or_default().to_owned())
@@ -162,7 +162,7 @@ impl Stock {
             .execute(&mut *writing)
             .await?;
 
-        sqlx::query(&self.adapt("delete from ticket_sale where event = $1"))
+        sqlx::query(self.adapt("delete from ticket_sale where event = $1"))
             .bind(event.to_owned())
             .execute(&mut *writing)
             .await?;
@@ -199,7 +199,7 @@ impl Stock {
     /// If the database fails or is PostgreSQL, or the event is not for sale.
     pub async fn highest_token(&self, event: &str) -> Result<i64, StockError> {
         let statement = self.adapt("select fence from ticket_stock where event = $1");
-        let query = sqlx::query_scalar(&statement).bind(event.to_owned());
+        let query = sqlx::query_scalar(statement).bind(event.to_owned());
         Ok(query.fetch_one(&self.0.reading).await?)
     }
 
@@ -233,7 +233,7 @@ impl Stock {
             "select s.stock, s.remaining, (select count(*) from ticket_sale t where t.event = s.event), s.resets \
              from ticket_stock s where s.event = $1",
         );
-        let row = sqlx::query(&statement)
+        let row = sqlx::query(statement)
             .bind(event.to_owned())
             .fetch_optional(pool)
             .await?
@@ -250,7 +250,7 @@ impl Stock {
     /// Waits for the commits that are on their way, by taking the lock of the event's row.
     pub(crate) async fn wait_for_commits(&self, event: &str) -> Result<(), StockError> {
         let statement = self.adapt("update ticket_stock set version = version where event = $1");
-        let query = sqlx::query(&statement).bind(event.to_owned());
+        let query = sqlx::query(statement).bind(event.to_owned());
         query.execute(&self.0.writing).await?;
         Ok(())
     }
@@ -271,7 +271,7 @@ impl Stock {
         self.0.watching.close().await;
     }
 
-    fn adapt(&self, statement: &str) -> String {
+    fn adapt(&self, statement: &'static str) -> SqlStr {
         self.0.dialect.adapt(statement)
     }
 }
@@ -342,7 +342,7 @@ async fn check_connection(url: &str) -> Result<(), StockError> {
 
 async fn make_tables(dialect: Dialect, pool: &AnyPool) -> Result<(), StockError> {
     for table in dialect.tables() {
-        pool.execute(table.as_str()).await?;
+        pool.execute(AssertSqlSafe(table)).await?;
     }
     for (column, definition) in ADDED_COLUMNS {
         add_column(pool, column, definition).await?;
@@ -351,21 +351,21 @@ async fn make_tables(dialect: Dialect, pool: &AnyPool) -> Result<(), StockError>
     if dialect == Dialect::Postgres {
         // This creates `lockkeeper.fence`, which is also needed if the locks are on another server.
         let schema = lockkeeper::postgres::schema(DEFAULT_SCHEMA).expect("the default name is valid");
-        pool.execute(schema.as_str()).await?;
+        pool.execute(AssertSqlSafe(schema)).await?;
     }
     Ok(())
 }
 
 /// Adds a column to `ticket_stock` unless it is there. Only PostgreSQL and MariaDB have `if not exists` for that.
-async fn add_column(pool: &AnyPool, column: &str, definition: &str) -> Result<(), StockError> {
+async fn add_column(pool: &AnyPool, column: &'static str, definition: &'static str) -> Result<(), StockError> {
     let probe = format!("select {column} from ticket_stock where 1 = 0");
-    let exists = async || pool.execute(probe.as_str()).await.is_ok();
+    let exists = async || pool.execute(AssertSqlSafe(probe.as_str())).await.is_ok();
     if exists().await {
         return Ok(());
     }
 
     let addition = format!("alter table ticket_stock add column {column} {definition}");
-    match pool.execute(addition.as_str()).await {
+    match pool.execute(AssertSqlSafe(addition)).await {
         // Another instance may have added it meanwhile.
         Err(error) if !exists().await => Err(error.into()),
         _ => Ok(()),

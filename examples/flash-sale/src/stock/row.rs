@@ -14,7 +14,7 @@ pub(super) async fn read(
     event: &str,
 ) -> Result<Option<Snapshot>, StockError> {
     let statement = dialect.adapt("select remaining, version, resets from ticket_stock where event = $1");
-    let row = sqlx::query(&statement)
+    let row = sqlx::query(statement)
         .bind(event.to_owned())
         .fetch_optional(connection)
         .await?;
@@ -31,7 +31,7 @@ pub(super) async fn read(
 /// A stock without a strategy gets that of the sale.
 async fn claim(dialect: Dialect, writing: &mut AnyConnection, sale: Sale<'_>) -> Result<(), StockError> {
     let statement = "update ticket_stock set strategy = $1 where event = $2 and resets = $3 and strategy in ('', $4)";
-    let claimed = sqlx::query(&dialect.adapt(statement))
+    let claimed = sqlx::query(dialect.adapt(statement))
         .bind(sale.strategy.to_owned())
         .bind(sale.event.to_owned())
         .bind(sale.resets)
@@ -43,7 +43,7 @@ async fn claim(dialect: Dialect, writing: &mut AnyConnection, sale: Sale<'_>) ->
     }
 
     let statement = dialect.adapt("select strategy from ticket_stock where event = $1 and resets = $2");
-    let query = sqlx::query_scalar(&statement)
+    let query = sqlx::query_scalar(statement)
         .bind(sale.event.to_owned())
         .bind(sale.resets);
     let strategy = query.fetch_optional(writing).await?;
@@ -82,7 +82,7 @@ pub(super) async fn record(
     };
 
     let statement = dialect.adapt(statement);
-    let mut query = sqlx::query(&statement);
+    let mut query = sqlx::query(statement);
     for bind in numbers {
         query = match bind {
             Bind::Number(number) => query.bind(number),
@@ -95,7 +95,7 @@ pub(super) async fn record(
         return Ok(false);
     }
 
-    sqlx::query(&dialect.adapt("insert into ticket_sale (event, buyer, token) values ($1, $2, $3)"))
+    sqlx::query(dialect.adapt("insert into ticket_sale (event, buyer, token) values ($1, $2, $3)"))
         .bind(sale.event.to_owned())
         .bind(sale.buyer.to_owned())
         .bind(sale.token)

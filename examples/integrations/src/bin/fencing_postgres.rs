@@ -6,7 +6,7 @@
 use lockkeeper::postgres::{DEFAULT_SCHEMA, FENCE, is_stale, schema};
 use lockkeeper::{Keeper, Token};
 use sqlx::postgres::PgPoolOptions;
-use sqlx::{Executor, PgPool};
+use sqlx::{AssertSqlSafe, Executor, PgPool};
 
 /// `carry` returns the errors of both the lock and the work, so it needs a type for both. `anyhow::Error` works too.
 type Error = Box<dyn std::error::Error + Send + Sync>;
@@ -52,7 +52,7 @@ async fn run(database_url: &str, lock_url: &str) -> Result<(), Error> {
     database.execute(table).await?;
 
     // This creates the function `fence`. A keeper on this database would do so by itself.
-    database.execute(&*schema(DEFAULT_SCHEMA)?).await?;
+    database.execute(AssertSqlSafe(schema(DEFAULT_SCHEMA)?)).await?;
 
     let keeper = Keeper::connect(lock_url).await?;
     let mutex = keeper.mutex(LOCK);

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use lockkeeper::Keeper;
-use sqlx::{Executor, SqlitePool};
+use sqlx::{AssertSqlSafe, Executor, SqlitePool};
 
 /// `carry` returns the errors of both the lock and the work, so it needs a type for both. `anyhow::Error` works too.
 type Error = Box<dyn std::error::Error + Send + Sync>;
@@ -30,7 +30,7 @@ async fn migrate(database: SqlitePool, host: &str) -> Result<(), Error> {
             let mut transaction = database.begin().await?;
             transaction.execute(statement).await?;
             transaction
-                .execute(&*format!("PRAGMA user_version = {version}"))
+                .execute(AssertSqlSafe(format!("PRAGMA user_version = {version}")))
                 .await?;
             transaction.commit().await?;
         }
