@@ -68,6 +68,14 @@ impl Authority {
         self.sign(names, |_| {})
     }
 
+    /// Issues a client's certificate. Kubernetes reads its organization as the user's group.
+    #[must_use]
+    pub fn issue_in_organization(&self, organization: &str) -> Identity {
+        self.sign(&["a client"], |params| {
+            params.distinguished_name.push(DnType::OrganizationName, organization);
+        })
+    }
+
     /// Issues an expired certificate.
     #[must_use]
     pub fn issue_expired(&self, names: &[&str]) -> Identity {

@@ -20,7 +20,7 @@ use crate::programs::stores_folder;
 use crate::relay::RUNTIME;
 use crate::server::Running;
 use crate::skip::is_available;
-use crate::{Certificates, Ensemble, Store, free_address, signal, wait_until};
+use crate::{Certificates, Ensemble, Identity, Store, free_address, signal, wait_until};
 
 /// How long a server may take to start, or to apply a new permission.
 const READY_TIMEOUT: Duration = Duration::from_secs(100);
@@ -116,6 +116,7 @@ impl KubernetesCluster {
             "--service-account-issuer=https://kubernetes.default.svc",
         ]);
         for (flag, file) in [
+            ("--client-ca-file", self.ca_file()),
             ("--tls-cert-file", identity.certificate()),
             ("--tls-private-key-file", identity.key()),
             ("--service-account-key-file", identity.certificate()),
@@ -169,6 +170,12 @@ impl KubernetesCluster {
         self.certificates.authority.file()
     }
 
+    /// Issues a client certificate of an administrator.
+    #[must_use]
+    pub fn admin_identity(&self) -> Identity {
+        self.certificates.authority.issue_in_organization("system:masters")
+    }
+
     /// The URL of a namespace, for an administrator.
     #[must_use]
     pub fn url(&self, namespace: &str) -> String {
@@ -214,10 +221,17 @@ impl KubernetesCluster {
         self.kubectl_for(0)
     }
 
-    fn kubectl_for(&self, index: usize) -> Command {
+    /// A `kubectl` command that has neither a server nor a login.
+    #[must_use]
+    pub fn bare_kubectl(&self) -> Command {
         let mut command = Command::new(stores_folder().join("kubectl"));
         // The developer's own configuration must not be used.
         command.env("KUBECONFIG", "").env("HOME", self.folder.path());
+        command
+    }
+
+    fn kubectl_for(&self, index: usize) -> Command {
+        let mut command = self.bare_kubectl();
         command.arg(format!("--server=https://{}", self.servers[index].address));
         command.arg(format!("--token={}", Self::ADMIN_TOKEN));
         command.arg(format!("--certificate-authority={}", self.ca_file().display()));

@@ -31,7 +31,7 @@ pub struct ServerArguments {
     #[arg(
         long,
         help = "The server's URL, such as redis://host or postgres://user@host/database",
-        long_help = "The server's URL: redis[s]://[user@]host[:port][/database][?prefix=WORD:&tls-ca=FILE..], unix:///path, redis+sentinel://host,host/master, redis+cluster://host,host, quorum://host,host,host, postgres://[user@]host,host/database[?lockkeeper-schema=NAME&sslmode=MODE..], etcd[s]://[user@]host,host,host[/path] or zookeeper[s]://[user@]host,host,host[/path]. For elections only: kubernetes://[/namespace] in a pod, or kubernetes+http://127.0.0.1:8001/namespace through kubectl proxy",
+        long_help = "The server's URL: redis[s]://[user@]host[:port][/database][?prefix=WORD:&tls-ca=FILE..], unix:///path, redis+sentinel://host,host/master, redis+cluster://host,host, quorum://host,host,host, postgres://[user@]host,host/database[?lockkeeper-schema=NAME&sslmode=MODE..], etcd[s]://[user@]host,host,host[/path] or zookeeper[s]://[user@]host,host,host[/path]. For elections only: kubernetes://[/namespace] in a pod, kubernetes://[/namespace]?context=NAME with a kubeconfig, or kubernetes+http://127.0.0.1:8001/namespace through kubectl proxy",
         env = URL_VARIABLE,
         hide_env_values = true,
         value_name = "URL"

@@ -41,7 +41,7 @@ pub(super) async fn diagnose(
 
     let diagnosing = async move {
         let api = &engine.client.api;
-        let version = api.server_version(RequestOptions::within(timeout)).await?;
+        let version = api.server_version(timeout).await?;
         let version = format!("Kubernetes {}", version.as_deref().unwrap_or("of an unknown version"));
 
         let mut out = Findings::default();

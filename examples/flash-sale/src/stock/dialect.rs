@@ -119,7 +119,10 @@ mod tests {
     #[test]
     fn mysql_counts_its_parameters_itself() {
         let statement = "update t set a = $1 where b = $12";
-        assert_eq!(Dialect::MySql.adapt(statement).as_str(), "update t set a = ? where b = ?");
+        assert_eq!(
+            Dialect::MySql.adapt(statement).as_str(),
+            "update t set a = ? where b = ?"
+        );
         assert_eq!(Dialect::Sqlite.adapt(statement).as_str(), statement);
     }
 }

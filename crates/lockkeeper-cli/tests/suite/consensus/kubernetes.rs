@@ -1,10 +1,14 @@
 //! The CLI on a real Kubernetes API server.
 
+use std::fs;
+use std::path::Path;
+
 use lockkeeper_testkit::{KubernetesCluster, Process};
 use serde_json::{Value, json};
+use tempfile::TempDir;
 
 use super::{assert_contains, assert_exit, show, wait_for_exit_code, wait_for_token};
-use crate::console::fixture::{TIMEOUT, lockkeeper};
+use crate::console::fixture::{TIMEOUT, lockkeeper, text};
 use crate::exit;
 
 #[test(stores)]
@@ -41,6 +45,81 @@ async fn an_operator_lists_watches_and_frees_a_lease_of_another_library() {
         &assert_exit(exit::USAGE, "kubernetes://", "elect janitor -- true"),
         "kubectl proxy",
     );
+}
+
+/// Runs a command line with this kubeconfig, and returns its exit code and all its output.
+fn run_with_kubeconfig(kubeconfig: &Path, url: &str, line: &str) -> (Option<i32>, String) {
+    let mut command = lockkeeper(url);
+    command.env("KUBECONFIG", kubeconfig).args(line.split(' '));
+    let output = command.output().unwrap();
+    (output.status.code(), text(&output.stdout) + &text(&output.stderr))
+}
+
+#[test(stores)]
+async fn an_operator_uses_a_context_that_kubectl_has_written() {
+    // EKS names its contexts like this, and kubeadm's have an `@`.
+    const CONTEXT: &str = "admin@arn:aws:eks:eu-west-1:1:cluster/shop";
+
+    let cluster = KubernetesCluster::shared().await;
+    let namespace = cluster.fresh_namespace();
+    let folder = TempDir::new().unwrap();
+    let kubeconfig = folder.path().join("config");
+    let credential = folder.path().join("credential");
+    let status = json!({ "token": KubernetesCluster::ADMIN_TOKEN, "expirationTimestamp": "2999-01-01T00:00:00Z" });
+    fs::write(&credential, json!({ "status": status }).to_string()).unwrap();
+
+    let server = format!("--server=https://{}", cluster.address());
+    let ca = format!("--certificate-authority={}", cluster.ca_file().display());
+    let argument = format!("--exec-arg={}", credential.display());
+    let version = "--exec-api-version=client.authentication.k8s.io/v1";
+    for arguments in [
+        &["set-cluster", "shop", &server, &ca, "--embed-certs"][..],
+        &["set-credentials", "admin", "--exec-command=cat", &argument, version],
+        &[
+            "set-context",
+            CONTEXT,
+            "--cluster=shop",
+            "--user=admin",
+            "--namespace",
+            &namespace,
+        ],
+        &["use-context", CONTEXT],
+    ] {
+        let mut kubectl = cluster.bare_kubectl();
+        kubectl.env("KUBECONFIG", &kubeconfig).arg("config").args(arguments);
+        assert!(kubectl.output().unwrap().status.success(), "{arguments:?}");
+    }
+
+    let url = format!("kubernetes://?context={CONTEXT}");
+    for (line, part) in [
+        ("elect --once janitor -- echo leading", "leading"),
+        ("show janitor", "free"),
+        ("doctor", "Kubernetes v1."),
+    ] {
+        let (code, output) = run_with_kubeconfig(&kubeconfig, &url, line);
+        assert_eq!(code, Some(0), "{line}: {output}");
+        assert_contains(&output, part);
+    }
+    assert_eq!(cluster.lease(&namespace, "janitor")["spec"]["leaseTransitions"], 1);
+
+    // The current context is never used by itself.
+    let (code, output) = run_with_kubeconfig(&kubeconfig, "kubernetes://", "show janitor");
+    assert_eq!(code, Some(exit::USAGE));
+    assert_contains(&output, "?context=NAME");
+}
+
+#[test]
+fn an_unreadable_kubeconfig_is_named_and_not_quoted() {
+    let folder = TempDir::new().unwrap();
+    let malformed = folder.path().join("malformed");
+    fs::write(&malformed, "users:\n- name: a\n  user: {token: hunter2\n").unwrap();
+
+    for (kubeconfig, cause) in [(malformed, "is malformed"), (folder.path().join("absent"), "absent")] {
+        let (code, output) = run_with_kubeconfig(&kubeconfig, "kubernetes://?context=a", "show janitor");
+        assert_eq!(code, Some(exit::USAGE), "{output}");
+        assert_contains(&output, cause);
+        assert!(!output.contains("hunter2"), "{output}");
+    }
 }
 
 #[test(stores)]
@@ -98,7 +177,7 @@ async fn a_killed_or_frozen_leader_is_replaced_after_its_command_has_ended() {
     };
 
     let is_running = |pid: u64| {
-        let state = std::fs::read_to_string(format!("/proc/{pid}/stat"));
+        let state = fs::read_to_string(format!("/proc/{pid}/stat"));
         state.is_ok_and(|state| !state.contains(") Z "))
     };
 

@@ -172,7 +172,12 @@ impl ApiClient {
     }
 
     /// Returns the server's version, such as `v1.34.3`, or `None` if this account may not read it.
-    pub(crate) async fn server_version(&self, options: RequestOptions) -> Result<Option<String>, StepError> {
+    ///
+    /// This is a keeper's first request. So it waits for the login, and only then starts its `timeout`.
+    pub(crate) async fn server_version(&self, timeout: Duration) -> Result<Option<String>, StepError> {
+        self.transport.log_in().await?;
+
+        let options = RequestOptions::within(timeout);
         let reply = self.send(ApiRequest::Get("/version".to_owned()), options).await?;
         match (reply.status, reply.json()["gitVersion"].as_str()) {
             (200, Some(version)) => Ok(Some(version.to_owned())),

@@ -1,21 +1,23 @@
-//! Finds the API server, the namespace and the token, from the URL or from the pod in which this process runs.
+//! Finds the API server, the namespace and the login: in the URL, in the pod in which this process runs, or in a
+//! context of the user's kubeconfig.
 //!
-//! In this file, a *token* is the bearer token that authenticates each request, and not a fencing token. It has two
-//! possible sources:
-//!
-//! - The application gives it as the password, in the URL or through the keeper's builder.
-//! - Kubernetes gives each pod the token of its service account. The keeper uses that token only if the URL names no
-//!   host, so that it never goes to any server but the API server of the pod's own cluster.
+//! In this file, a *token* is the bearer token that authenticates each request, and not a fencing token. The
+//! application can give it as the password. Otherwise the keeper uses that of the pod or of the context, which goes to
+//! no server but their own. So a URL that names a host gets neither.
 
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
-use std::{env, fmt};
+use std::env;
+use std::path::PathBuf;
+use std::sync::Arc;
 
+use hyper::HeaderMap;
+
+#[cfg(feature = "kubeconfig")]
+use super::kubeconfig::read_context;
 use super::lease::is_label;
-use crate::base::file::read_small_file;
-use crate::base::lock;
+use super::server::{ApiServer, HTTPS_PORT};
+use super::token::{TokenFile, TokenSource, namespace_of_pod};
 use crate::connect::url::{ServerUrl, invalid, is_loopback};
-use crate::connect::{ConnectOptions, TlsSettings, authority};
+use crate::connect::{ConnectOptions, PemSource, TlsSettings, authority};
 use crate::engine::StepError;
 use crate::error::Error;
 
@@ -23,10 +25,10 @@ use crate::error::Error;
 const PROXY_SCHEME: &str = "kubernetes+http";
 
 const PROXY_PORT: u16 = 8001;
-const HTTPS_PORT: u16 = 443;
 const MAX_NAMESPACE_BYTES: usize = 63;
 
-const URL_FORMS: &str = "in a pod, use kubernetes:// or kubernetes:///NAMESPACE; elsewhere, run `kubectl proxy` and use \
+const URL_FORMS: &str = "in a pod, use kubernetes:// or kubernetes:///NAMESPACE; elsewhere, name a context of your \
+                         kubeconfig, as in kubernetes://?context=NAME, or run `kubectl proxy` and use \
                          kubernetes+http://127.0.0.1:8001/NAMESPACE";
 
 /// What Kubernetes tells a pod about its API server.
@@ -49,6 +51,50 @@ impl PodEnvironment {
             account: PathBuf::from("/var/run/secrets/kubernetes.io/serviceaccount"),
         })
     }
+
+    fn into_server(self, mut tls: TlsSettings) -> Result<ApiServer, Error> {
+        tls.ca.get_or_insert(PemSource::File(self.account.join("ca.crt")));
+        Ok(ApiServer {
+            namespace: namespace_of_pod(&self.account).map_err(invalid)?,
+            token_source: Some(TokenSource::File(TokenFile::of_pod(&self.account))),
+            ..ApiServer::at(self.server, Some(tls))
+        })
+    }
+}
+
+fn find_server(url: &ServerUrl<'_>, pod: Option<PodEnvironment>) -> Result<ApiServer, Error> {
+    let is_encrypted = url.scheme != PROXY_SCHEME;
+    let tls = match TlsSettings::read(&url.parameters, PROXY_SCHEME, is_encrypted) {
+        // `read` rejects parameters such as `tls-ca` in an unencrypted URL. Its message would advise the scheme
+        // `kubernetes+https://`, which does not exist, so the message is replaced.
+        Err(_) if !is_encrypted => return Err(invalid("TLS settings need a URL with kubernetes://")),
+        tls => tls?,
+    };
+
+    let (_, hosts) = url.login_and_hosts();
+    match (tls, url.parameters.get("context")) {
+        (Some(tls), Some(context)) if hosts.is_empty() => read_context(context, tls),
+        (_, Some(_)) => Err(invalid(
+            "a context names its own server; write kubernetes://?context=NAME or \
+                 kubernetes:///NAMESPACE?context=NAME",
+        )),
+        // The kubeconfig's current context is no default: it is whichever cluster was used last.
+        (Some(tls), None) if hosts.is_empty() => match pod {
+            Some(pod) => pod.into_server(tls),
+            None => Err(invalid(format!("this process does not run in a pod; {URL_FORMS}"))),
+        },
+        (tls, None) => match &*url.hosts(if is_encrypted { HTTPS_PORT } else { PROXY_PORT })? {
+            [address] => Ok(ApiServer::at(address.clone(), tls)),
+            _ => Err(invalid("a Kubernetes URL has one host")),
+        },
+    }
+}
+
+#[cfg(not(feature = "kubeconfig"))]
+fn read_context(_: &str, _: TlsSettings) -> Result<ApiServer, Error> {
+    Err(invalid(
+        "this program was built without support for contexts; enable Lockkeeper's cargo feature \"kubeconfig\"",
+    ))
 }
 
 /// The connection settings for one namespace.
@@ -57,8 +103,11 @@ pub(crate) struct KubernetesConfig {
     /// The host and port of the API server.
     pub(super) server: (String, u16),
     pub(super) namespace: String,
-    /// The file with the pod's token. It is `None` if the URL names a host, which must not receive that token.
-    token_file: Option<Arc<TokenFile>>,
+    /// What precedes each request's path, as on a gateway that serves several clusters.
+    pub(super) base_path: String,
+    /// Further headers of each request, with which a context's user impersonates another.
+    pub(super) headers: HeaderMap,
+    token_source: Option<Arc<TokenSource>>,
     pub(crate) options: ConnectOptions,
 }
 
@@ -67,38 +116,19 @@ impl KubernetesConfig {
         Self::from_url_in(url, PodEnvironment::current())
     }
 
-    /// Parses `kubernetes://[:TOKEN@][HOST:PORT][/NAMESPACE]` or `kubernetes+http://HOST:PORT/NAMESPACE`.
+    /// Parses `kubernetes://[:TOKEN@][HOST:PORT][/NAMESPACE][?context=NAME]` or
+    /// `kubernetes+http://HOST:PORT/NAMESPACE`.
     pub(crate) fn from_url_in(url: &str, pod: Option<PodEnvironment>) -> Result<Self, Error> {
-        let url = ServerUrl::parse(url, &[])?;
+        let url = ServerUrl::parse(url, &["context"])?;
         url.check_path()?;
+        Self::new(&url, find_server(&url, pod)?)
+    }
 
-        let is_encrypted = url.scheme != PROXY_SCHEME;
-        let mut tls = match TlsSettings::read(&url.parameters, PROXY_SCHEME, is_encrypted) {
-            // `read` rejects parameters such as `tls-ca` in an unencrypted URL. Its message would advise the scheme
-            // `kubernetes+https://`, which does not exist, so the message is replaced.
-            Err(_) if !is_encrypted => return Err(invalid("TLS settings need a URL with kubernetes://")),
-            tls => tls?,
+    pub(super) fn new(url: &ServerUrl<'_>, server: ApiServer) -> Result<Self, Error> {
+        let namespace = match url.path.trim_matches('/') {
+            "" => server.namespace,
+            path => path.to_owned(),
         };
-
-        let mut namespace = url.path.trim_matches('/').to_owned();
-        let (_, hosts) = url.login_and_hosts();
-        let (server, token_file) = match &mut tls {
-            // `kubernetes://` without a host: the pod supplies the server, the token, and the defaults for the rest.
-            Some(tls) if hosts.is_empty() => {
-                let pod = pod.ok_or_else(|| invalid(format!("this process does not run in a pod; {URL_FORMS}")))?;
-                let own_namespace = read_account_file(&pod.account.join("namespace")).map_err(invalid)?;
-                if namespace.is_empty() {
-                    namespace = own_namespace;
-                }
-                tls.ca.get_or_insert(pod.account.join("ca.crt"));
-                (pod.server, Some(TokenFile::at(pod.account.join("token"))))
-            }
-            _ => match &*url.hosts(if is_encrypted { HTTPS_PORT } else { PROXY_PORT })? {
-                [server] => (server.clone(), None),
-                _ => return Err(invalid("a Kubernetes URL has one host")),
-            },
-        };
-
         if namespace.is_empty() {
             return Err(invalid(format!("the URL has a host, but no namespace; {URL_FORMS}")));
         }
@@ -108,7 +138,8 @@ impl KubernetesConfig {
             )));
         }
 
-        let login = url.login()?;
+        let mut login = url.login()?;
+        login.password = login.password.or(server.fixed_token);
         if login.user.is_some() {
             return Err(invalid(
                 "Kubernetes takes a token and no user; write kubernetes://:TOKEN@HOST/NAMESPACE",
@@ -116,23 +147,25 @@ impl KubernetesConfig {
         }
 
         Ok(Self {
-            server,
+            server: server.address,
             namespace,
-            token_file,
-            options: ConnectOptions::new(login, &url.parameters, tls)?,
+            base_path: server.base_path,
+            headers: server.headers,
+            token_source: server.token_source.map(Arc::new),
+            options: ConnectOptions::new(login, &url.parameters, server.tls)?,
         })
     }
 
     /// Checks the credentials and the TLS files. Call it after the keeper's builder has applied its settings, because
     /// the builder may supply credentials that the URL lacks.
     pub(crate) fn check(&self) -> Result<(), Error> {
-        match (&self.options.tls, &self.token_file) {
+        match (&self.options.tls, &self.token_source) {
             (None, _) if self.options.has_credentials() => Err(invalid(
                 "kubernetes+http:// never sends a token, because it is not encrypted; leave the password out, or use \
                  kubernetes://",
             )),
             // `ConnectOptions::check`, in the last arm, warns or fails if there are no credentials. It does not know
-            // that the pod's token is one. So with that token, only the TLS files are checked.
+            // that the token of a pod or a context is one. So with that token, only the TLS files are checked.
             (Some(tls), Some(_)) => tls.check(),
             _ => self.options.check(&self.address(), is_loopback(&self.server.0)),
         }
@@ -143,48 +176,16 @@ impl KubernetesConfig {
         authority(&self.server.0, self.server.1)
     }
 
-    /// Returns the token for one request: the password that the application has given, or else the pod's token.
+    /// The source of the tokens, unless the application or a client certificate provides the login.
+    pub(super) fn token_source(&self) -> Option<&TokenSource> {
+        self.token_source.as_deref().filter(|_| !self.options.has_credentials())
+    }
+
+    /// Returns the token for one request.
     pub(super) async fn current_token(&self) -> Result<Option<String>, StepError> {
-        match &self.token_file {
-            Some(file) if !self.options.has_credentials() => file.read().map(Some).map_err(StepError::not_sent),
-            _ => Ok(self.options.current_login(&self.address()).await?.password),
+        match self.token_source() {
+            Some(source) => source.token().await.map(Some).map_err(StepError::not_sent),
+            None => Ok(self.options.current_login(&self.address()).await?.password),
         }
     }
-}
-
-/// The file with the pod's token. Kubernetes rotates that token, so each request reads it again.
-struct TokenFile {
-    path: PathBuf,
-    last_token: Mutex<Option<String>>,
-}
-
-impl TokenFile {
-    fn at(path: PathBuf) -> Arc<Self> {
-        let last_token = Mutex::default();
-        Arc::new(Self { path, last_token })
-    }
-
-    /// Falls back on the last token, so that a process without a free descriptor can renew on its open connection.
-    fn read(&self) -> Result<String, String> {
-        let mut last_token = lock(&self.last_token);
-        match read_account_file(&self.path) {
-            Ok(token) => Ok(last_token.insert(token).clone()),
-            Err(error) => last_token.clone().ok_or(error),
-        }
-    }
-}
-
-impl fmt::Debug for TokenFile {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("TokenFile").field(&self.path).finish()
-    }
-}
-
-/// Reads a file of the service account. Kubernetes mounts these files from memory, so the read does not block.
-fn read_account_file(file: &Path) -> Result<String, String> {
-    let bytes = read_small_file(file).map_err(|error| {
-        let file = file.display();
-        format!("cannot read {file}: {error}; the pod needs automountServiceAccountToken: true")
-    })?;
-    Ok(String::from_utf8_lossy(&bytes).trim().to_owned())
 }

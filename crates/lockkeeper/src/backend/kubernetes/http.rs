@@ -21,6 +21,7 @@ use tokio::sync::Semaphore;
 
 use super::api::{MAX_REPLY_BYTES, REPLY_TOO_LARGE};
 use super::config::KubernetesConfig;
+use super::token::TokenSource;
 use super::transport::{ApiReply, ApiRequest, ApiTraffic, ApiTransport};
 use crate::base::task;
 use crate::base::timeouts::{CONNECT_INTERVAL, MAX_REQUEST_TIMEOUT, MIN_POLL_PAUSE};
@@ -62,8 +63,9 @@ impl ApiTransport for HttpTransport {
     ) -> BoxFuture<'_, Result<ApiReply, StepError>> {
         Box::pin(async move {
             let mut effect = Effect::None;
-            let reply = tokio::time::timeout(timeout, self.exchange(request, traffic, timeout, &mut effect)).await;
-            let reply = reply.unwrap_or_else(|_| Err(Cause::no_reply("reply", self.config.address(), timeout)));
+            let exchange = self.exchange_with_login(&request, traffic, timeout, &mut effect);
+            let reply = tokio::time::timeout(timeout, exchange).await;
+            let reply = reply.unwrap_or_else(|_| Err(self.timed_out(timeout)));
 
             // After a failure, close the idle connections. The address may lead to several servers, as with a load
             // balancer. The idle connections may all go to a faulty one, while a new connection can reach a healthy
@@ -75,6 +77,15 @@ impl ApiTransport for HttpTransport {
                 self.idle.clear();
             }
             reply.map_err(|cause| StepError { cause, effect })
+        })
+    }
+
+    fn log_in(&self) -> BoxFuture<'_, Result<(), StepError>> {
+        Box::pin(async {
+            match self.config.token_source() {
+                Some(source) => source.token().await.map(drop).map_err(StepError::not_sent),
+                None => Ok(()),
+            }
         })
     }
 }
@@ -89,19 +100,51 @@ impl HttpTransport {
         }
     }
 
+    fn timed_out(&self, timeout: Duration) -> Cause {
+        match self.config.token_source().and_then(TokenSource::running_program) {
+            Some(program) => Cause::no_reply("token", program, timeout),
+            None => Cause::no_reply("reply", self.config.address(), timeout),
+        }
+    }
+
+    /// Like [`exchange`](Self::exchange). If a login program's token has expired, it tries once more with a new one.
+    async fn exchange_with_login(
+        &self,
+        request: &ApiRequest,
+        traffic: ApiTraffic,
+        timeout: Duration,
+        effect: &mut Effect,
+    ) -> Result<ApiReply, Cause> {
+        let current_token = async || self.config.current_token().await.map_err(|error| error.cause);
+
+        let token = current_token().await?;
+        let reply = self
+            .exchange(request, token.as_deref(), traffic, timeout, effect)
+            .await?;
+        let login = self.config.token_source().zip(token);
+        if reply.status != 401 || !login.is_some_and(|(source, token)| source.replace(&token)) {
+            return Ok(reply);
+        }
+
+        *effect = Effect::None;
+        let token = current_token().await?;
+        self.exchange(request, token.as_deref(), traffic, timeout, effect).await
+    }
+
     /// Sends the request and reads its reply.
     ///
     /// Sets `effect` to `Possible` just before sending. It is a parameter because a timeout drops this future, and the
     /// caller must still learn whether the request may have reached the server.
     async fn exchange(
         &self,
-        request: ApiRequest,
+        request: &ApiRequest,
+        token: Option<&str>,
         traffic: ApiTraffic,
         timeout: Duration,
         effect: &mut Effect,
     ) -> Result<ApiReply, Cause> {
         let is_watch = matches!(request, ApiRequest::Watch(_));
-        let request = self.with_headers(request).await?;
+        let request = self.with_headers(request, token)?;
         let _slot = self.slots[traffic as usize].acquire().await;
         let mut connection = self.connection(traffic, timeout).await?;
 
@@ -134,13 +177,20 @@ impl HttpTransport {
         Ok(reply)
     }
 
-    async fn with_headers(&self, request: ApiRequest) -> Result<Request<String>, Cause> {
+    fn with_headers(&self, request: &ApiRequest, token: Option<&str>) -> Result<Request<String>, Cause> {
+        let in_base = |path| format!("{}{path}", self.config.base_path);
         let (mut builder, body) = match request {
-            ApiRequest::Get(path) | ApiRequest::Watch(path) => (Request::get(path), String::new()),
-            ApiRequest::Put(path, body) => (Request::put(path).header(CONTENT_TYPE, "application/json"), body),
+            ApiRequest::Get(path) | ApiRequest::Watch(path) => (Request::get(in_base(path)), String::new()),
+            ApiRequest::Put(path, body) => {
+                let builder = Request::put(in_base(path)).header(CONTENT_TYPE, "application/json");
+                (builder, body.clone())
+            }
         };
-        if let Some(token) = self.config.current_token().await.map_err(|error| error.cause)? {
+        if let Some(token) = token {
             builder = builder.header(AUTHORIZATION, format!("Bearer {}", token.trim()));
+        }
+        for (name, value) in &self.config.headers {
+            builder = builder.header(name, value);
         }
 
         let request = builder

@@ -14,17 +14,25 @@
 //! - [`observations`] remembers when this process last saw each Lease change.
 //! - [`lease`] is the stored format.
 //! - [`api`] builds the requests, and turns the replies into Leases or errors.
-//! - [`http`] sends the requests to the server that [`config`] has found. In the simulation, a model of the server
-//!   takes the place of `http`. [`transport`] is the interface of both.
+//! - [`http`] sends the requests to the server that [`config`] has found, with a [`token`]. In the simulation, a model
+//!   of the server takes the place of `http`. [`transport`] is the interface of both.
 
 pub(crate) mod api;
 pub(crate) mod config;
 pub(crate) mod http;
+#[cfg(feature = "kubeconfig")]
+mod kubeconfig;
+#[cfg(feature = "kubeconfig")]
+mod layers;
 pub(crate) mod lease;
+#[cfg(feature = "kubeconfig")]
+mod login;
 mod observations;
+mod server;
 mod steps;
 #[cfg(test)]
 mod tests;
+mod token;
 pub(crate) mod transport;
 mod watch;
 
@@ -143,7 +151,7 @@ impl Engine for KubernetesEngine {
     fn ready(&self) -> BoxFuture<'_, Result<(), Error>> {
         let client = Arc::clone(&self.client);
         let timeout = self.connect_timeout;
-        let version = async move { client.api.server_version(RequestOptions::within(timeout)).await };
+        let version = async move { client.api.server_version(timeout).await };
         Box::pin(async move {
             let version = request_on(&self.keeper, version).await;
             version

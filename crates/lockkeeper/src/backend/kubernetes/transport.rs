@@ -25,6 +25,11 @@ pub(crate) trait ApiTransport: fmt::Debug + Send + Sync {
         timeout: Duration,
     ) -> BoxFuture<'_, Result<ApiReply, StepError>>;
 
+    /// Waits until there is a token, which a login program may take a while to get.
+    fn log_in(&self) -> BoxFuture<'_, Result<(), StepError>> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// This machine's wall clock, for the times in a Lease.
     fn unix_time(&self) -> Duration {
         unix_time()
@@ -66,17 +71,22 @@ impl ApiReply {
         self.status == 404 && self.json()["details"]["kind"] == kind
     }
 
-    /// The server's explanation, shortened and without control characters.
+    /// The server's explanation.
     pub(super) fn message(&self) -> String {
         let json = self.json();
         let text = String::from_utf8_lossy(&self.body);
-        let message = json["message"].as_str().unwrap_or(&text).trim();
-        message
-            .chars()
-            .take(MAX_MESSAGE_CHARS)
-            .map(|character| if character.is_control() { ' ' } else { character })
-            .collect()
+        quotable(json["message"].as_str().unwrap_or(&text))
     }
+}
+
+/// Shortens another program's message, and removes its control characters.
+pub(super) fn quotable(message: &str) -> String {
+    message
+        .trim()
+        .chars()
+        .take(MAX_MESSAGE_CHARS)
+        .map(|character| if character.is_control() { ' ' } else { character })
+        .collect()
 }
 
 /// The classes of requests.

@@ -4,7 +4,6 @@
 //! the whole process, or enable one with a cargo feature of Lockkeeper.
 
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -19,7 +18,7 @@ use tokio_rustls::TlsConnector;
 
 use super::resumption::TlsMaterial;
 use super::verifier::ServerVerifier;
-use super::{CertificateCheck, ClientIdentity, TlsSettings};
+use super::{CertificateCheck, ClientIdentity, PemSource, TlsSettings};
 use crate::base::file::read_small_file;
 use crate::connect::ServerStream;
 use crate::connect::url::invalid;
@@ -202,23 +201,27 @@ fn system_roots() -> Vec<CertificateDer<'static>> {
     rustls_native_certs::load_native_certs().certs
 }
 
-/// Reads a PEM file without its byte order marks. A bundle can have one before each certificate.
-fn read(file: &Path) -> Result<Vec<u8>, Error> {
-    let bytes = read_small_file(file).map_err(|error| unusable(file, &error.to_string()))?;
+/// Reads PEM text without its byte order marks. A bundle can have one before each certificate.
+fn read(source: &PemSource) -> Result<Vec<u8>, Error> {
+    let bytes = match source {
+        PemSource::File(file) => read_small_file(file).map_err(|error| unusable(source, &error.to_string()))?,
+        #[cfg(feature = "kubeconfig")]
+        PemSource::Inline { text, .. } => text.to_vec(),
+    };
     Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', "").into_bytes())
 }
 
-fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    Ok(CertificateDer::pem_slice_iter(&read(file)?).flatten().collect())
+fn certificates(source: &PemSource) -> Result<Vec<CertificateDer<'static>>, Error> {
+    Ok(CertificateDer::pem_slice_iter(&read(source)?).flatten().collect())
 }
 
-fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, Error> {
+fn private_key(source: &PemSource) -> Result<PrivateKeyDer<'static>, Error> {
     // The parser's error is dropped, because its message may quote the private key.
-    PrivateKeyDer::from_pem_slice(&read(file)?).map_err(|_| unusable(file, "no private key in PEM format"))
+    PrivateKeyDer::from_pem_slice(&read(source)?).map_err(|_| unusable(source, "no private key in PEM format"))
 }
 
-fn unusable(file: &Path, problem: &str) -> Error {
-    invalid(format!("the TLS file {} cannot be used: {problem}", file.display()))
+fn unusable(source: &PemSource, problem: &str) -> Error {
+    invalid(format!("{source:?} cannot be used: {problem}"))
 }
 
 /// Returns advice if the error is about a certificate of X.509 version 1, which rustls does not accept.

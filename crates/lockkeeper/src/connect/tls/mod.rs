@@ -14,6 +14,7 @@ mod resumption;
 #[cfg(feature = "tls-no-provider")]
 mod verifier;
 
+use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -42,15 +43,44 @@ pub(crate) struct TlsParameters<'a> {
     pub(crate) server_name: Option<&'a str>,
 }
 
-/// The files with which the client authenticates itself.
+/// Certificates or a key in PEM format.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) enum PemSource {
+    File(PathBuf),
+    /// The text itself, from this field of a kubeconfig.
+    #[cfg(feature = "kubeconfig")]
+    Inline {
+        field: &'static str,
+        text: Arc<[u8]>,
+    },
+}
+
+impl From<&str> for PemSource {
+    fn from(path: &str) -> Self {
+        Self::File(path.into())
+    }
+}
+
+/// Names the source, and never shows its text.
+impl fmt::Debug for PemSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::File(path) => write!(f, "the TLS file {}", path.display()),
+            #[cfg(feature = "kubeconfig")]
+            Self::Inline { field, .. } => write!(f, "the kubeconfig's {field}"),
+        }
+    }
+}
+
+/// The certificate and key with which the client authenticates itself.
 #[derive(Clone, Debug)]
 #[cfg_attr(
     not(feature = "tls-no-provider"),
     allow(dead_code, reason = "nothing is encrypted in this build")
 )]
 pub(crate) struct ClientIdentity {
-    pub(crate) certificate: PathBuf,
-    pub(crate) key: PathBuf,
+    pub(crate) certificate: PemSource,
+    pub(crate) key: PemSource,
 }
 
 /// The files and names for TLS.
@@ -60,9 +90,8 @@ pub(crate) struct ClientIdentity {
     allow(dead_code, reason = "nothing is encrypted in this build")
 )]
 pub(crate) struct TlsSettings {
-    /// The file with the certificates to trust instead of the system's. It may have those of certificate authorities,
-    /// or the servers' own certificates.
-    pub(crate) ca: Option<PathBuf>,
+    /// The certificates to trust instead of the system's: those of certificate authorities, or the servers' own.
+    pub(crate) ca: Option<PemSource>,
     pub(crate) identity: Option<ClientIdentity>,
     /// The name in the server's certificate, if it differs from the host.
     pub(crate) server_name: Option<String>,
@@ -131,7 +160,7 @@ impl TlsSettings {
         };
 
         Ok(Self {
-            ca: values.ca.map(PathBuf::from),
+            ca: values.ca.map(PemSource::from),
             identity,
             server_name: values.server_name.map(str::to_owned),
             alpn: None,

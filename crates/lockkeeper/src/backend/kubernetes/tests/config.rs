@@ -72,6 +72,9 @@ async fn the_last_token_is_used_while_its_file_cannot_be_read() {
 fn an_invalid_url_gets_advice_and_is_not_quoted() {
     for (url, advice) in [
         ("kubernetes://", "kubectl proxy"),
+        ("kubernetes://", "?context=NAME"),
+        ("kubernetes://api/shop?context=hunter2", "its own server"),
+        ("kubernetes+http://?context=hunter2", "its own server"),
         ("kubernetes:///shop", "kubectl proxy"),
         ("kubernetes://shop", "a host, but no namespace"),
         ("kubernetes://api/Hunter2", "lower-case"),

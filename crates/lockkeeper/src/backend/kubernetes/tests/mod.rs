@@ -3,4 +3,5 @@
 mod config;
 mod contract;
 mod http;
+mod kubeconfig;
 mod lease;

@@ -82,8 +82,8 @@ fn parameters_are_read() {
     let tls = config.options.tls.unwrap();
     assert_eq!(tls.ca, Some("/etc/my ca.pem".into()));
     let identity = tls.identity.unwrap();
-    assert_eq!(identity.certificate, std::path::Path::new("/c"));
-    assert_eq!(identity.key, std::path::Path::new("/k"));
+    assert_eq!(identity.certificate, "/c".into());
+    assert_eq!(identity.key, "/k".into());
     assert_eq!(tls.server_name.as_deref(), Some("redis.internal"));
 }
 

@@ -1,0 +1,173 @@
+//! Reads one context of the user's kubeconfig, with the crate `kube`.
+//!
+//! `kube` finds and merges the files, and runs a [login program](super::login). It sends no request.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use futures_util::FutureExt;
+use hyper::Uri;
+use kube::Config;
+use kube::client::ConfigExt;
+use kube::config::{AuthInfo, Cluster, Kubeconfig, KubeconfigError};
+use secrecy::ExposeSecret;
+
+use super::layers::headers_of;
+use super::login::LoginProgram;
+use super::server::{ApiServer, HTTPS_PORT};
+use super::token::{TokenFile, TokenSource};
+use crate::connect::url::invalid;
+use crate::connect::{ClientIdentity, PemSource, TlsSettings};
+use crate::error::Error;
+
+const HTTP_PORT: u16 = 80;
+
+/// How many of the kubeconfig's contexts an error lists.
+const MAX_LISTED_CONTEXTS: usize = 10;
+
+/// Reads the files that `KUBECONFIG` lists, or else `~/.kube/config`.
+pub(super) fn read_context(name: &str, tls: TlsSettings) -> Result<ApiServer, Error> {
+    context_in(Kubeconfig::read().map_err(unreadable)?, name, tls)
+}
+
+/// Finds the server of a context. `tls` has the URL's settings, which win over those of the context.
+pub(super) fn context_in(mut kubeconfig: Kubeconfig, name: &str, tls: TlsSettings) -> Result<ApiServer, Error> {
+    let cluster = cluster_of(&kubeconfig, name)?.clone();
+    let unusable = |problem: &str| invalid(format!("the context {name:?} cannot be used: {problem}"));
+    if cluster.proxy_url.as_ref().is_some_and(|url| !url.is_empty()) {
+        return Err(unusable("Lockkeeper supports no proxy-url; use `kubectl proxy`"));
+    }
+
+    kubeconfig.current_context = Some(name.to_owned());
+    let config = Config::try_from(kubeconfig).map_err(|error| unusable(&error.to_string()))?;
+    let url = &config.cluster_url;
+    let (default_port, is_encrypted) = match url.scheme_str() {
+        Some("https") => (HTTPS_PORT, true),
+        Some("http") => (HTTP_PORT, false),
+        _ => return Err(unusable("its server must begin with https://")),
+    };
+
+    let impersonation = config.extra_headers_layer().ok();
+    let impersonation = impersonation.and_then(|layer| headers_of(&layer).now_or_never()?.ok());
+    let mut server = ApiServer {
+        base_path: url.path().trim_end_matches('/').to_owned(),
+        headers: impersonation.ok_or_else(|| unusable("HTTP does not allow a character of the user to impersonate"))?,
+        namespace: namespace_of(&config),
+        ..ApiServer::at(address_of(url, default_port), None)
+    };
+
+    // Like kubectl, send no login in plain text.
+    if is_encrypted {
+        server.tls = Some(complete_tls(tls, &cluster, &config.auth_info).map_err(|problem| unusable(&problem))?);
+        add_token(&mut server, config);
+    }
+    Ok(server)
+}
+
+fn cluster_of<'a>(kubeconfig: &'a Kubeconfig, name: &str) -> Result<&'a Cluster, Error> {
+    let named = kubeconfig.contexts.iter().find(|context| context.name == name);
+    let Some(context) = named.and_then(|named| named.context.as_ref()) else {
+        let listed = kubeconfig.contexts.iter().take(MAX_LISTED_CONTEXTS);
+        let listed: Vec<_> = listed.map(|context| &context.name).collect();
+        return Err(invalid(format!(
+            "the kubeconfig has no context {name:?}; choose one from `kubectl config get-contexts`, which begins with \
+             {listed:?}"
+        )));
+    };
+
+    let wanted = &context.cluster;
+    let named = kubeconfig.clusters.iter().find(|cluster| cluster.name == *wanted);
+    let cluster = named.and_then(|named| named.cluster.as_ref());
+    cluster.ok_or_else(|| {
+        invalid(format!(
+            "the kubeconfig lacks the cluster {wanted:?} of the context {name:?}"
+        ))
+    })
+}
+
+/// `kubectl config set-context --namespace=` leaves an empty namespace, which means the default too.
+fn namespace_of(config: &Config) -> String {
+    match &*config.default_namespace {
+        "" => "default".to_owned(),
+        namespace => namespace.to_owned(),
+    }
+}
+
+fn address_of(url: &Uri, default_port: u16) -> (String, u16) {
+    let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
+    (host.to_owned(), url.port_u16().unwrap_or(default_port))
+}
+
+/// Adds what the URL has left open. An error is the end of a sentence about the context.
+fn complete_tls(mut tls: TlsSettings, cluster: &Cluster, user: &AuthInfo) -> Result<TlsSettings, String> {
+    let ca = pem(
+        "certificate-authority-data",
+        cluster.certificate_authority_data.as_deref(),
+        cluster.certificate_authority.as_deref(),
+    )?;
+    tls.ca = tls.ca.or(ca);
+    tls.server_name = tls.server_name.or_else(|| cluster.tls_server_name.clone());
+    if cluster.insecure_skip_tls_verify == Some(true) && tls.ca.is_none() {
+        let advice = "trust the server's certificate with tls-ca=FILE";
+        return Err(format!(
+            "it sets insecure-skip-tls-verify, but certificates are always verified; {advice}"
+        ));
+    }
+
+    let certificate = pem(
+        "client-certificate-data",
+        user.client_certificate_data.as_deref(),
+        user.client_certificate.as_deref(),
+    )?;
+    let key = pem(
+        "client-key-data",
+        user.client_key_data.as_ref().map(ExposeSecret::expose_secret),
+        user.client_key.as_deref(),
+    )?;
+    let identity = match (certificate, key) {
+        (Some(certificate), Some(key)) => Some(ClientIdentity { certificate, key }),
+        (None, None) => None,
+        _ => return Err("its user needs both a client certificate and a key, or neither".to_owned()),
+    };
+    tls.identity = tls.identity.or(identity);
+    Ok(tls)
+}
+
+/// A kubeconfig has each certificate or key as Base64 in `field`, or names its file.
+fn pem(field: &'static str, data: Option<&str>, file: Option<&str>) -> Result<Option<PemSource>, String> {
+    let Some(data) = data else {
+        return Ok(file.map(PemSource::from));
+    };
+    let text = STANDARD.decode(data).map_err(|_| format!("{field} is not Base64"))?;
+    let text = Arc::from(text);
+    Ok(Some(PemSource::Inline { field, text }))
+}
+
+/// Gives the server the token of the context's user. The order of the sources is kubectl's.
+fn add_token(server: &mut ApiServer, config: Config) {
+    let user = &config.auth_info;
+    if let Some(file) = &user.token_file {
+        server.token_source = Some(TokenSource::File(TokenFile::named(PathBuf::from(file))));
+    } else if let Some(token) = &user.token {
+        server.fixed_token = Some(token.expose_secret().to_owned());
+    } else if user.exec.is_some() || user.auth_provider.is_some() {
+        server.token_source = Some(TokenSource::Program(LoginProgram::new(config)));
+    }
+}
+
+fn unreadable(error: KubeconfigError) -> Error {
+    let problem = match error {
+        // The parser's message quotes the file, which has tokens and keys.
+        KubeconfigError::Parse(error) => match error.location() {
+            Some(location) => format!("line {} is malformed; see `kubectl config view`", location.line()),
+            None => "it is malformed; see `kubectl config view`".to_owned(),
+        },
+        KubeconfigError::ReadConfig(error, file) => format!("{}: {error}", file.display()),
+        other => other.to_string(),
+    };
+    invalid(format!(
+        "cannot read the kubeconfig, which is KUBECONFIG or else ~/.kube/config: {problem}"
+    ))
+}

@@ -1,0 +1,314 @@
+//! The contexts of a kubeconfig. The CLI's tests cover how its files are found.
+
+use std::path::Path;
+use std::{assert_matches, fs};
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use lockkeeper_testkit::KubernetesCluster;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::backend::kubernetes::config::KubernetesConfig;
+use crate::backend::kubernetes::kubeconfig::context_in;
+use crate::connect::TlsSettings;
+use crate::connect::url::ServerUrl;
+use crate::{Error, Keeper, Refusal};
+
+const URL: &str = "kubernetes://?context=ours";
+
+/// The verbs that an election needs on its Lease.
+const ELECT: [&str; 3] = ["get", "create", "update"];
+
+/// Parses `url` with a kubeconfig that has the context `ours`, and another as its current one.
+fn parse(url: &str, cluster: &Value, user: &Value) -> Result<KubernetesConfig, Error> {
+    let kubeconfig = json!({
+        "current-context": "production",
+        "contexts": [
+            { "name": "production", "context": { "cluster": "production", "user": "production" } },
+            { "name": "ours", "context": { "cluster": "ours", "user": "ours", "namespace": "shop" } },
+            { "name": "broken", "context": { "cluster": "absent" } },
+        ],
+        "clusters": [
+            { "name": "production", "cluster": { "server": "https://production.invalid" } },
+            { "name": "ours", "cluster": cluster },
+        ],
+        "users": [{ "name": "production", "user": { "token": "of-production" } }, { "name": "ours", "user": user }],
+    });
+
+    let url = ServerUrl::parse(url, &["context"])?;
+    let tls = TlsSettings::read(&url.parameters, "kubernetes+http", true)?.unwrap();
+    let name = url.parameters.get("context").unwrap();
+    KubernetesConfig::new(
+        &url,
+        context_in(serde_json::from_value(kubeconfig).unwrap(), name, tls)?,
+    )
+}
+
+fn parse_user(user: &Value) -> KubernetesConfig {
+    parse(URL, &json!({ "server": "https://api.invalid" }), user).unwrap()
+}
+
+fn config_on(cluster: &KubernetesCluster, namespace: &str, user: &Value) -> KubernetesConfig {
+    let server = format!("https://{}", cluster.address());
+    let cluster = json!({ "server": server, "certificate-authority-data": inline(cluster.ca_file()) });
+    parse(&format!("kubernetes:///{namespace}?context=ours"), &cluster, user).unwrap()
+}
+
+async fn connect(cluster: &KubernetesCluster, namespace: &str, user: &Value) -> Result<Keeper, Error> {
+    let (keeper, _) = Keeper::builder().build_on_kubernetes(config_on(cluster, namespace, user))?;
+    keeper.connected().await
+}
+
+fn inline(file: &Path) -> String {
+    STANDARD.encode(fs::read(file).unwrap())
+}
+
+/// A user whose login program is a shell script, which gets `argument` as `$0`.
+fn user_with_script(script: &str, argument: &Path) -> Value {
+    let exec = json!({ "command": "sh", "args": ["-c", script, argument], "interactiveMode": "Never" });
+    json!({ "exec": exec })
+}
+
+/// A login program that prints a token from a file, and counts its runs.
+struct TokenPrinter(TempDir);
+
+impl TokenPrinter {
+    fn new(token: &str) -> Self {
+        let printer = Self(TempDir::new().unwrap());
+        printer.set_token(token);
+        printer
+    }
+
+    fn set_token(&self, token: &str) {
+        let credential = json!({ "kind": "ExecCredential", "status": { "token": token } });
+        fs::write(self.0.path().join("credential"), credential.to_string()).unwrap();
+    }
+
+    /// The user whose program runs `first` before it prints.
+    fn user(&self, first: &str) -> Value {
+        let script = format!(r#"cd "$0"; echo >>runs; {first}; cat credential"#);
+        user_with_script(&script, self.0.path())
+    }
+
+    fn runs(&self) -> usize {
+        fs::read(self.0.path().join("runs")).map_or(0, |lines| lines.len())
+    }
+}
+
+#[test]
+async fn the_named_context_supplies_what_the_url_leaves_open() {
+    let user = json!({ "token": "ours" });
+    for (url, server, address, namespace, token) in [
+        (URL, "https://api", "api:443", "shop", Some("ours")),
+        (URL, "https://[fd00::1]:6443/", "[fd00::1]:6443", "shop", Some("ours")),
+        (URL, "http://127.0.0.1:8001", "127.0.0.1:8001", "shop", None),
+        (
+            "kubernetes://:given@/other?context=ours",
+            "https://api",
+            "api:443",
+            "other",
+            Some("given"),
+        ),
+        (
+            "kubernetes://?context=production",
+            "https://api",
+            "production.invalid:443",
+            "default",
+            Some("of-production"),
+        ),
+    ] {
+        let config = parse(url, &json!({ "server": server }), &user).unwrap();
+        assert_eq!(&*config.address(), address, "{url}, {server}");
+        assert_eq!(&*config.namespace, namespace, "{url}, {server}");
+        assert_eq!(&*config.base_path, "", "{url}, {server}");
+        assert_eq!(
+            config.current_token().await.unwrap().as_deref(),
+            token,
+            "{url}, {server}"
+        );
+    }
+}
+
+#[test]
+fn an_unusable_context_gets_advice_without_its_secrets() {
+    let api = json!({ "server": "https://api" });
+    let token = json!({ "token": "hunter2" });
+    for (context, cluster, user, advice) in [
+        ("", &api, &token, r#"["production", "ours", "broken"]"#),
+        ("Ours", &api, &token, r#"no context "Ours""#),
+        ("broken", &api, &token, r#"lacks the cluster "absent""#),
+        ("ours", &json!({}), &token, "url is missing"),
+        ("ours", &json!({ "server": "api:6443" }), &token, "https://"),
+        (
+            "ours",
+            &json!({ "server": "https://api", "proxy-url": "http://hunter2" }),
+            &token,
+            "proxy-url",
+        ),
+        (
+            "ours",
+            &json!({ "server": "https://api", "insecure-skip-tls-verify": true }),
+            &token,
+            "tls-ca=FILE",
+        ),
+        (
+            "ours",
+            &api,
+            &json!({ "client-key-data": "hunter2!" }),
+            "client-key-data is not Base64",
+        ),
+        ("ours", &api, &json!({ "client-key-data": "hunter22" }), "both"),
+        (
+            "ours",
+            &api,
+            &json!({ "client-certificate-data": "hunter22", "client-key-data": "hunter22" }),
+            "the kubeconfig's client-key-data cannot be used",
+        ),
+    ] {
+        let checked = parse(&format!("kubernetes://?context={context}"), cluster, user).and_then(|it| it.check());
+        let message = checked.unwrap_err().to_string();
+        assert!(message.contains(advice), "{advice}: {message}");
+        assert!(!message.contains("hunter2"), "{message}");
+    }
+}
+
+#[test]
+async fn a_token_file_may_end_in_a_newline_and_is_read_again() {
+    let folder = TempDir::new().unwrap();
+    let file = folder.path().join("token");
+    let config = parse_user(&json!({ "tokenFile": file }));
+
+    for (text, token) in [("first\n", "first"), ("rotated\r\n", "rotated")] {
+        fs::write(&file, text).unwrap();
+        assert_eq!(config.current_token().await.unwrap().unwrap(), token);
+    }
+}
+
+#[test]
+async fn a_crowd_shares_one_login_which_outlasts_its_first_request() {
+    let printer = TokenPrinter::new("hunter2");
+    let config = parse_user(&printer.user("true"));
+
+    // This request starts the program, and is dropped at once.
+    drop(config.current_token().now_or_never());
+    for token in join_all((0..100).map(|_| config.current_token())).await {
+        assert_eq!(token.unwrap().unwrap(), "hunter2");
+    }
+
+    assert_eq!(printer.runs(), 1);
+    assert!(!format!("{config:?}").contains("hunter2"));
+}
+
+#[test]
+async fn a_failed_login_names_its_cause_without_the_programs_output() {
+    let certificate = r#"echo '{"status": {"clientCertificateData": "a", "clientKeyData": "hunter2"}}'"#;
+    let script = |script| user_with_script(script, Path::new("hunter2"));
+    for (user, cause) in [
+        (json!({ "exec": { "command": "lockkeeper-absent" } }), "is it installed"),
+        (script("echo hunter2; echo log in first >&2; exit 3"), "3: log in first"),
+        (script("echo hunter2"), "ExecCredential"),
+        (script(certificate), "client certificate"),
+    ] {
+        let message = format!("{:?}", parse_user(&user).current_token().await.unwrap_err());
+        assert!(message.contains("login program"), "{message}");
+        assert!(message.contains(cause), "{message}");
+        assert!(!message.contains("hunter2"), "{message}");
+    }
+}
+
+#[test]
+async fn a_failed_login_is_tried_again() {
+    let printer = TokenPrinter::new("second");
+    let config = parse_user(&printer.user("mkdir failed && exit 1"));
+
+    assert!(config.current_token().await.is_err());
+    assert_eq!(config.current_token().await.unwrap().unwrap(), "second");
+}
+
+#[test(stores)]
+async fn a_rejected_token_is_replaced_without_an_error() {
+    let cluster = KubernetesCluster::shared().await;
+    let namespace = cluster.fresh_namespace();
+
+    // The first token is rejected, as an expired one is.
+    let printer = TokenPrinter::new("expired");
+    let config = config_on(cluster, &namespace, &printer.user("true"));
+    config.current_token().await.unwrap();
+    printer.set_token(&cluster.account(&namespace, "app", &ELECT, &[]).await);
+
+    let (keeper, _) = Keeper::builder().build_on_kubernetes(config).unwrap();
+    let leadership = keeper.election("janitor").campaign().await.unwrap();
+    leadership.unlock().await.unwrap();
+
+    assert_eq!(printer.runs(), 2);
+}
+
+#[test(stores)]
+async fn a_login_that_stays_rejected_is_reported() {
+    let cluster = KubernetesCluster::shared().await;
+    let printer = TokenPrinter::new("revoked");
+
+    let connected = connect(cluster, "default", &printer.user("true")).await;
+
+    assert_matches!(
+        connected,
+        Err(Error::Refused {
+            refusal: Refusal::Permission,
+            ..
+        })
+    );
+    assert_eq!(printer.runs(), 2);
+}
+
+/// Connecting has four seconds by default.
+#[test(timed)]
+async fn connecting_waits_for_a_slow_login() {
+    let cluster = KubernetesCluster::shared().await;
+    let printer = TokenPrinter::new(KubernetesCluster::ADMIN_TOKEN);
+
+    connect(cluster, "default", &printer.user("sleep 5")).await.unwrap();
+}
+
+#[test(stores)]
+async fn a_client_certificate_logs_in() {
+    let cluster = KubernetesCluster::shared().await;
+    let identity = cluster.admin_identity();
+    let user = json!({
+        "client-certificate-data": inline(identity.certificate()),
+        "client-key-data": inline(identity.key()),
+    });
+
+    let keeper = connect(cluster, &cluster.fresh_namespace(), &user).await.unwrap();
+
+    drop(keeper.election("janitor").campaign().await.unwrap());
+}
+
+#[test(stores)]
+async fn an_impersonating_user_has_only_the_others_rights() {
+    let cluster = KubernetesCluster::shared().await;
+    let user = json!({ "token": KubernetesCluster::ADMIN_TOKEN, "as": "visitor" });
+    let keeper = connect(cluster, "default", &user).await.unwrap();
+
+    let leader = keeper.election("janitor").leader().await;
+
+    assert_matches!(leader, Err(Error::Refused { detail, .. }) if detail.contains("visitor"));
+}
+
+#[test(stores)]
+async fn the_path_of_the_server_precedes_each_request() {
+    let cluster = KubernetesCluster::shared().await;
+    let server = json!({ "server": format!("https://{}/gateway/", cluster.address()) });
+    let url = format!("{URL}&tls-ca={}", cluster.ca_file().display());
+    let user = json!({ "token": KubernetesCluster::ADMIN_TOKEN, "as": "visitor" });
+    let (keeper, _) = Keeper::builder()
+        .build_on_kubernetes(parse(&url, &server, &user).unwrap())
+        .unwrap();
+
+    let leader = keeper.election("janitor").leader().await;
+
+    // The server's refusal quotes the path.
+    assert_matches!(leader, Err(Error::Refused { detail, .. }) if detail.contains("\"/gateway/apis/"));
+}
