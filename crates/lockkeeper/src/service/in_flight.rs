@@ -5,12 +5,13 @@
 //! - A [`TaskCount`] counts background tasks. A closing keeper waits until they have ended.
 
 use std::collections::BTreeMap;
+use std::mem::DropGuard;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::{Notify, SetOnce};
 
-use super::{Core, OnDrop, lock};
+use super::{Core, lock};
 use crate::base::clock::Moment;
 use crate::base::name::Name;
 use crate::base::task::notified_until;
@@ -120,10 +121,10 @@ pub(crate) struct TaskCount {
 
 impl TaskCount {
     /// Counts a task until the returned value is dropped.
-    pub(super) fn begin(self: &Arc<Self>) -> OnDrop<impl FnOnce() + use<>> {
+    pub(super) fn begin(self: &Arc<Self>) -> DropGuard<(), impl FnOnce(()) + use<>> {
         *lock(&self.count) += 1;
         let tasks = Arc::clone(self);
-        OnDrop::new(move || {
+        DropGuard::new((), move |()| {
             let mut count = lock(&tasks.count);
             *count -= 1;
             if *count == 0 {

@@ -4,9 +4,10 @@
 //! schedule has two loops for a moment.
 
 use std::collections::BTreeMap;
+use std::mem::DropGuard;
 use std::sync::Mutex;
 
-use super::{OnDrop, lock};
+use super::lock;
 use crate::base::name::Name;
 use crate::base::schedule::Schedule;
 
@@ -15,7 +16,11 @@ pub(crate) struct JobLoops(Mutex<BTreeMap<Name, Vec<Schedule>>>);
 
 impl JobLoops {
     /// Registers a loop until the returned value is dropped.
-    pub(crate) fn register<'a>(&'a self, name: &'a Name, schedule: &'a Schedule) -> OnDrop<impl FnOnce() + use<'a>> {
+    pub(crate) fn register<'a>(
+        &'a self,
+        name: &'a Name,
+        schedule: &'a Schedule,
+    ) -> DropGuard<(), impl FnOnce(()) + use<'a>> {
         let mut loops = lock(&self.0);
         let schedules = loops.entry(name.clone()).or_default();
         let has_conflict = schedules.iter().any(|other| other != schedule);
@@ -25,7 +30,7 @@ impl JobLoops {
         if has_conflict {
             tracing::warn!(%name, "two loops repeat one job on different schedules; give each job its own name");
         }
-        OnDrop::new(move || self.remove(name, schedule))
+        DropGuard::new((), move |()| self.remove(name, schedule))
     }
 
     fn remove(&self, name: &Name, schedule: &Schedule) {

@@ -4,12 +4,12 @@
 //! records a success, which stays true without the lock.
 
 use std::future::poll_fn;
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::task::Poll;
 
 use futures_util::future::BoxFuture;
 
-use super::OnDrop;
 use super::hold::Hold;
 use super::job::JobCall;
 use super::job_outage::Outage;
@@ -106,7 +106,10 @@ impl GuardInner {
         let core = Arc::clone(self.core());
         let hold = Arc::clone(&self.hold);
         hold.users.begin_mark_write();
-        let pending = (OnDrop::new(move || hold.users.end_mark_write()), core.flush.begin());
+        let pending = (
+            DropGuard::new((), move |()| hold.users.end_mark_write()),
+            core.flush.begin(),
+        );
 
         let task = task(self);
         core.executor.spawn_short(Box::pin(async move {

@@ -11,6 +11,7 @@
 //!
 //! Each shard has its own slots, so a silent shard delays no other.
 
+use std::mem::DropGuard;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -18,8 +19,8 @@ use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot};
 
+use super::Core;
 use super::retry::FailureStreak;
-use super::{Core, OnDrop};
 use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::name::Name;
 use crate::base::random::HashMap;
@@ -132,13 +133,13 @@ impl ServerTraffic {
     }
 
     /// Counts a revocation in the backlog, until the returned value is dropped.
-    pub(super) fn add_to_backlog(self: &Arc<Self>) -> OnDrop<impl FnOnce() + use<>> {
+    pub(super) fn add_to_backlog(self: &Arc<Self>) -> DropGuard<(), impl FnOnce(()) + use<>> {
         self.backlog.fetch_add(1, Ordering::AcqRel);
         let server = Arc::clone(self);
 
         // The match is on the size before this revocation left. If the backlog has just fallen below the limit, all
         // waiting attempts may proceed. If it is still full, one attempt takes the place of this revocation.
-        OnDrop::new(move || match server.backlog.fetch_sub(1, Ordering::AcqRel) {
+        DropGuard::new((), move |()| match server.backlog.fetch_sub(1, Ordering::AcqRel) {
             ..MAX_BACKLOG => {}
             MAX_BACKLOG => server.room.notify_waiters(),
             _ => server.room.notify_one(),

@@ -8,6 +8,7 @@ mod idle;
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::mem::DropGuard;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -19,8 +20,8 @@ use self::idle::IdleWait;
 use crate::base::clock::{Clock, Moment};
 use crate::base::lock;
 use crate::error::Error;
+use crate::service::Core;
 use crate::service::parking::{ParkedThread, block_on_alone};
-use crate::service::{Core, OnDrop};
 
 /// A clock for tests that moves only when you advance it.
 ///
@@ -162,7 +163,7 @@ impl ManualClock {
             let key = (moment, self.0.last_serial.fetch_add(1, Ordering::Relaxed));
             let (sender, fired) = oneshot::channel();
             lock(&self.0.timers).insert(key, sender);
-            let _remove = OnDrop::new(|| {
+            let _remove = DropGuard::new((), |()| {
                 let sender = lock(&self.0.timers).remove(&key);
                 drop(sender);
             });

@@ -81,7 +81,7 @@ impl LeaderMeter {
         let _leading = {
             let gauge = self.gauge();
             gauge.increment(1);
-            crate::service::OnDrop::new(move || gauge.decrement(1))
+            std::mem::DropGuard::new((), move |()| gauge.decrement(1))
         };
         term.await
     }

@@ -19,6 +19,7 @@
 //! does not move can then change to the queue of one that does (`Search::faster_than`).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::DropGuard;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -36,7 +37,7 @@ use crate::error::Error;
 use crate::service::attempt::Request;
 use crate::service::wait_queue::WaitQueue;
 use crate::service::waiting::{confirmation, recheck_after};
-use crate::service::{Core, OnDrop, lock};
+use crate::service::{Core, lock};
 
 /// Limits the reads that timers cause to 200 names a second.
 ///
@@ -157,14 +158,14 @@ impl Search {
             let Some(index) = lock(&offers.free).pop_first() else {
                 offers.idle.send_modify(|idle| *idle += 1);
                 // The caller counts as idle until it is woken or cancelled.
-                let _woken = OnDrop::new(|| offers.idle.send_modify(|idle| *idle -= 1));
+                let _woken = DropGuard::new((), |()| offers.idle.send_modify(|idle| *idle -= 1));
                 offers.added.notified().await;
                 continue;
             };
 
-            let cancelled = OnDrop::new(|| offers.add(index));
+            let cancelled = DropGuard::new((), |()| offers.add(index));
             let result = timeout.try_for(&offers.queues[index], request).await;
-            cancelled.disarm();
+            DropGuard::dismiss(cancelled);
 
             match result {
                 // Another client was faster, or the server is unavailable. Wait for the next offer. If an outage lasts,

@@ -1,5 +1,6 @@
 //! The attempts that a semaphore makes for the waiters behind the head (`state/mode/concurrent_permits.rs`).
 
+use std::mem::DropGuard;
 use std::sync::Arc;
 
 use super::WaitQueue;
@@ -7,8 +8,8 @@ use super::revocation::Withdrawal;
 use super::state::AttemptPlan;
 use super::waiter::LocalWaiter;
 use crate::service::attempt::{Attempt, AttemptOutcome};
+use crate::service::lock;
 use crate::service::traffic::RequestClass;
-use crate::service::{OnDrop, lock};
 
 impl WaitQueue {
     /// Makes an additional attempt for a semaphore, beside that of the head. It has no queue entry, and reports no
@@ -25,11 +26,11 @@ impl WaitQueue {
             AttemptPlan::SINGLE.block,
         ));
 
-        let cancelled = OnDrop::new(|| self.revoke(&attempt, Withdrawal::MaybeGranted));
+        let cancelled = DropGuard::new((), |()| self.revoke(&attempt, Withdrawal::MaybeGranted));
         let outcome = attempt
             .run_in_turn(&self.core, RequestClass::Waiter, retry_deadline)
             .await;
-        cancelled.disarm();
+        DropGuard::dismiss(cancelled);
 
         if let AttemptOutcome::Granted(grant) = outcome {
             return self.serve_head(grant, self.core.now());

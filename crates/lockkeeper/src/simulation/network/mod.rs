@@ -17,6 +17,7 @@ mod travel;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::mem::DropGuard;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -34,7 +35,6 @@ pub use self::rule::Rule;
 pub(crate) use self::travel::{connection_reset, pause};
 use crate::base::clock::Clock;
 use crate::base::{Locked, lock, task};
-use crate::service::OnDrop;
 
 /// How long a message takes in each direction, unless a test sets another time.
 const DEFAULT_LATENCY: Duration = Duration::from_millis(1);
@@ -121,7 +121,7 @@ impl Network {
         // The chooser, the check and the rules may hold clones of the network, which makes a reference cycle. The task
         // below never ends, so it is dropped when the runtime shuts down, and then breaks the cycle.
         let shared = Arc::clone(&network.0);
-        let at_shutdown = OnDrop::new(move || {
+        let at_shutdown = DropGuard::new((), move |()| {
             let rules = std::mem::take(&mut lock(&shared.state).rules);
             let check = lock(&shared.state).check.take();
             let chooser = lock(&shared.chooser).take();

@@ -4,6 +4,7 @@
 //! *legs* of one `Trip`, and a signal has a single leg. At the start of each leg, the faults from the rules and from
 //! the chooser are combined into a `Route`, which says what happens on that leg.
 
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +17,6 @@ use super::rule::{Effect, Leg};
 use super::{Call, Fault, Link, Outage, Rule, State};
 use crate::base::lock;
 use crate::engine::{Cause, StepError};
-use crate::service::OnDrop;
 
 /// The combined effect of all faults on one leg of a call.
 #[derive(Default)]
@@ -136,7 +136,7 @@ impl Trip {
         }
 
         network.state().in_flight += 1;
-        let in_flight = OnDrop::new(move || {
+        let in_flight = DropGuard::new((), move |()| {
             let mut state = network.state();
             state.in_flight -= 1;
             let is_drained = state.in_flight == 0;

@@ -3,6 +3,7 @@
 //! Each channel has a task that subscribes over the simulated network, and subscribes again whenever the connection
 //! breaks. The task also marks the channel as live or not, which tells waiters whether signals can arrive.
 
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -17,7 +18,6 @@ use super::server::ModelServer;
 use crate::backend::recipes::message::Message;
 use crate::base::timeouts::PING_INTERVAL;
 use crate::engine::{Channel, Notice, SignalTable};
-use crate::service::OnDrop;
 use crate::simulation::network::{Call, CallKind, Link, pause};
 
 /// The pause after a subscription has failed.
@@ -97,7 +97,7 @@ impl Listener {
                 closed_by_server: Notify::new(),
             });
 
-            let ending = OnDrop::new(|| self.end(&subscriber));
+            let ending = DropGuard::new((), |()| self.end(&subscriber));
             let was_live = tokio::select! {
                 biased;
                 () = self.link.crashed() => false,
