@@ -10,6 +10,7 @@
 //! Each id also contains the keeper's [`ProcessId`], with which an inspection finds the description of the holder.
 
 use std::fmt;
+use std::fmt::NumBuffer;
 use std::sync::Arc;
 
 use crc::{CRC_32_ISO_HDLC, Crc};
@@ -187,7 +188,7 @@ impl OwnerSource {
         // The number has 63 bits, and setting the highest of them gives it 19 digits. Redisson's number is a thread id,
         // which is far shorter. So the length distinguishes the two libraries' waiters in a shared queue.
         let number = u64::from_le_bytes(random::bytes()) >> 1 | 1 << 62;
-        let id = [&self.uuid, ":", itoa::Buffer::new().format(number)].concat();
+        let id = [&self.uuid, ":", number.format_into(&mut NumBuffer::new())].concat();
         Owner(id.into())
     }
 
