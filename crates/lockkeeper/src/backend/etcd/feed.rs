@@ -8,7 +8,6 @@
 //! serves a watch that starts in the past only every 100 ms. So the order is reversed: the watch starts at the present,
 //! and the keys are read once the server has confirmed the watch.
 
-use std::convert::Infallible;
 use std::mem;
 use std::sync::Arc;
 
@@ -87,7 +86,7 @@ impl Feeds {
         client: &Arc<EtcdClient>,
         connection: &MemberConnection,
         requests: mpsc::UnboundedReceiver<WatchRequest>,
-    ) -> Result<Infallible, Status> {
+    ) -> Result<!, Status> {
         let mut responses = connection.watch(requests).await?;
         while let Some(response) = responses.message().await? {
             lock(&self.0).deliver(client, response)?;

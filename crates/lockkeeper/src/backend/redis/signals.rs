@@ -15,7 +15,6 @@
 //! The connection carries nothing but subscriptions and pings. While any channel is in use, a periodic check, the
 //! *heartbeat*, sends a `PING` if the connection has been silent.
 
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -162,7 +161,7 @@ impl Subscriber {
 
     /// Keeps the subscriptions of one connection up to date. It returns only when the connection must be replaced, or
     /// when the table is dropped. `broken_before` is the server's count of broken connections when this one was opened.
-    async fn serve(&mut self, connection: &Connection, pushes: &PushState, broken_before: u64) -> Option<Infallible> {
+    async fn serve(&mut self, connection: &Connection, pushes: &PushState, broken_before: u64) -> Option<!> {
         let mut next_heartbeat = Instant::now() + PING_INTERVAL;
         self.subscribed.clear();
         self.refused.clear();

@@ -15,7 +15,6 @@
 //!
 //! If the store can detect a restore, a check lists the entries only after one. Otherwise every check lists them.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -41,7 +40,7 @@ const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl SessionEngine {
     /// Checks the session's entries regularly, until the future is dropped.
-    pub(super) async fn undo_restores(&self, session: &dyn Session) -> Infallible {
+    pub(super) async fn undo_restores(&self, session: &dyn Session) -> ! {
         let mut undone = 0;
         loop {
             sleep(MAX_CHECK_INTERVAL.min(session.proof().timeout / CHECKS_PER_TIMEOUT)).await;

@@ -6,7 +6,6 @@
 //! catches the task when the driver spawns it, and runs it itself. To close the connection, it drops the task.
 
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
@@ -80,7 +79,7 @@ pub(super) async fn start_encrypted(
         }
         // Keep the tunnel's port open until the driver's task is dropped. The driver may still have to read the last
         // reply, and if it reconnects, it must not find another program on that port.
-        std::future::pending::<Infallible>().await
+        std::future::pending::<!>().await
     });
 
     let started = tokio::select! {
@@ -327,7 +326,7 @@ impl ZooKeeperConnection {
     ///
     /// A call may take several round trips, but this connection sees only its final result. So a slow member would look
     /// silent until then. A *probe* is a `sync` request that is sent only to get a reply in the meantime.
-    async fn follow_progress(&self, client: &Client) -> Infallible {
+    async fn follow_progress(&self, client: &Client) -> ! {
         loop {
             sleep(NO_REPLY_AFTER).await;
             if self.claim_probe(NO_REPLY_AFTER) && client.sync("/").boxed().await.is_ok() {
@@ -362,7 +361,7 @@ impl ZooKeeperConnection {
 
     /// Probes the member while a watch waits in silence. If the member were frozen or cut off, a waiter would otherwise
     /// never learn of a release.
-    async fn probe_while_silent(&self) -> Infallible {
+    async fn probe_while_silent(&self) -> ! {
         loop {
             sleep(PING_INTERVAL / 2).await;
             if self.claim_probe(PING_INTERVAL) {

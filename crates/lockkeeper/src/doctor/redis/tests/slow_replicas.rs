@@ -1,7 +1,5 @@
 //! Diagnoses of a master whose replicas confirm late.
 
-use std::convert::Infallible;
-
 use lockkeeper_testkit::{RedisCluster, ReplicatedGroup, with_parameters};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -47,7 +45,7 @@ impl<'a> MigrationTool<'a> {
     }
 
     /// Acknowledges each `WAIT` after the next of these delays. The last delay repeats.
-    async fn acknowledge_after(&mut self, delays: &[Duration]) -> Infallible {
+    async fn acknowledge_after(&mut self, delays: &[Duration]) -> ! {
         let repeated = std::iter::repeat_n(delays.last().unwrap(), 20);
         for delay in delays.iter().chain(repeated) {
             wait_until("a WAIT", Duration::from_secs(60), async || {
