@@ -77,7 +77,7 @@ impl JobCall {
             write(call).await
         };
 
-        let written = self.core().overflow(writing, drop).await.and_then(|written| written);
+        let written = self.core().overflow(writing, drop).await.flatten();
         written.map_err(|failures| (failures.error_at(self.core().now())).into_error("writing the mark of", &self.mark))
     }
 

@@ -52,7 +52,7 @@ impl JobCall {
             Ok(ask_once(core, ForceRelease(call.start_mark()), CLEARING, name, JOB.kind).await)
         };
 
-        match self.core().overflow(clearing, drop).await.and_then(|cleared| cleared) {
+        match self.core().overflow(clearing, drop).await.flatten() {
             Ok(cleared) => cleared.map(drop),
             Err(failures) => Err(failures.error.into_error(CLEARING, &self.mark)),
         }
