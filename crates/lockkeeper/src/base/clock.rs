@@ -126,30 +126,33 @@ pub(crate) fn unix_time() -> Duration {
 pub(crate) struct SystemClock;
 
 impl Clock for SystemClock {
-    /// On Windows, `Instant` reads `QueryPerformanceCounter`, which includes standby and hibernation.
-    #[cfg(not(unix))]
     fn now(&self) -> Duration {
-        static ORIGIN: std::sync::LazyLock<std::time::Instant> = std::sync::LazyLock::new(std::time::Instant::now);
-        // Add a second, so that every reading is later than `Moment::ZERO`, as the time since boot is on Unix.
-        ORIGIN.elapsed() + Duration::from_secs(1)
-    }
+        cfg_select! {
+            // `Instant` stops during suspend on Linux and macOS. These two clocks keep running.
+            any(target_os = "linux", target_os = "android") => read(rustix::time::ClockId::Boottime),
+            unix => read(rustix::time::ClockId::Monotonic),
+            // On Windows, `Instant` reads `QueryPerformanceCounter`, which includes standby and hibernation.
+            _ => {{
+                use std::sync::LazyLock;
+                use std::time::Instant;
 
-    /// `Instant` stops during suspend on Linux and macOS. Linux's `CLOCK_BOOTTIME` and macOS's `CLOCK_MONOTONIC` keep
-    /// running.
-    #[cfg(unix)]
-    fn now(&self) -> Duration {
-        #[cfg(any(target_os = "linux", target_os = "android"))]
-        let id = rustix::time::ClockId::Boottime;
-        #[cfg(not(any(target_os = "linux", target_os = "android")))]
-        let id = rustix::time::ClockId::Monotonic;
-        let time = rustix::time::clock_gettime(id);
-
-        // Neither part is ever negative on these clocks.
-        Duration::new(
-            u64::try_from(time.tv_sec).unwrap_or(0),
-            u32::try_from(time.tv_nsec).unwrap_or(0),
-        )
+                static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+                // Add a second, so that every reading is later than `Moment::ZERO`, as the time since boot is on Unix.
+                ORIGIN.elapsed() + Duration::from_secs(1)
+            }}
+        }
     }
+}
+
+#[cfg(unix)]
+fn read(clock: rustix::time::ClockId) -> Duration {
+    let time = rustix::time::clock_gettime(clock);
+
+    // Neither part is ever negative on these clocks.
+    Duration::new(
+        u64::try_from(time.tv_sec).unwrap_or(0),
+        u32::try_from(time.tv_nsec).unwrap_or(0),
+    )
 }
 
 #[cfg(test)]

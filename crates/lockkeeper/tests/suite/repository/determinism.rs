@@ -49,6 +49,7 @@ fn has_unbiased_select(text: &str) -> bool {
     let code: String = lines
         .flat_map(|line| line.split("//").next().unwrap().split_whitespace())
         .collect();
+    let code = code.replace("cfg_select!", "");
     code.split("select!").skip(1).any(|body| !body.starts_with("{biased;"))
 }
 
