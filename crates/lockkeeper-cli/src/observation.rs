@@ -275,7 +275,7 @@ mod tests {
     use std::time::Duration;
 
     const INTERVAL: Duration = Duration::from_millis(1);
-    const HOUR: Duration = Duration::from_secs(3_600);
+    const HOUR: Duration = Duration::from_hours(1);
 
     #[tokio::test]
     async fn added_changed_and_removed_locks_are_reported() {

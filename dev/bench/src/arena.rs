@@ -22,7 +22,7 @@ const FIRST_TURN: Duration = Duration::from_millis(250);
 const WARM_UP_TURN: Duration = Duration::from_secs(2);
 
 /// The longest warm-up of a JVM for one line.
-const MAX_WARM_UP: Duration = Duration::from_secs(180);
+const MAX_WARM_UP: Duration = Duration::from_mins(3);
 
 /// The factor by which a rate must exceed all earlier ones to count as rising.
 const MIN_RISE: f64 = 1.02;

@@ -22,7 +22,7 @@ use crate::load::Load;
 const PEERS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/peers/run");
 
 /// How long a reply may take beyond the length of the load.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
+const REPLY_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// What a worker reports of a load.
 #[derive(Clone, Copy, Debug)]

@@ -12,10 +12,10 @@ use lockkeeper_testkit::Process;
 use tokio::sync::oneshot;
 
 /// A virtual machine starts slowly on a busy machine.
-const START_TIMEOUT: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The longest that any request may take; only a hung peer needs so long.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
+const ANSWER_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Outstanding requests, or `None` once the peer has exited.
 type Waiting = Option<HashMap<u64, oneshot::Sender<String>>>;

@@ -40,7 +40,7 @@ impl Default for Times {
     fn default() -> Self {
         Self {
             watchdog: Duration::from_secs(30),
-            fair_wait: Duration::from_secs(300),
+            fair_wait: Duration::from_mins(5),
         }
     }
 }

@@ -18,7 +18,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 const NAME: &str = "janitor";
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Starts a peer's driver.
 fn peer(library: &str, server: SocketAddr, namespace: &str, lease: Duration) -> Process {
@@ -249,7 +249,7 @@ async fn measure(library: &str) -> Figures {
     // Reset both counters, and count for a minute.
     let take_counts = || [&first, &second].map(|candidate| candidate.requests.swap(0, Ordering::Relaxed) as f64);
     take_counts();
-    sleep(Duration::from_secs(60)).await;
+    sleep(Duration::from_mins(1)).await;
     let [of_leader, of_standby] = take_counts();
 
     let ((), after_resignation) = tokio::join!(first.resign(), second.wait_until_leading());

@@ -39,7 +39,7 @@ async fn set_nx(redis: &mut MultiplexedConnection, value: &str) -> Outcome<bool>
 }
 
 async fn beside_old_job(keeper: &Keeper, work: impl AsyncFn() -> Outcome) -> Outcome {
-    let job = keeper.job("lock:report").once_per(Duration::from_secs(3600));
+    let job = keeper.job("lock:report").once_per(Duration::from_hours(1));
     let old_key = keeper.mutex("job-lock:default:report").layout(Layout::Plain);
 
     job.repeat(async |_| match old_key.try_lock().await {
@@ -178,7 +178,7 @@ async fn an_operator_can_free_a_lock_of_rslock() {
 
     // The `unwrap`s are the check: the lease is an hour, so a round can lock only if the one before has freed the key.
     for _ in 0..20 {
-        let _lock = locks.lock("lock:order:1", Duration::from_secs(3_600)).await.unwrap();
+        let _lock = locks.lock("lock:order:1", Duration::from_hours(1)).await.unwrap();
         _ = keeper.force_unlock("lock:order:1").await.unwrap();
     }
 }
@@ -250,8 +250,8 @@ async fn from_advisory_locks() {
     with_lockkeeper(&third, assert_busy(second)).await.unwrap();
 }
 
-const HOUR: Duration = Duration::from_secs(3600);
-const MINUTE: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_hours(1);
+const MINUTE: Duration = Duration::from_mins(1);
 const OLD_KEY: &str = "job-lock:default:report";
 
 /// What the old code does with its key after the work.

@@ -47,7 +47,7 @@ const STARTED: &str = "ChromeDriver was started successfully on port ";
 /// How many ports the driver may try.
 const PORTS: usize = 10;
 /// Timeout for the driver's start and for each of its responses.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A page that draws takes a whole core, so more browsers at once would starve their own tests.
 static BROWSERS_AT_ONCE: Semaphore = Semaphore::const_new(2);

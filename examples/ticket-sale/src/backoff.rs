@@ -4,7 +4,7 @@ use crate::error::SaleError;
 use std::time::{Duration, Instant};
 
 /// How long to keep retrying: long enough for a server to restart with its data.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_TIMEOUT: Duration = Duration::from_mins(1);
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
 const MAX_PAUSE: Duration = Duration::from_millis(250);
 

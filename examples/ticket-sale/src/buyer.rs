@@ -6,7 +6,7 @@ use std::time::Duration;
 /// The longest pause before a purchase.
 const MAX_THINKING_TIME: Duration = Duration::from_millis(2);
 /// How long a buyer waits for the lock before it gives up a purchase.
-pub(crate) const MAX_WAIT: Duration = Duration::from_secs(300);
+pub(crate) const MAX_WAIT: Duration = Duration::from_mins(5);
 
 /// Pauses before a purchase, outside any lock. Otherwise the last buyer would always be first again.
 pub(crate) async fn think() {

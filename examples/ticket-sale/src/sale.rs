@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// How often the stock's expiry is extended. It is much shorter than the key's lifetime.
-const EXTEND_EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
+const EXTEND_EXPIRY_INTERVAL: Duration = Duration::from_mins(1);
 /// Timeout for deleting the keys after a sale. If that fails, they expire.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 

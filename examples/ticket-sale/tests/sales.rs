@@ -256,7 +256,7 @@ async fn tickets_left(server: &RedisServer) -> Option<u64> {
 }
 
 async fn wait_until_left_below(server: &RedisServer, bound: u64) -> u64 {
-    wait_until("tickets to be sold", Duration::from_secs(120), async || {
+    wait_until("tickets to be sold", Duration::from_mins(2), async || {
         let seen = tickets_left(server).await;
         seen.filter(|left| *left < bound).ok_or(seen)
     })
@@ -285,7 +285,7 @@ async fn the_mutex_oversells_nothing_while_its_server_is_killed_and_restarted_wi
         assert!(after > 0 && after <= before, "{before} before, {after} after");
     }
 
-    let line = sale.next_line(Duration::from_secs(300)).await.expect("a report");
+    let line = sale.next_line(Duration::from_mins(5)).await.expect("a report");
     let status = sale.wait(Duration::from_secs(30)).await.expect("the end");
     assert!(status.success(), "{status} after {line}");
     assert_exact(&report(&line), tickets);
@@ -306,7 +306,7 @@ async fn the_spin_and_optimistic_strategies_survive_a_restart() {
 
         server.restart();
 
-        let line = sale.next_line(Duration::from_secs(120)).await.expect("a report");
+        let line = sale.next_line(Duration::from_mins(2)).await.expect("a report");
         let status = sale.wait(Duration::from_secs(30)).await.expect("the end");
         assert!(status.success(), "{status} after {line}");
         assert_exact(&report(&line), 150);
@@ -331,7 +331,7 @@ async fn every_key_expires_and_a_lost_stock_is_an_error() {
 
     // The server loses the stock, so the program fails without a report.
     server.restart_empty();
-    let silence = sale.next_line(Duration::from_secs(60)).await.expect_err("no report");
+    let silence = sale.next_line(Duration::from_mins(1)).await.expect_err("no report");
     assert_eq!(silence.kind(), std::io::ErrorKind::UnexpectedEof);
     let status = sale.wait(Duration::from_secs(30)).await.expect("the end");
     assert_eq!(status.code(), Some(1));

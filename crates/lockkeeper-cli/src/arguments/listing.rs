@@ -99,7 +99,7 @@ pub struct WatchArguments {
 /// A message for the user.
 pub(super) fn parse_interval(text: &str) -> Result<Duration, String> {
     let interval = parse_duration(text).map_err(|error| error.to_string())?;
-    if (Duration::from_millis(50)..=Duration::from_secs(3_600)).contains(&interval) {
+    if (Duration::from_millis(50)..=Duration::from_hours(1)).contains(&interval) {
         Ok(interval)
     } else {
         Err("it must be between 50ms and 1h".to_owned())

@@ -52,7 +52,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_slow_refresh_outlives_its_request_and_is_shared() {
-        const LONG: Duration = Duration::from_secs(60);
+        const LONG: Duration = Duration::from_mins(1);
         let cache = Cache::new(0);
         let (finish, finished) = tokio::sync::oneshot::channel();
         let slow = async { (finished.await.expect("a value"), LONG) };

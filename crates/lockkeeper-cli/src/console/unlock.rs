@@ -22,7 +22,7 @@ use std::time::{Duration, Instant, SystemTime};
 /// Maximum length of the reason.
 const MAX_REASON_CHARS: usize = 500;
 /// One wrong token is logged per interval. The others are only counted.
-const WRONG_TOKEN_LOG_INTERVAL: Duration = Duration::from_secs(60);
+const WRONG_TOKEN_LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Authorizes, performs and logs force unlocks.
 pub(super) struct Unlocker {

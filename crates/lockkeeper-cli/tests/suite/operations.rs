@@ -89,7 +89,7 @@ fn doctor_checks_a_quorum_and_each_of_its_nodes() {
     servers[2].kill();
     let uptime = async |server: &RedisServer| server.info_field("server", "uptime_in_seconds").await.parse::<u64>();
     let has_aged = async || uptime(&servers[1]).await.unwrap() > 31;
-    let aged = lockkeeper_testkit::wait_until("the nodes count", std::time::Duration::from_secs(60), has_aged);
+    let aged = lockkeeper_testkit::wait_until("the nodes count", std::time::Duration::from_mins(1), has_aged);
     tokio::runtime::Runtime::new().unwrap().block_on(aged);
 
     let output = run(&url, &["doctor"]);

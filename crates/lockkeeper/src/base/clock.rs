@@ -26,7 +26,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 ///
 /// impl lockkeeper::Clock for AfterSleep {
 ///     fn now(&self) -> Duration {
-///         self.0.elapsed() + Duration::from_secs(3600)
+///         self.0.elapsed() + Duration::from_hours(1)
 ///     }
 /// }
 /// # lockkeeper::Clock::now(&AfterSleep(std::time::Instant::now()));

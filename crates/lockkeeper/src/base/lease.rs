@@ -17,7 +17,7 @@ const MIN_LEASE: Duration = Duration::from_millis(10);
 const MIN_DEFAULT_MARGIN: Duration = Duration::from_millis(20);
 
 /// The longest lease accepted. It bounds how long a crashed holder can block a name.
-pub(crate) const MAX_LEASE: Duration = Duration::from_secs(24 * 60 * 60);
+pub(crate) const MAX_LEASE: Duration = Duration::from_hours(24);
 
 /// The default lease. A request's timeout is capped at a fraction of its lease, and calls that hold nothing use this
 /// lease for that cap.

@@ -15,7 +15,7 @@ use crate::{Error, Keeper};
 /// How long glibc waits for a dead name server before it asks the next.
 const DEAD_NAME_SERVER: Duration = Duration::from_secs(5);
 
-pub(super) const NEVER: Duration = Duration::from_secs(3_600);
+pub(super) const NEVER: Duration = Duration::from_hours(1);
 
 const SHORT_TIMEOUTS: &str = "connect-timeout=500ms&response-timeout=500ms";
 

@@ -42,7 +42,7 @@ async fn assert_socket_lasts(url: &str, server: SocketAddr, silence: Duration) {
 #[test(stores)]
 async fn a_socket_to_postgres_outlasts_a_short_cut() {
     let server = PostgresServer::shared().await;
-    assert_socket_lasts(&server.fresh_url(), server.address(), Duration::from_secs(60)).await;
+    assert_socket_lasts(&server.fresh_url(), server.address(), Duration::from_mins(1)).await;
 }
 
 #[test(stores)]

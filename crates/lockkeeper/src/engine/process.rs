@@ -41,7 +41,7 @@ pub(crate) struct ProcessList {
 pub(crate) type SessionAges = HashMap<String, Duration>;
 
 /// How often a keeper writes its process record. That also restores it after a data loss, and opens a connection.
-pub(crate) const PROCESS_RECORD_INTERVAL: Duration = Duration::from_secs(60);
+pub(crate) const PROCESS_RECORD_INTERVAL: Duration = Duration::from_mins(1);
 
 /// What a deployment knows about one process.
 #[derive(Clone, Debug)]

@@ -223,7 +223,7 @@ macro_rules! forward_leave_to_expire {
             ///
             /// # Examples
             /// ```
-            /// let lease = lockkeeper::Lease::fixed(std::time::Duration::from_secs(60));
+            /// let lease = lockkeeper::Lease::fixed(std::time::Duration::from_mins(1));
             /// let prices = lockkeeper::Keeper::embedded().rwlock("lock:prices").lease(lease);
             /// prices.blocking_write()?.leave_to_expire()?;
             /// assert!(prices.blocking_try_read().unwrap_err().is_busy());

@@ -40,7 +40,7 @@ macro_rules! leave_to_expire_method {
             /// use std::time::Duration;
             ///
             /// let keeper = Keeper::embedded();
-            /// let lease = Lease::fixed(Duration::from_secs(60));
+            /// let lease = Lease::fixed(Duration::from_mins(1));
             ///
             /// let form = keeper.mutex("lock:form:1").lease(lease);
             /// form.try_lock().await?.leave_to_expire()?;

@@ -98,7 +98,7 @@ macro_rules! hold_methods {
             ///
             /// let mutex = Keeper::embedded().mutex("lock:report");
             /// let guard = mutex.lease(Lease::fixed(Duration::from_secs(10))).lock().await?;
-            /// let work = tokio::time::sleep(Duration::from_secs(60));
+            /// let work = tokio::time::sleep(Duration::from_mins(1));
             ///
             /// // A guard alone does not stop your work. Check for the loss first, so that no work follows it.
             /// let is_done = tokio::select! {
@@ -157,7 +157,7 @@ macro_rules! hold_methods {
             /// let guard = mutex.lease(Lease::fixed(Duration::from_secs(10))).lock().await?;
             ///
             /// // The time counts from now, and is not added to the lease. The deadline comes a little earlier.
-            /// guard.extend(Duration::from_secs(60)).await?;
+            /// guard.extend(Duration::from_mins(1)).await?;
             ///
             /// // This holds on Redis. On a store with sessions, the session's timeout limits the remaining time.
             /// assert!((50..60).contains(&guard.remaining().as_secs()));

@@ -12,7 +12,7 @@ use crate::base::timeouts::{Backoff, RetryDeadline};
 use crate::error::{Error, Refusal};
 
 /// The longest outage that a single call retries by default. A default failover under Sentinel takes 35 seconds.
-pub(super) const LONGEST_OUTAGE: Duration = Duration::from_secs(5 * 60);
+pub(super) const LONGEST_OUTAGE: Duration = Duration::from_mins(5);
 
 /// Is told of an outage that has outlasted a round.
 pub(crate) type OutageReport = fn(&Error);

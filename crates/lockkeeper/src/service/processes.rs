@@ -38,7 +38,7 @@ const MIN_COVERED_LEASE_MS: u64 = 60 * 60 * 1_000;
 const MAX_COVERED_LEASE_MS: u64 = 30 * 24 * MIN_COVERED_LEASE_MS;
 
 /// How long the process record outlives the longest lease that this keeper has used.
-const PROCESS_RECORD_EXTRA_TTL: Duration = Duration::from_secs(10 * 60);
+const PROCESS_RECORD_EXTRA_TTL: Duration = Duration::from_mins(10);
 
 /// How long replies about other processes are reused.
 const CACHE_TTL: Duration = Duration::from_secs(2);

@@ -173,11 +173,7 @@ pub(crate) async fn other_mutexes_exclude_the_peer(shared: SharedObject) {
 }
 
 pub(crate) async fn a_job_excludes_the_peer_only_while_it_runs(shared: SharedObject) {
-    let job = shared
-        .keeper()
-        .await
-        .job(shared.name)
-        .once_per(Duration::from_secs(3_600));
+    let job = shared.keeper().await.job(shared.name).once_per(Duration::from_hours(1));
 
     let run = job.run(async |_| {
         let waiter = shared.enqueue(Theirs, 1).await;

@@ -12,7 +12,7 @@ use redis::cmd;
 
 /// Far below the long leases, and far above the 100 ms polling interval.
 const SOON: Duration = Duration::from_secs(10);
-const LONG: Duration = Duration::from_secs(60);
+const LONG: Duration = Duration::from_mins(1);
 
 /// A server, and a Python process that is connected to it.
 struct RedisWithPython {

@@ -36,7 +36,7 @@ const PROCESSES: u64 = 2;
 const TASKS: u64 = 3;
 
 /// Extra time for the last waits, which take at most 30 seconds.
-const END: Duration = Duration::from_secs(60);
+const END: Duration = Duration::from_mins(1);
 
 /// The offset in nanoseconds from Java's clock to the history's clock: the time that the machine was suspended.
 fn clock_offset() -> i64 {

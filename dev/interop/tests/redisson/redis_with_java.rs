@@ -17,7 +17,7 @@ use redis::cmd;
 pub(crate) const SOON: Duration = Duration::from_secs(10);
 
 /// A lease that no test outlives.
-pub(crate) const LONG: Duration = Duration::from_secs(60);
+pub(crate) const LONG: Duration = Duration::from_mins(1);
 
 /// What may be left of a fresh [`LONG`] lease, in milliseconds. It is more than either side's default lease.
 pub(crate) const LEFT_OF_LONG_MS: RangeInclusive<u64> = 30_001..=60_000;

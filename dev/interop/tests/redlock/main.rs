@@ -16,7 +16,7 @@ use redis::cmd;
 
 /// Far below the long leases, and far above the polling intervals.
 const SOON: Duration = Duration::from_secs(10);
-const LONG: Duration = Duration::from_secs(60);
+const LONG: Duration = Duration::from_mins(1);
 
 /// The nodes of a quorum, and a process of another Redlock library that is connected to them.
 struct QuorumWithPeer {

@@ -12,7 +12,7 @@ use crate::replicated::{GroupBuilder, MASTER_NAME};
 use crate::{RedisCluster, RedisServer, ReplicatedGroup, ServerBuilder, wait_until};
 
 /// The timeout for a synchronization or an election.
-const LONG_TIMEOUT: Duration = Duration::from_secs(60);
+const LONG_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The hash tag of all names. Its slot is 3,300, which a cluster of three has on its first master.
 pub const TAG: &str = "{b}";

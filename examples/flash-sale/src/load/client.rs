@@ -10,7 +10,7 @@ use std::error::Error;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_mins(1);
 const MAX_RESPONSE_BYTES: usize = 1024 * 1024;
 
 /// The client. Cheap to clone.

@@ -136,7 +136,7 @@ mod tests {
             let ending = if wait <= 60 { Ending::Bought } else { Ending::SoldOut };
             tally.count(ending, Duration::from_millis(wait));
         }
-        tally.count(Ending::Failed("Internal error".to_owned()), Duration::from_secs(3_600));
+        tally.count(Ending::Failed("Internal error".to_owned()), Duration::from_hours(1));
 
         let figures = tally.figures(Strategy::Mutex, 101, Books::new(60, 0, 60));
         assert_eq!(

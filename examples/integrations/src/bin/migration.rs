@@ -40,7 +40,7 @@ async fn migrate(database: SqlitePool, host: &str) -> Result<(), Error> {
 
 async fn start(keeper: &Keeper, database: SqlitePool, host: &'static str) -> Result<(), Error> {
     // The other instances wait here until the schema is ready.
-    let mutex = keeper.mutex("lock:migration").max_wait(Duration::from_secs(10 * 60));
+    let mutex = keeper.mutex("lock:migration").max_wait(Duration::from_mins(10));
     mutex.carry(|_hold| migrate(database, host)).await?;
     println!("{host} is ready");
     Ok(())

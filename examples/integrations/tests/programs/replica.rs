@@ -15,7 +15,7 @@ use tracing::info;
 /// How long work has to stop after its hold is lost. A shutdown must wait for running work beyond this time.
 pub(crate) const MARGIN: Duration = Duration::from_millis(300);
 /// The job's period. It is over a year, so that the job does not come due by itself during a test.
-pub(crate) const PERIOD: Duration = Duration::from_secs(400 * 24 * 3600);
+pub(crate) const PERIOD: Duration = Duration::from_hours(400 * 24);
 
 /// What a replica does. The last four kinds of work last until the test opens the gate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +60,7 @@ fn report(event: &str) {
 /// Blocks until the test opens the gate, by creating the file that `GATE` names.
 fn wait_for_gate() {
     let gate = var("GATE").unwrap();
-    block_until("the gate", Duration::from_secs(60), || Path::new(&gate).exists());
+    block_until("the gate", Duration::from_mins(1), || Path::new(&gate).exists());
 }
 
 async fn failing(_hold: HoldView) -> Result<()> {

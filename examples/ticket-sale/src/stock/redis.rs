@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Lifetime of the stock's key, in case the program is killed before it deletes it.
-const KEY_TTL: Duration = Duration::from_secs(15 * 60);
+const KEY_TTL: Duration = Duration::from_mins(15);
 /// Each `WATCH` needs a dedicated connection. Buyers beyond this limit wait for one.
 const MAX_WATCH_CONNECTIONS: usize = 64;
 

@@ -377,7 +377,7 @@ async fn one_machine_runs_the_job_with_fewer_connections_than_machines() {
 async fn show_confirms_a_deployed_job_that_has_not_run() {
     let server = RedisServer::start();
     let keeper = lockkeeper::Keeper::connect(&server.url()).await.unwrap();
-    let job = keeper.job("job").once_per(Duration::from_secs(400 * 24 * 3_600));
+    let job = keeper.job("job").once_per(Duration::from_hours(400 * 24));
     let repeating = tokio::spawn(job.repeat(async |_| Ok::<_, lockkeeper::Error>(())));
 
     wait_for("the job", || show(&server, "job")["kind"] == "job");

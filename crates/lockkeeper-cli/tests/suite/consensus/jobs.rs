@@ -34,7 +34,7 @@ const BACKENDS: [Backend; 5] = {
 const ONCE: &str = "--once-per 400d";
 
 /// How long a call may take. It covers a session of ZooKeeper, and a store that needs a second for each reply.
-const CALL_TIMEOUT: Duration = Duration::from_secs(120);
+const CALL_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// A server, with names that no other test uses.
 struct Deployment {

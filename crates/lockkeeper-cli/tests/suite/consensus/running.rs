@@ -162,7 +162,7 @@ async fn run_commands_to_their_end(url: &str, doctor_code: i32) {
 
 /// Checks that the CLI has left no session, and that a dropped keeper's session lasts exactly as long as its guard.
 async fn assert_only_a_guard_keeps_a_session(url: &str, sessions: impl AsyncFn() -> usize) {
-    let lease = lockkeeper::Lease::renewed(std::time::Duration::from_secs(600));
+    let lease = lockkeeper::Lease::renewed(std::time::Duration::from_mins(10));
     let mutex = Keeper::connect(url).await.unwrap().mutex("kept").lease(lease);
     let guard = mutex.lock().await.unwrap();
 

@@ -11,7 +11,7 @@ use serde_json::Value;
 use std::time::Duration;
 
 /// Longer than any of these tests.
-const LEASE: Duration = Duration::from_secs(600);
+const LEASE: Duration = Duration::from_mins(10);
 
 const NAMES: [&str; 3] = ["order:1", "order:2", "order:3"];
 

@@ -139,7 +139,7 @@ async fn it_accepts_a_reason_in_chinese_and_a_token_with_spaces() {
 async fn a_dead_holder_on_postgres_is_marked_and_can_be_listed() {
     let server = PostgresServer::start().await;
     let url = server.url();
-    let lease = Lease::renewed(Duration::from_secs(36_000));
+    let lease = Lease::renewed(Duration::from_hours(10));
     let mut holds = Vec::new();
     for name in ["alive-1", "dead", "alive-2"] {
         let keeper = Keeper::connect(&format!("{url}?client-name={name}")).await.unwrap();

@@ -114,7 +114,7 @@ async fn a_failed_scan_does_not_look_like_a_server_without_locks() {
 async fn metrics_have_the_marks_of_the_named_jobs() {
     let server = RedisServer::start();
     let keeper = Keeper::connect(&server.url()).await.unwrap();
-    let hour = Duration::from_secs(3600);
+    let hour = Duration::from_hours(1);
     for name in ["report", "unnamed"] {
         let job = keeper.job(name).once_per(hour).due(UNIX_EPOCH + 2 * hour);
         job.run(async |_| Ok::<_, Error>(())).await.unwrap();

@@ -191,7 +191,7 @@ async fn a_killed_holder_on_postgres_shows_when_its_session_was_renewed() {
 async fn a_fixed_lease_on_postgres_does_not_get_the_time_of_its_session() {
     let url = PostgresServer::shared().await.fresh_url();
     let keeper = lockkeeper::Keeper::connect(&url).await.unwrap();
-    let lease = lockkeeper::Lease::fixed(std::time::Duration::from_secs(600));
+    let lease = lockkeeper::Lease::fixed(std::time::Duration::from_mins(10));
     let _guard = keeper.mutex("job").lease(lease).lock().await.unwrap();
 
     let console = Console::at(&url, &[], &[]).await;

@@ -24,11 +24,7 @@ impl UndecidedLock {
         let (nodes, url) = independent_masters(3);
         let keeper = Keeper::connect(&url).await.unwrap();
         let mutex = keeper.mutex("job").layout(layout);
-        let guard = mutex
-            .lease(Lease::fixed(Duration::from_secs(600)))
-            .lock()
-            .await
-            .unwrap();
+        let guard = mutex.lease(Lease::fixed(Duration::from_mins(10))).lock().await.unwrap();
         for node in &nodes {
             wait_until("it is stored everywhere", TIMEOUT, async || exists(node, "job").await).await;
         }

@@ -87,7 +87,7 @@ mod tests {
             .unwrap()
     }
 
-    const HOUR: Duration = Duration::from_secs(3600);
+    const HOUR: Duration = Duration::from_hours(1);
 
     /// Returns a clock whose runtime's time was advanced by an hour.
     fn an_hour_on(runtime: &tokio::runtime::Runtime) -> Arc<RuntimeClock> {

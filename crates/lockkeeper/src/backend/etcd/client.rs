@@ -402,11 +402,11 @@ mod tests {
         let server = Ensemble::shared(Store::Etcd).await;
         let url = with_parameters(&server.url_of(&server.addresses()), "connect-timeout=30s");
         let client = EtcdClient::new(&SessionConfig::from_url(&url, &UrlSyntax::ETCD).unwrap());
-        client.serve_session(Duration::from_secs(3_600));
+        client.serve_session(Duration::from_hours(1));
         let usual = client.reply_timeout();
 
         // A write of this length raises the timeout to its maximum, so even a slow read cannot change it.
-        client.reply_pace.note(Duration::from_secs(60));
+        client.reply_pace.note(Duration::from_mins(1));
         let raised = client.reply_timeout();
         assert!(raised > usual, "{raised:?}");
 

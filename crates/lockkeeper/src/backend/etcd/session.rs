@@ -327,7 +327,7 @@ mod tests {
         let relay = Relay::start(server.address(0));
         let config = SessionConfig::from_url(&server.url_of(&[relay.address()]), &UrlSyntax::ETCD).unwrap();
         let cluster = EtcdCluster::new(&config, Arc::new(SystemClock)).unwrap();
-        let session = EtcdSession::open(&cluster, Duration::from_secs(60)).await.unwrap();
+        let session = EtcdSession::open(&cluster, Duration::from_mins(1)).await.unwrap();
         let has_slot = || format!("{:?}", session.client.slots).contains("lost-acquire");
 
         let acquire = [NameChange {
@@ -336,7 +336,7 @@ mod tests {
         }];
         relay.hold_requests_from("lost-acquire");
         let lose_request = async {
-            wait_until("the request", Duration::from_secs(60), async || {
+            wait_until("the request", Duration::from_mins(1), async || {
                 has_slot() && relay.held_bytes() > 0
             })
             .await;

@@ -32,7 +32,7 @@ pub(super) const MAX_REPLY_BYTES: usize = 1 << 20;
 pub(super) const TIMEOUTS_PER_LEASE: u32 = 3;
 
 /// How long each watch lasts. The client asks the server to end the watch after this time, and then starts a new one.
-pub(super) const WATCH_DURATION: Duration = Duration::from_secs(5 * 60);
+pub(super) const WATCH_DURATION: Duration = Duration::from_mins(5);
 
 /// The end of the error for a reply above [`MAX_REPLY_BYTES`].
 pub(super) const REPLY_TOO_LARGE: &str = "the reply is larger than 1 MiB";

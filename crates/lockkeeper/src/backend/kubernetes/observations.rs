@@ -23,7 +23,7 @@ use crate::base::random::HashMap;
 ///
 /// An observation must outlive the handle that made it. A caller may try again and again, each time with a new handle.
 /// If each try started the wait anew, that caller would never see the Lease expire.
-const KEEP_UNUSED: Duration = Duration::from_secs(60 * 60);
+const KEEP_UNUSED: Duration = Duration::from_hours(1);
 
 /// The observation of one Lease: the latest version that this process has seen, and when.
 #[derive(Clone, Debug)]

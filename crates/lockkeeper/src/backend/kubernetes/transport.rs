@@ -110,7 +110,7 @@ impl ApiTraffic {
         match self {
             // The server asks for up to 32 seconds, which would end a term.
             Self::Leader => Duration::from_secs(1),
-            Self::Watch | Self::Other => Duration::from_secs(60),
+            Self::Watch | Self::Other => Duration::from_mins(1),
         }
     }
 }

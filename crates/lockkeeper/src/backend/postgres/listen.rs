@@ -35,7 +35,7 @@ pub(super) async fn keep_listening(pool: &Arc<ConnectionPool>, watches: &Arc<Pol
     // - Each needs a second connection, to send the notification.
     // - A pooler may run the probe's `LISTEN` and `UNLISTEN` on different server connections. The first of them then
     //   keeps listening, and slows down every `NOTIFY`.
-    let mut probes = Backoff::between(Duration::from_secs(4 * 60), Duration::from_secs(24 * 60 * 60));
+    let mut probes = Backoff::between(Duration::from_mins(4), Duration::from_hours(24));
 
     loop {
         drop(watches.waiters.subscribe().wait_for(|count| *count > 0).await);

@@ -22,7 +22,7 @@ use crate::error::Refusal;
 const PAUSE: Duration = Duration::from_secs(2);
 
 /// For how long after its start a server may have been out of the holders' reach, as behind a readiness check.
-const RECENT: Duration = Duration::from_secs(60);
+const RECENT: Duration = Duration::from_mins(1);
 
 /// Notices the restarts of the server at one address.
 #[derive(Default)]

@@ -38,7 +38,7 @@ use crate::engine::{
 ///
 /// Such a record is tied to the session that wrote it (see `vacate`), and ZooKeeper limits how much a session may own.
 /// So the TTL is short, or a keeper that uses many barriers would fill its session with their records.
-const VACANT_TTL: Duration = Duration::from_secs(60);
+const VACANT_TTL: Duration = Duration::from_mins(1);
 
 /// The current round of a barrier.
 struct CurrentRound {

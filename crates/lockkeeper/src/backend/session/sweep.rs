@@ -36,7 +36,7 @@ use crate::engine::{Cursor, StepError};
 /// keeper may sweep just before it closes that session.
 pub(super) const FIRST_SWEEP_DELAY: Duration = Duration::from_secs(30);
 /// The shortest time between two background sweeps of one keeper.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(300);
+const SWEEP_INTERVAL: Duration = Duration::from_mins(5);
 
 /// How many names are visited concurrently. Such a group of visits is a *round*.
 const NAMES_PER_ROUND: usize = 8;
@@ -227,13 +227,13 @@ mod tests {
     use crate::backend::zookeeper::ZooKeeperEnsemble;
     use crate::base::clock::SystemClock;
 
-    const HOUR: Duration = Duration::from_secs(3_600);
+    const HOUR: Duration = Duration::from_hours(1);
 
     #[test(stores)]
     async fn only_some_closing_keepers_list_many_names_on_zookeeper() {
         let server = lockkeeper_testkit::Ensemble::shared(Store::ZooKeeper).await;
         let (address, root) = (server.address(0), server.fresh_root());
-        let connector = Client::connector().with_session_timeout(Duration::from_secs(60));
+        let connector = Client::connector().with_session_timeout(Duration::from_mins(1));
         let client = connector.connect(&address.to_string()).await.unwrap();
 
         let options = CreateMode::Persistent.with_acls(Acls::anyone_all());

@@ -26,7 +26,7 @@ use crate::engine::{Cause, SessionProof, StepError, no_reply};
 use crate::error::{Error, Refusal};
 
 /// The highest `tick` that a URL may state.
-const MAX_TICK: Duration = Duration::from_secs(60 * 60);
+const MAX_TICK: Duration = Duration::from_hours(1);
 
 /// The client waits for a silent member for at most the session timeout divided by this number, so for a quarter of it.
 ///

@@ -11,10 +11,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use crate::error::{Error, InvalidInput};
 
 const MIN_PERIOD: Duration = Duration::from_secs(1);
-const MAX_PERIOD: Duration = Duration::from_secs(400 * 24 * 60 * 60);
+const MAX_PERIOD: Duration = Duration::from_hours(400 * 24);
 
 /// The Unix time at which the year 5000 begins. Every earlier time fits into a mark.
-const END_OF_SCHEDULES: Duration = Duration::from_secs(95_617_584_000);
+const END_OF_SCHEDULES: Duration = Duration::from_hours(1_106_685 * 24);
 
 /// How early a call may come and still count for the next scheduled time, because a timer for 12:00:00 may fire just
 /// before it. The allowance is at most a tenth of the gap.

@@ -37,7 +37,7 @@ use crate::engine::StepError;
 /// The login and the first requests each wait in the same queue, which may still be growing.
 const OVERLOAD_FACTOR: u32 = 16;
 
-const MAX_OVERLOAD: Duration = Duration::from_secs(60);
+const MAX_OVERLOAD: Duration = Duration::from_mins(1);
 
 /// A renewal waits for an overload to end for at most this many connect intervals, which is half of its lease.
 const INTERVALS_PER_OVERLOAD: u32 = 3;

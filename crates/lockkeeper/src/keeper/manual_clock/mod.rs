@@ -41,7 +41,7 @@ use crate::service::parking::{ParkedThread, block_on_alone};
 ///
 /// let clock = ManualClock::new();
 /// let keeper = Keeper::builder().clock(clock.clone()).embedded();
-/// let hour = Duration::from_secs(3600);
+/// let hour = Duration::from_hours(1);
 /// let guard = keeper.mutex("lock:report").lease(Lease::fixed(hour)).lock().await?;
 ///
 /// clock.advance(hour).await;
@@ -105,8 +105,8 @@ impl ManualClock {
     ///
     /// let clock = ManualClock::new();
     /// let keeper = Keeper::builder().clock(clock.clone()).embedded();
-    /// let guard = keeper.mutex("lock:report").max_hold(Duration::from_secs(60)).blocking_lock()?;
-    /// clock.blocking_advance(Duration::from_secs(60))?;
+    /// let guard = keeper.mutex("lock:report").max_hold(Duration::from_mins(1)).blocking_lock()?;
+    /// clock.blocking_advance(Duration::from_mins(1))?;
     /// assert!(guard.remaining().is_zero());
     /// # Ok::<(), lockkeeper::Error>(())
     /// ```

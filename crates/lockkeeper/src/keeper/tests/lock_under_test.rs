@@ -23,7 +23,7 @@ pub(super) const HUNG_AFTER: Duration = Duration::from_secs(25);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(3);
 
 /// No expiry can stand in for a release.
-pub(super) const LEASE: Duration = Duration::from_secs(120);
+pub(super) const LEASE: Duration = Duration::from_mins(2);
 
 pub(super) enum Store {
     Embedded,

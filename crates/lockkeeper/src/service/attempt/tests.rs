@@ -65,7 +65,7 @@ async fn a_handoff_with_extra_tokens_or_after_a_long_sleep_or_a_failed_request_m
         ends: lease_ends_ms + 600_000,
         ..message
     };
-    let ten_minutes_later = core.now().plus(Duration::from_secs(600));
+    let ten_minutes_later = core.now().plus(Duration::from_mins(10));
     assert!(waiter.handed_off(late, ten_minutes_later).is_none());
 
     // A key of another type makes the waiter's next request fail. Then even the first message is not trusted.

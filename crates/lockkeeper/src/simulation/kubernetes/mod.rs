@@ -196,7 +196,7 @@ impl ModelTransport {
                 tokio::select! {
                     biased;
                     () = link.disconnected(NODE) => {}
-                    () = tokio::time::sleep(Duration::from_secs(300)) => {}
+                    () = tokio::time::sleep(Duration::from_mins(5)) => {}
                 }
             };
             let chunks = stream::poll_fn(move |context| received.poll_recv(context));

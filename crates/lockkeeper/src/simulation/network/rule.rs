@@ -16,7 +16,7 @@ use super::fault::Fault;
 use super::matcher::Matcher;
 
 /// How long [`Rule::fired`] waits, in virtual time.
-const FIRE_TIMEOUT: Duration = Duration::from_secs(3600);
+const FIRE_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// Which of the matching calls a rule fires at, counted from 1. For example, `2..=2` is only the second match.
 pub(super) type Turns = RangeInclusive<u64>;

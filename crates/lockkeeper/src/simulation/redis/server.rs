@@ -22,10 +22,10 @@ use crate::simulation::network::{Link, Network};
 
 /// The server's time when the network is created. Tokens come from this clock, so a fixed start makes them
 /// reproducible.
-pub(super) const EPOCH: Duration = Duration::from_secs(1_800_000_000);
+pub(super) const EPOCH: Duration = Duration::from_hours(500_000);
 
 /// How long the server has been up when the network is created.
-const FIRST_UPTIME: Duration = Duration::from_secs(24 * 60 * 60);
+const FIRST_UPTIME: Duration = Duration::from_hours(24);
 
 /// One Redis server of the model. Clones are the same server.
 ///

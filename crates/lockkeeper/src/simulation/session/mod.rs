@@ -50,7 +50,7 @@ const NODE: usize = 0;
 const ADDRESS: &str = "model:1";
 
 /// The Unix time at which each model starts.
-const EPOCH: Duration = Duration::from_secs(1_800_000_000);
+const EPOCH: Duration = Duration::from_hours(500_000);
 
 /// The settings that would come from a real keeper's URL, or from the server's configuration.
 #[derive(Clone, Copy, Debug)]

@@ -13,7 +13,7 @@ use super::{Nodes, THREE, TWO_ROUNDS, forget};
 use crate::fixture::{Client, LAYOUTS, SimulatedRedis, secs};
 
 /// Outlasts each case.
-const TTL: Duration = Duration::from_secs(600);
+const TTL: Duration = Duration::from_mins(10);
 
 #[derive(Clone, Copy, Debug)]
 enum Value {

@@ -20,7 +20,7 @@ const ORPHAN_EXPIRY: Duration = LEASE.saturating_add(Duration::from_secs(5)).sat
 /// The prefixes of the keys that hold tickets, with their TTLs.
 const TICKET_KEYS: [(&str, Duration); 2] = [
     ("lockkeeper_tickets:", Duration::from_secs(2)),
-    ("lockkeeper_readers:", Duration::from_secs(60)),
+    ("lockkeeper_readers:", Duration::from_mins(1)),
 ];
 
 /// Lets the clean-up finish, and then checks that no keeper and no server has a hold, a waiter or permanent data.
@@ -171,7 +171,7 @@ fn check_no_permanent_data(world: &World) -> Result<(), Finding> {
 async fn close(world: &World, clients: &[Client]) -> Result<(), Finding> {
     let closes = clients
         .iter()
-        .map(|client| world.within_bound(client, "closing", client.keeper.close_within(Duration::from_secs(60))));
+        .map(|client| world.within_bound(client, "closing", client.keeper.close_within(Duration::from_mins(1))));
     join_all(closes)
         .await
         .into_iter()

@@ -22,7 +22,7 @@ fn numbered(count: usize) -> Vec<String> {
 }
 
 async fn hold_all(keeper: &Keeper, names: &[String]) -> Vec<MultiLockGuard> {
-    let lease = Lease::renewed(Duration::from_secs(600));
+    let lease = Lease::renewed(Duration::from_mins(10));
     let sets = names
         .chunks(100)
         .map(async |names| keeper.multi_lock(names).lease(lease).lock().await);

@@ -149,7 +149,7 @@ async fn participants_of_all_processes_meet(store: StoreUnderTest) {
 async fn inspection_reports_waiters_and_broken_rounds(store: StoreUnderTest) {
     let barriers = barrier_handles(&store, 2, "looked at", 3).await;
     let keeper = store.keeper().await;
-    let lease = Lease::renewed(Duration::from_secs(60));
+    let lease = Lease::renewed(Duration::from_mins(1));
     let first = spawn_participant(&barriers[0].clone().lease(lease));
     wait_for_participants(&barriers[1], 1).await;
 

@@ -36,7 +36,7 @@ where
             taken.unwrap().unwrap_or_else(|error| panic!("{what}: {error:?}"));
         }
     };
-    let ended = tokio::time::timeout(Duration::from_secs(60), all).await;
+    let ended = tokio::time::timeout(Duration::from_mins(1), all).await;
     assert!(ended.is_ok(), "{} of {what} still wait", staying.len());
 }
 
@@ -84,7 +84,7 @@ async fn assert_crowd_meets_at_a_barrier(keeper: &Keeper) {
         let barrier = barrier.clone();
         participants.spawn(async move { barrier.wait().await.unwrap().index });
     }
-    let met = tokio::time::timeout(Duration::from_secs(60), participants.join_all()).await;
+    let met = tokio::time::timeout(Duration::from_mins(1), participants.join_all()).await;
 
     let mut indices = met.expect("all parties meet");
     indices.sort_unstable();
@@ -95,7 +95,7 @@ async fn assert_crowd_meets_at_a_barrier(keeper: &Keeper) {
 async fn nobody_of_a_thousand_is_forgotten_on_redis() {
     let server = RedisServer::start();
     // On a busy machine some callers wait long for a reply. That must not fail this test.
-    let keeper = Keeper::builder().unreachable_after(Duration::from_secs(60));
+    let keeper = Keeper::builder().unreachable_after(Duration::from_mins(1));
     assert_every_object_serves_a_crowd(keeper.connect(&server.url()).await.unwrap()).await;
 }
 

@@ -55,7 +55,7 @@ async fn poll_and_drop(mut call: Call, times: usize) -> bool {
 
 /// The calls to drop, each with the name of its row.
 fn calls() -> Vec<(&'static str, MakeCall)> {
-    const LEASE: Lease = Lease::renewed(Duration::from_secs(60));
+    const LEASE: Lease = Lease::renewed(Duration::from_mins(1));
 
     let mutex = call(|keeper| async move { keeper.mutex("mutex").lease(LEASE).lock().await.map(drop) });
     let mutex_unlock = call(|keeper| async move {

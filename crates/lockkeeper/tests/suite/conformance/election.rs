@@ -112,7 +112,7 @@ async fn any_client_can_read_the_leader(store: StoreUnderTest) {
     let second = store.keeper().await;
     assert_eq!(second.election("known").leader().await.unwrap(), None);
 
-    let lease = Lease::fixed(Duration::from_secs(60));
+    let lease = Lease::fixed(Duration::from_mins(1));
     let election = first.election("known").candidate("node-7").lease(lease);
     let leadership = election.try_campaign().await.unwrap();
 

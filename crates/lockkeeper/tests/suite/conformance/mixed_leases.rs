@@ -10,7 +10,7 @@ use super::capability::Capability;
 use super::{StoreSet, StoreUnderTest};
 
 const SHORTER: Duration = Duration::from_secs(200);
-const LONGER: Duration = Duration::from_secs(900);
+const LONGER: Duration = Duration::from_mins(15);
 
 #[test(on = StoreSet::ONE_LAYOUT.needing(&[Capability::OtherObjects]))]
 async fn each_hold_has_its_own_lease_and_all_count_together(store: StoreUnderTest) {

@@ -38,7 +38,7 @@ async fn all_names_are_locked_and_freed(store: StoreUnderTest) {
     let first = store.keeper().await;
     let second = store.keeper().await;
 
-    let several = first.multi_lock(NAMES).lease(Lease::fixed(Duration::from_secs(60)));
+    let several = first.multi_lock(NAMES).lease(Lease::fixed(Duration::from_mins(1)));
     let guard = soon("all of them", several.lock()).await.unwrap();
     assert_eq!(guard.state(), HoldState::Held);
     assert!(guard.names().eq(NAMES));
@@ -75,7 +75,7 @@ async fn of_many_callers_one_gets_all_and_the_others_nothing(store: StoreUnderTe
     for caller in 0..10 {
         let mutex = keepers[caller % 2]
             .multi_lock(NAMES)
-            .lease(Lease::fixed(Duration::from_secs(60)));
+            .lease(Lease::fixed(Duration::from_mins(1)));
         callers.spawn(async move { mutex.try_lock().await });
     }
     let outcomes = soon("all attempts", callers.join_all()).await;

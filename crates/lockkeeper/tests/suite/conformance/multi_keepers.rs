@@ -160,7 +160,7 @@ async fn the_earliest_deadline_counts_and_all_are_extended(store: StoreUnderTest
     let guard = both.lock().await.unwrap();
     assert!(guard.remaining().max(guard.view().remaining()) < Duration::from_secs(8));
 
-    guard.extend(Duration::from_secs(60)).await.unwrap();
+    guard.extend(Duration::from_mins(1)).await.unwrap();
     assert!(guard.remaining() > Duration::from_secs(12));
 
     sleep(Duration::from_secs(30)).await;

@@ -64,10 +64,10 @@ async fn extending_lengthens_all(store: StoreUnderTest) {
     let guard = mutex.lock().await.unwrap();
 
     guard.extend(Duration::from_secs(90)).await.unwrap();
-    store.assert_extended(guard.remaining(), Duration::from_secs(60));
+    store.assert_extended(guard.remaining(), Duration::from_mins(1));
     for name in NAMES {
         let found = keeper.inspect(name).await.unwrap();
-        store.assert_ttl(found.holders[0].time_left, Duration::from_secs(60)..);
+        store.assert_ttl(found.holders[0].time_left, Duration::from_mins(1)..);
     }
     guard.unlock().await.unwrap();
 }

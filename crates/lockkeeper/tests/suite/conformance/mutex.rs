@@ -163,8 +163,8 @@ async fn extending_keeps_a_fixed_lease(store: StoreUnderTest) {
     assert_invalid(guard.extend(Duration::ZERO).await, "lease: 0ns is too short");
 
     // The holder trusts the new lease less the drift allowance (1% plus 2 ms) and the margin of a second.
-    guard.extend(Duration::from_secs(60)).await.unwrap();
-    let trusted = Duration::from_secs(60) - ms(602 + 1_000);
+    guard.extend(Duration::from_mins(1)).await.unwrap();
+    let trusted = Duration::from_mins(1) - ms(602 + 1_000);
     assert_eq!(guard.remaining(), trusted);
 
     guard.extend(Duration::from_secs(1)).await.unwrap();

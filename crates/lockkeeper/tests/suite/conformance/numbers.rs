@@ -67,7 +67,7 @@ impl Number {
 
     /// Makes every call of this kind and returns the results.
     async fn calls(self, keeper: &Keeper, name: &str) -> Vec<Result<(), Error>> {
-        let ttl = Duration::from_secs(60);
+        let ttl = Duration::from_mins(1);
         match self {
             Semaphore => {
                 let semaphore = keeper.semaphore(name);

@@ -87,7 +87,7 @@ async fn an_inner_lease_beyond_the_outer_is_rejected(store: StoreUnderTest) {
     let short = store
         .mutex(&keeper, "inner")
         .lease(Lease::fixed(Duration::from_secs(50)));
-    let long = short.clone().lease(Lease::fixed(Duration::from_secs(60)));
+    let long = short.clone().lease(Lease::fixed(Duration::from_mins(1)));
     let endless = short.clone().lease(Lease::default());
 
     let scope = Scope::new();

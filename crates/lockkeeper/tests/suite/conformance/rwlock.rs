@@ -278,7 +278,7 @@ async fn readers_and_writers_are_freed_by_force(store: StoreUnderTest) {
     assert!(!operator.force_unlock("force").await.unwrap());
 
     // One reader is freed by its owner id, and then all that remain.
-    let first = first.lease(Lease::fixed(Duration::from_secs(60)));
+    let first = first.lease(Lease::fixed(Duration::from_mins(1)));
     let one = first.read().await.unwrap();
     let other = first.read().await.unwrap();
 

@@ -131,7 +131,7 @@ async fn a_reader_is_still_renewed_after_a_failed_upgrade(store: StoreUnderTest)
 async fn a_lost_hold_is_not_converted(store: StoreUnderTest) {
     let (first, second) = two(&store, "lost").await;
     let operator = store.keeper().await;
-    let lease = Lease::fixed(Duration::from_secs(60));
+    let lease = Lease::fixed(Duration::from_mins(1));
 
     // A reader that was freed by force cannot upgrade.
     let reader = first.clone().lease(lease).read().await.unwrap();

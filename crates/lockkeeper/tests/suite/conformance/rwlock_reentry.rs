@@ -117,7 +117,7 @@ async fn a_longer_lease_or_another_scope_cannot_reenter(store: StoreUnderTest) {
     let longer = lock.clone().lease(Lease::fixed(Duration::from_secs(90)));
     let scope = Scope::new();
     let outer = scope
-        .write(&lock.clone().lease(Lease::fixed(Duration::from_secs(60))))
+        .write(&lock.clone().lease(Lease::fixed(Duration::from_mins(1))))
         .await
         .unwrap();
 

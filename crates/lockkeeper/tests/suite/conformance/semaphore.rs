@@ -244,7 +244,7 @@ async fn renewed_permits_outlive_their_lease_and_extended_ones_too(store: StoreU
     let renewed = semaphore.clone().lease(Lease::renewed(lease));
     let renewed = renewed.acquire_many(2).await.unwrap();
     let extended = semaphore.clone().lease(Lease::fixed(lease)).acquire().await.unwrap();
-    extended.extend(Duration::from_secs(60)).await.unwrap();
+    extended.extend(Duration::from_mins(1)).await.unwrap();
     assert!(extended.remaining() > Duration::from_secs(50));
 
     tokio::time::sleep(lease * 3).await;

@@ -8,7 +8,7 @@ use lockkeeper_testkit::{RedisServer, Relay, Store, wait_until};
 
 use crate::fixture::{RelayedNamespace, SessionStore};
 
-const LONG_TIMEOUT: Duration = Duration::from_secs(120);
+const LONG_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Locks `count` mutexes, with up to 64 calls at a time.
 async fn lock_many(keeper: &Keeper, count: usize) -> Vec<MutexGuard> {

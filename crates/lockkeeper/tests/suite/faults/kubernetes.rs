@@ -127,7 +127,7 @@ async fn the_metadata_of_others_is_kept() {
     let metadata = json!({ "labels": { "app": "shop" }, "annotations": { "team": "a" }, "ownerReferences": [owner] });
     cluster.request_lease("PATCH", &namespace, "janitor", &json!({ "metadata": metadata }));
 
-    leadership.extend(Duration::from_secs(60)).await.unwrap();
+    leadership.extend(Duration::from_mins(1)).await.unwrap();
     assert_eq!(leadership.unlock().await.unwrap(), Unlocked::Freed);
     election.campaign().await.unwrap().unlock().await.unwrap();
 
@@ -154,7 +154,7 @@ async fn a_replaced_lease_stays_busy() {
     let leader = election().await;
     let standby = election().await;
     let _leadership = leader
-        .lease(Lease::fixed(Duration::from_secs(300)))
+        .lease(Lease::fixed(Duration::from_mins(5)))
         .campaign()
         .await
         .unwrap();
@@ -179,7 +179,7 @@ async fn a_lost_reply_costs_no_term() {
         relay.cut();
         relay.release();
     };
-    let (extended, ()) = tokio::join!(leadership.extend(Duration::from_secs(60)), lose_reply);
+    let (extended, ()) = tokio::join!(leadership.extend(Duration::from_mins(1)), lose_reply);
     extended.unwrap();
 
     assert_eq!(leadership.unlock().await.unwrap(), Unlocked::Freed);
@@ -237,7 +237,7 @@ async fn a_term_survives_a_restart_and_a_frozen_etcd() {
     let second = Keeper::connect(&url).await.unwrap();
 
     // Only the extensions below write, so the test does not depend on how long the server takes to start.
-    let lease = Duration::from_secs(300);
+    let lease = Duration::from_mins(5);
     let leadership = first
         .election("janitor")
         .lease(Lease::fixed(lease))

@@ -19,7 +19,7 @@ use crate::fixture::{LONG_TIMEOUT, hour, hourly, runs};
 /// How many runs are under way at once. Most of a run is the pause before a retry.
 const ROUTES: usize = 12;
 
-const LONG: Duration = Duration::from_secs(600);
+const LONG: Duration = Duration::from_mins(10);
 const LEASE: Lease = Lease::renewed(LONG);
 
 #[derive(Clone, Copy, Debug)]

@@ -72,7 +72,7 @@ async fn assert_holds_and_locks_behind(relay: &Relay, url_of: impl FnOnce(Socket
 
     // A session closes after ten idle seconds, so the last call must open one on the slow server.
     sleep(Duration::from_secs(15)).await;
-    let third = timeout(Duration::from_secs(120), keeper.mutex("third").lock()).await;
+    let third = timeout(Duration::from_mins(2), keeper.mutex("third").lock()).await;
     drop(third.unwrap().unwrap());
 }
 

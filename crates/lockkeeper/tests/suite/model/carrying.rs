@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use crate::fixture::{hourly, spawn};
 
 const SECOND: Duration = Duration::from_secs(1);
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = Duration::from_mins(1);
 
 /// Works for longer than the default lease.
 fn slow<T>(_held: T) -> BoxFuture<'static, Result<(), Error>> {

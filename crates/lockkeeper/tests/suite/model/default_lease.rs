@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use crate::fixture::{hourly, spawn};
 
-const DEFAULT: Duration = Duration::from_secs(300);
+const DEFAULT: Duration = Duration::from_mins(5);
 const OWN: Duration = Duration::from_secs(100);
 
 fn keeper_with(lease: Duration) -> Keeper {

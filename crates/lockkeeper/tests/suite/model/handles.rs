@@ -30,7 +30,7 @@ fn a_handle_has_its_name_without_the_prefix_even_if_it_is_invalid() {
         assert_eq!(keeper.latch(name).name(), name);
         assert_eq!(keeper.barrier(name, 2).name(), name);
         assert_eq!(keeper.election(name).name(), name);
-        assert_eq!(keeper.job(name).once_per(Duration::from_secs(60)).name(), name);
+        assert_eq!(keeper.job(name).once_per(Duration::from_mins(1)).name(), name);
 
         // These are invalid with any name.
         assert_eq!(keeper.fair_mutex(name).layout(Layout::Plain).name(), name);

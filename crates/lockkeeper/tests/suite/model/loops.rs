@@ -8,7 +8,7 @@ use anyhow::Result;
 use lockkeeper::{Job, JobRun, Keeper};
 use tokio::time::sleep;
 
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = Duration::from_mins(1);
 
 #[derive(Clone)]
 struct App {

@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use crate::fixture::runs;
 
 const MS: Duration = Duration::from_millis(1);
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = Duration::from_mins(1);
 const SOON: Duration = Duration::from_secs(30);
 
 /// Runs a case on one thread, and on several.

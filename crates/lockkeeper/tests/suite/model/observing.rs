@@ -289,7 +289,7 @@ async fn the_gauge_follows_a_first_run_by_hand() {
     let exporter = PrometheusBuilder::new().build_recorder();
     let _installed = metrics::set_default_local_recorder(&exporter);
     let clock = ManualClock::new();
-    let minute = Duration::from_secs(60);
+    let minute = Duration::from_mins(1);
     let keeper = Keeper::builder().clock(clock.clone()).embedded();
     let job = keeper.job("job").once_per(10 * minute);
 

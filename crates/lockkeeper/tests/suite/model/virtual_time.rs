@@ -156,7 +156,7 @@ async fn local_waiters_take_over_when_the_holders_lease_ends() {
 /// Three machines try a nightly job every ten minutes for ten days. It runs once a day.
 #[test(paused)]
 async fn a_fleet_does_a_daily_job_once_a_day() {
-    const MINUTE: Duration = Duration::from_secs(60);
+    const MINUTE: Duration = Duration::from_mins(1);
     let first = Keeper::embedded();
     let began = Instant::now();
     let runs = Arc::new(Mutex::new(Vec::new()));
@@ -311,7 +311,7 @@ async fn a_waiter_for_permits_retries_no_sooner_than_it_must() {
 /// The guide's advice for work at one date. Replicas that start after the date must not repeat it.
 #[test(paused)]
 async fn a_job_that_is_due_at_one_date_runs_once() {
-    const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+    const DAY: Duration = Duration::from_hours(24);
     let first = Keeper::embedded();
     let date = std::time::SystemTime::now() + DAY;
     let mut runs = Vec::new();

@@ -58,6 +58,8 @@ fn duration(text: &str, user: &Item, all: &[Item]) -> Option<Duration> {
     match path {
         "ms" | "Duration::from_millis" => argument().map(Duration::from_millis),
         "secs" | "Duration::from_secs" => argument().map(Duration::from_secs),
+        "Duration::from_mins" => argument().map(Duration::from_mins),
+        "Duration::from_hours" => argument().map(Duration::from_hours),
         "Duration::MAX" => Some(Duration::MAX),
         _ if rest.starts_with(" / ") => None,
         _ if path.starts_with(char::is_numeric) => duration_with_unit(path),

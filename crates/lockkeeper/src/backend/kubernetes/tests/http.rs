@@ -12,7 +12,7 @@ use crate::backend::kubernetes::config::KubernetesConfig;
 use crate::backend::kubernetes::http::HttpTransport;
 use crate::backend::kubernetes::transport::{ApiRequest, ApiTraffic, ApiTransport};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 const SMALL_BODY: usize = 2;
 
 /// Starts a server that replies with this status and `Retry-After: 7`, but never to the path `/silent`. Returns a

@@ -74,7 +74,7 @@ fn parameters_are_read() {
     let config = config(url);
 
     assert_eq!(config.options.response_timeout, Duration::from_millis(250));
-    assert_eq!(config.options.connect_timeout, Duration::from_secs(60));
+    assert_eq!(config.options.connect_timeout, Duration::from_mins(1));
     assert_eq!(config.options.client_name, "my_job_");
     assert!(config.durable);
     assert!(!self::config("redis://host?durable=false&response-timeout=2s").durable);
@@ -289,7 +289,7 @@ fn the_hosts_of_a_quorum_share_the_parameters_and_keep_their_ports() {
     let servers: Vec<_> = config.nodes.iter().map(RedisConfig::server).collect();
     assert_eq!(servers, ["localhost:7001", "two:6379", "[::1]:7003"]);
     assert!(config.nodes.iter().all(|node| node.database == 4 && node.durable));
-    assert_eq!(config.quarantine, Duration::from_secs(120));
+    assert_eq!(config.quarantine, Duration::from_mins(2));
     assert!(!format!("{config:?}").contains("hunter2"));
 }
 
@@ -308,7 +308,7 @@ fn the_nodes_of_a_quorum_may_have_urls_of_their_own() {
     );
 
     // All nodes get the longest quarantine that any of them states.
-    let longest = Some(Duration::from_secs(120));
+    let longest = Some(Duration::from_mins(2));
     assert!(nodes.iter().all(|node| node.quorum_quarantine == longest));
 }
 

@@ -12,7 +12,7 @@ use crate::engine::StepError;
 /// So many late confirmations within [`SLOW_WINDOW`] show a slow replica, and not just a short stall.
 const LATE_UNTIL_SLOW: u32 = 5;
 
-const SLOW_WINDOW: Duration = Duration::from_secs(60);
+const SLOW_WINDOW: Duration = Duration::from_mins(1);
 
 #[derive(Debug)]
 pub(crate) enum Warning {

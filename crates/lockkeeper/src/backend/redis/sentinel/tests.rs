@@ -117,7 +117,7 @@ async fn a_task_that_outlives_the_keeper_stops_waiting() {
 async fn each_minute_long_loss_of_the_majority_is_logged_once() {
     let warnings = Warnings::collect();
     let sentinels = sentinels_at("127.0.0.1:1,127.0.0.1:2,127.0.0.1:3", "");
-    let minute = Duration::from_secs(60);
+    let minute = Duration::from_mins(1);
     let second = Duration::from_secs(1);
 
     let scene = async {

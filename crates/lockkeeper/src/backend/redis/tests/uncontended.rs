@@ -175,7 +175,7 @@ async fn only_the_first_attempt_pays_for_a_declined_script() {
         let before = engine.round_trips();
         let step = asking(&target(Layout::Redisson, name), &owner());
         // The two clocks drift apart, which a long timeout tolerates.
-        let timeout = Duration::from_secs(600);
+        let timeout = Duration::from_mins(10);
         engine.ask(StepOrigin::Background, step, timeout).await.unwrap();
         engine.round_trips() - before
     };

@@ -8,9 +8,9 @@ use lockkeeper_testkit::{PostgresServer, wait_until};
 use crate::postgres::{MIGRATIONS, script};
 use crate::{Error, HoldState, Keeper, Lease, Refusal};
 
-const HOUR: Duration = Duration::from_secs(3_600);
+const HOUR: Duration = Duration::from_hours(1);
 
-const LONG_TIMEOUT: Duration = Duration::from_secs(60);
+const LONG_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Adds columns and a procedure, and changes a function that the old procedures call.
 const VERSION_2: &str = "ALTER TABLE lockkeeper.session ADD COLUMN region text;

@@ -17,7 +17,7 @@ use crate::engine::{
 };
 
 /// Only replies are compared, however long a busy machine takes for them.
-pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const LONG_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// How many of the latest moves a disagreement reports.
 const HISTORY: usize = 40;

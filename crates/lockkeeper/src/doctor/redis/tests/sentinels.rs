@@ -13,7 +13,7 @@ const MASTER_NAME: &str = "the-master";
 #[test(stores)]
 async fn the_sentinels_of_a_master_are_checked() {
     let group = ReplicatedGroup::builder()
-        .down_after(Duration::from_secs(60))
+        .down_after(Duration::from_mins(1))
         .start()
         .await;
 
@@ -368,7 +368,7 @@ async fn a_replica_with_two_addresses_counts_once() {
         .query(redis::cmd("CLIENT").arg(("KILL", "TYPE", "master")))
         .await;
     for sentinel in group.sentinels() {
-        wait_until("both addresses", Duration::from_secs(60), async || {
+        wait_until("both addresses", Duration::from_mins(1), async || {
             let entries = known_to(sentinel, "REPLICAS").await;
             entries.len() == 2 && entries[0]["runid"] == entries[1]["runid"]
         })

@@ -48,7 +48,7 @@ impl<'a> MigrationTool<'a> {
     async fn acknowledge_after(&mut self, delays: &[Duration]) -> ! {
         let repeated = std::iter::repeat_n(delays.last().unwrap(), 20);
         for delay in delays.iter().chain(repeated) {
-            wait_until("a WAIT", Duration::from_secs(60), async || {
+            wait_until("a WAIT", Duration::from_mins(1), async || {
                 self.master.info_field("clients", "blocked_clients").await != "0"
             })
             .await;

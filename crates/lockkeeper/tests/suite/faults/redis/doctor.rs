@@ -184,7 +184,7 @@ async fn observers_and_repeated_jobs_need_the_guides_row_for_inspecting(may_insp
     assert_eq!(election.observe().changed().await.is_ok(), may_inspect);
 
     // The job last ran an hour ago, so its loop has a run to catch up on at once.
-    let hour = Duration::from_secs(3600);
+    let hour = Duration::from_hours(1);
     let job = keeper.job("job").once_per(hour);
     let an_hour_ago = SystemTime::now() - hour;
     runs(&job.clone().due(an_hour_ago)).await.unwrap();

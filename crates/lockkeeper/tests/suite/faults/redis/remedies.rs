@@ -249,7 +249,7 @@ async fn tell_sentinels(group: &ReplicatedGroup, command: &str) {
 
 #[test(stores, multi_thread)]
 async fn behind_sentinels() {
-    let group = ReplicatedGroup::builder().down_after(Duration::from_secs(60));
+    let group = ReplicatedGroup::builder().down_after(Duration::from_mins(1));
     let group = group.append_only().start().await;
     let nodes: Vec<_> = group.nodes().iter().collect();
     let url = group.url();
@@ -287,7 +287,7 @@ async fn behind_sentinels() {
 #[test(stores, multi_thread)]
 async fn for_replicas_that_the_sentinels_remember() {
     let group = ReplicatedGroup::builder()
-        .down_after(Duration::from_secs(60))
+        .down_after(Duration::from_mins(1))
         .append_only()
         .start()
         .await;

@@ -150,7 +150,7 @@ async fn holds_that_have_survived_are_not_paused() {
     let writer = keeper.rwlock("written").write().await.unwrap();
 
     server.restart();
-    guard.extend(Duration::from_secs(60)).await.unwrap();
+    guard.extend(Duration::from_mins(1)).await.unwrap();
     assert!(mutex.is_locked().await.unwrap());
     let reader = writer.downgrade().await.unwrap();
     guard.unlock().await.unwrap();

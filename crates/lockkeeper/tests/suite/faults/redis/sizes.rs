@@ -32,7 +32,7 @@ async fn a_scan_does_not_read_the_large_hashes_of_the_application(mode: Option<&
     }
 }
 
-#[test(wire = [Duration::ZERO, Duration::from_secs(60)])]
+#[test(wire = [Duration::ZERO, Duration::from_mins(1)])]
 async fn any_mutex_reads_only_a_sample_if_many_names_are_free(max_wait: Duration) {
     const CALLS: u64 = 100;
 

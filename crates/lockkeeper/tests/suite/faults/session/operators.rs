@@ -10,7 +10,7 @@ use super::{LONG_TIMEOUT, enqueue};
 use crate::fixture::{RelayedNamespace, SessionStore, hourly, runs};
 
 /// No renewal is due during a test.
-const LONG: Duration = Duration::from_secs(3_600);
+const LONG: Duration = Duration::from_hours(1);
 
 #[test(multi_thread, wire = SessionStore::ALL)]
 async fn a_forced_unlock_reaches_the_holder_without_a_renewal(store: SessionStore) {

@@ -30,7 +30,7 @@ const MAX_STEP: Duration = Duration::from_millis(1_050);
 pub(super) const MAX_LEAVING_DELAY: Duration = Duration::from_secs(3);
 
 /// The cap of the growing stays at sentinels without a quorum.
-const MAX_STAY: Duration = Duration::from_secs(60);
+const MAX_STAY: Duration = Duration::from_mins(1);
 
 /// The least that a stay counts. Otherwise the stays would never grow if each ended with its first reply.
 const MIN_COUNTED_STAY: Duration = Duration::from_secs(1);

@@ -14,9 +14,9 @@ use crate::backend::zookeeper::ZooKeeperEnsemble;
 use crate::base::clock::{Clock, Moment, SystemClock};
 use crate::simulation::{CallKind, Flavour, Matcher, Network, Rule, SessionModel, SessionOptions};
 
-pub(super) const HOUR: Duration = Duration::from_secs(3_600);
+pub(super) const HOUR: Duration = Duration::from_hours(1);
 
-const LONG_TIMEOUT: Duration = Duration::from_secs(60);
+const LONG_TIMEOUT: Duration = Duration::from_mins(1);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Where {

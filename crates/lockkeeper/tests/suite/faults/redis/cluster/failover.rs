@@ -43,7 +43,7 @@ async fn a_slot_that_moves_takes_its_locks_along() {
     assert!(exists(to, "{moving}:held").await);
     assert!(exists(to, "{moving}:new").await);
 
-    soon("a renewal on the new master", held.extend(Duration::from_secs(60)))
+    soon("a renewal on the new master", held.extend(Duration::from_mins(1)))
         .await
         .unwrap();
     assert_eq!(soon("the unlock", new.unlock()).await.unwrap(), Unlocked::Freed);

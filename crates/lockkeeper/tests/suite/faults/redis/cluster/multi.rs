@@ -205,7 +205,7 @@ async fn barriers_live_on_the_shards_of_their_names() {
     for index in 0..3 {
         let plain = name_on(&cluster, index).await;
         for name in [plain.clone(), format!("{{{plain}}}:tagged")] {
-            let lease = Lease::renewed(Duration::from_secs(120));
+            let lease = Lease::renewed(Duration::from_mins(2));
             let waiting = spawn({
                 let barrier = first.barrier(&name, 2).lease(lease);
                 async move { barrier.wait().await }

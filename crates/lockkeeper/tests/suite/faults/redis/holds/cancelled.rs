@@ -155,7 +155,7 @@ async fn a_dropped_grant_is_released_although_its_connection_is_stuck() {
     for is_waiter in [false, true] {
         let keeper = redis.behind_proxy().await;
         // A fixed lease makes the waiter send a request even after a remote hand-off.
-        let mutex = keeper.mutex("stuck").lease(Lease::fixed(Duration::from_secs(3600)));
+        let mutex = keeper.mutex("stuck").lease(Lease::fixed(Duration::from_hours(1)));
 
         let hold_a_reply = || redis.proxy().on(acquires("stuck")).nth(1).hold_replies();
         let (stuck, caller) = if is_waiter {

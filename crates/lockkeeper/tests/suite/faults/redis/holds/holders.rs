@@ -73,7 +73,7 @@ async fn every_kind_of_hold_names_its_process() {
     // The time of this writer's grant must not be reported as the start of the later read hold.
     drop(keeper.rwlock("read").write().await.unwrap());
 
-    let day = Lease::fixed(Duration::from_secs(86_400));
+    let day = Lease::fixed(Duration::from_hours(24));
     let _guards = (
         keeper.mutex("mutex").lease(day).lock().await.unwrap(),
         keeper.mutex("plain").layout(Layout::Plain).lock().await.unwrap(),

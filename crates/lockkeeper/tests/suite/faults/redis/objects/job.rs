@@ -26,7 +26,7 @@ async fn the_mark_is_a_time_that_lasts_three_periods() {
 
 /// A job whose period no test is likely to cross.
 fn yearly(keeper: &Keeper, name: &str) -> Job {
-    keeper.job(name).once_per(Duration::from_secs(400 * 24 * 3_600))
+    keeper.job(name).once_per(Duration::from_hours(400 * 24))
 }
 
 async fn set_eviction(server: &RedisServer, limit: &str, policy: &str) {

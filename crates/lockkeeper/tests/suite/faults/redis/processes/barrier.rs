@@ -12,7 +12,7 @@ use crate::fixture::{ProxiedRedis, SOON, ms, soon};
 const SHORT: Duration = ms(1_500);
 
 /// The lease of the other participants. A test that waited for it would time out.
-const LONG: Duration = Duration::from_secs(60);
+const LONG: Duration = Duration::from_mins(1);
 
 /// Starts a participant process and waits until it has arrived at the barrier.
 async fn start_participant(redis: &ProxiedRedis, barrier: &Barrier, parties: u32, lease: Duration) -> Worker {

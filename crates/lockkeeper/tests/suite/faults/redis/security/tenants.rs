@@ -77,7 +77,7 @@ async fn a_tenant_reaches_no_key_or_channel_of_another(prefixes: &'static str) {
     permits.try_set_permits(1).await.unwrap();
     let _permit = permits.acquire().await.unwrap();
 
-    let channels = wait_until("both waiters listen", Duration::from_secs(60), async || {
+    let channels = wait_until("both waiters listen", Duration::from_mins(1), async || {
         let channels = server.pubsub_channels().await;
         if channels.len() >= 2 {
             Ok(channels)

@@ -23,7 +23,7 @@ async fn the_master_is_found_and_followed_over_tls() {
         .unwrap();
     let guard = keeper
         .mutex("name")
-        .lease(Lease::renewed(Duration::from_secs(60)))
+        .lease(Lease::renewed(Duration::from_mins(1)))
         .lock()
         .await
         .unwrap();

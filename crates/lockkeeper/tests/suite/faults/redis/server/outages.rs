@@ -74,9 +74,7 @@ async fn waits_end_on_time((layout, fault): (Layout, Fault)) {
     let keeper = redis.behind_proxy_within(response_timeout).await;
     let holder = redis.direct().await;
 
-    let held = redis
-        .mutex(&holder, "held")
-        .lease(Lease::fixed(Duration::from_secs(60)));
+    let held = redis.mutex(&holder, "held").lease(Lease::fixed(Duration::from_mins(1)));
     let guard = held.lock().await.unwrap();
 
     // One call already waits when the fault begins.

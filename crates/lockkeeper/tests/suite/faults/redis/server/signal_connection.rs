@@ -32,7 +32,7 @@ impl Listening {
         let holder = redis.direct().await;
         let waiter = redis.behind_proxy().await;
         let guard = redis.mutex(&holder, name).lock().await.unwrap();
-        let waiting = locking(&redis.mutex(&waiter, name).max_wait(Duration::from_secs(60)));
+        let waiting = locking(&redis.mutex(&waiter, name).max_wait(Duration::from_mins(1)));
         redis.wait_for_subscriber(name).await;
 
         let log = redis.proxy().log();

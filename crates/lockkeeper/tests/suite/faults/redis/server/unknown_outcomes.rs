@@ -74,7 +74,7 @@ async fn an_acquire_that_arrives_after_its_own_release_is_undone() {
 
     let slow = redis.proxy().on(acquires("fresh")).nth(1).hold_requests();
     let cut = near.on(acquires("fresh")).cut_after_request();
-    let lease = Lease::fixed(Duration::from_secs(60));
+    let lease = Lease::fixed(Duration::from_mins(1));
     let guard = soon("the lock", redis.mutex(&keeper, "fresh").lease(lease).lock())
         .await
         .unwrap();

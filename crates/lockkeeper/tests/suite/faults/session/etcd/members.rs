@@ -47,7 +47,7 @@ async fn a_transaction_that_arrives_after_its_retry_has_no_effect() {
     let transactions = async || metric(&server, &["grpc_server_handled_total", "\"Txn\""]).await;
 
     // No heartbeat is due during the test.
-    let lease = Lease::renewed(Duration::from_secs(3_600));
+    let lease = Lease::renewed(Duration::from_hours(1));
     open_session(&keeper, lease).await.unlock().await.unwrap();
 
     // The acquire is held back, and its connection closed. The retry locks and unlocks.

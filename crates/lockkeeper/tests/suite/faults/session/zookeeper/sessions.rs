@@ -50,7 +50,7 @@ async fn a_short_session_timeout_is_raised_to_six_ticks() {
     // The URL claims a tick of 500 s. After a long extension, the deadline is the session's, just under six ticks away.
     let keeper = Keeper::connect(&(namespace.url() + "?tick=500s")).await;
     let guard = keeper.unwrap().mutex("a").lock().await.unwrap();
-    guard.extend(Duration::from_secs(7_200)).await.unwrap();
+    guard.extend(Duration::from_hours(2)).await.unwrap();
     let remaining = guard.remaining();
     assert_eq!(remaining.as_secs().div_ceil(500), 6, "{remaining:?}");
 
@@ -74,7 +74,7 @@ async fn the_tick_is_found_and_the_shortest_session_holds_steadily() {
         .lock()
         .await
         .unwrap();
-    guard.extend(Duration::from_secs(60)).await.unwrap();
+    guard.extend(Duration::from_mins(1)).await.unwrap();
 
     for round in 0..100 {
         sleep(Duration::from_millis(100)).await;
