@@ -485,6 +485,8 @@ async fn increment(mut data: MultiplexedConnection, counter: &str) -> redis::Red
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::line::LINES;
     use crate::objects::OBJECT_LINES;
@@ -493,10 +495,7 @@ mod tests {
     fn the_load_of_every_line_is_parsed_as_it_was_sent() {
         for line in LINES.iter().chain(OBJECT_LINES) {
             let request = Request::try_parse_from(format!("load bench:1 400 {}", line.load).split(' '));
-            assert!(
-                matches!(request, Ok(Request::Load { load, .. }) if load == line.load),
-                "{request:?}"
-            );
+            assert_matches!(request, Ok(Request::Load { load, .. }) if load == line.load);
         }
     }
 }

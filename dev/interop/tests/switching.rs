@@ -2,6 +2,7 @@
 //!
 //! It also runs the one example of the chapter on Redisson that needs a server.
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::time::Duration;
 
@@ -72,7 +73,7 @@ async fn sell_one(keeper: &Keeper) -> Result<Option<u64>, Error> {
 
 async fn assert_busy(keeper: Keeper) -> Outcome {
     let attempt = keeper.mutex("lock:order:1").try_lock().await;
-    assert!(matches!(attempt, Err(Error::Busy { .. })), "two holders: {attempt:?}");
+    assert_matches!(attempt, Err(Error::Busy { .. }), "two holders");
     Ok(())
 }
 

@@ -111,6 +111,7 @@ where
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::future::{pending, ready};
 
     use lockkeeper::{Layout, Lease};
@@ -165,7 +166,7 @@ mod tests {
     async fn a_wait_of_zero_allows_one_reply() {
         let started = Instant::now();
         let connected = with_retries(&mutex(Some(Duration::ZERO)), pending::<Result<(), Error>>).await;
-        assert!(matches!(connected, Err(None)));
+        assert_matches!(connected, Err(None));
         assert_eq!(started.elapsed(), 2 * SECOND);
     }
 

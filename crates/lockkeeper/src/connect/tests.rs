@@ -3,6 +3,7 @@
 //! The system's resolver cannot be changed without privileges, so these names are kept in a table. Each of their
 //! addresses is a relay to the same server. A relay that holds its traffic accepts connections like a frozen server.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Mutex;
@@ -87,15 +88,12 @@ async fn assert_any_address_will_do_with_tls(scheme: &str, host: &str, server: S
     let relay = Relay::start(server);
     publish(&alias, &[&relay]);
     let error = Keeper::connect(&url(&alias)).await.unwrap_err();
-    assert!(
-        matches!(
-            error,
-            Error::Tls {
-                fault: crate::TlsFault::WrongName,
-                ..
-            }
-        ),
-        "{error:?}"
+    assert_matches!(
+        error,
+        Error::Tls {
+            fault: crate::TlsFault::WrongName,
+            ..
+        }
     );
 
     let named = format!("{}&tls-server-name={host}", url(&alias));

@@ -4,6 +4,7 @@
 //! releases that lock in the background. These tests abandon thousands of calls at once. They check that the resulting
 //! releases do not hold up unrelated acquires, and do not pile up without bound.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -88,7 +89,7 @@ async fn a_call_that_times_out_behind_the_clean_up_adds_nothing_to_it() {
     let (core, network) = client();
     abandon(&core, &FAIR_MUTEX, 0..1);
     let late = acquire(&core, &FAIR_MUTEX, 0, WaitTimeout::Within(ROUND_TRIP / 2)).await;
-    assert!(matches!(late, Err(Error::TimedOut { .. })), "{late:?}");
+    assert_matches!(late, Err(Error::TimedOut { .. }));
     sleep(ROUND_TRIP).await;
     assert_eq!(network.sent(), 2, "the first call's acquire and release");
 }

@@ -1,5 +1,7 @@
 //! Tests that `Polling::attempts` bounds the wait of every caller, wherever it stands in the queue.
 
+use std::assert_matches;
+
 use futures_util::future::join_all;
 use lockkeeper::simulation::Matcher;
 use lockkeeper::{Error, Keeper, Layout, Polling};
@@ -15,10 +17,7 @@ const FOUR: Polling = Polling::every(ms(200)).attempts(4);
 async fn assert_gives_up<T>(call: impl Future<Output = Result<T, Error>>) {
     let (result, took) = timed(call).await;
     let error = result.err();
-    assert!(
-        matches!(error, Some(Error::AttemptsExhausted { attempts: 4, .. })),
-        "{error:?}"
-    );
+    assert_matches!(error, Some(Error::AttemptsExhausted { attempts: 4, .. }));
     assert!((ms(600)..ms(690)).contains(&took), "{took:?}");
 }
 
@@ -114,7 +113,7 @@ async fn the_shorter_of_attempts_and_wait_timeout_wins() {
     assert_gives_up(mutex.clone().max_wait(ms(700)).lock()).await;
 
     let (result, took) = timed(mutex.max_wait(ms(300)).lock()).await;
-    assert!(matches!(result, Err(Error::TimedOut { .. })), "{result:?}");
+    assert_matches!(result, Err(Error::TimedOut { .. }));
     assert_eq!(took, ms(300));
 }
 

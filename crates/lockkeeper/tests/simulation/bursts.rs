@@ -3,6 +3,7 @@
 //! A keeper limits its requests in flight to each server, so the rest of a burst queues in the client. A server that
 //! keeps replying counts as busy, and not as unreachable. Renewals bypass that queue.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::{join_all, poll_immediate};
@@ -127,7 +128,7 @@ async fn every_try_on_a_free_name_succeeds_and_delays_no_release((family, count)
 
     let guards: Vec<_> = tries.into_iter().filter_map(|tried| tried.unwrap().0.ok()).collect();
     assert_eq!(guards.len(), count);
-    assert!(matches!(unlocked, Ok(Unlocked::Freed)), "{unlocked:?}");
+    assert_matches!(unlocked, Ok(Unlocked::Freed));
     assert!(took < SHORT_QUEUE, "{took:?}");
 
     // The clean-up is a burst too.
@@ -190,7 +191,7 @@ async fn a_timeout_covers_the_queue_and_leaves_nothing_behind(family: Family) {
     sleep(ms(1)).await;
 
     let (ended, took) = timed(keeper.mutex("last").max_wait(ms(2_500)).lock()).await;
-    assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");
+    assert_matches!(ended, Err(Error::TimedOut { .. }));
     assert_eq!(took, ms(2_500));
 
     sleep(time_for(BURST)).await;

@@ -1,5 +1,7 @@
 //! Tests a `Candidacy`, which campaigns in the background, during outages and pauses on each store.
 
+use std::assert_matches;
+
 use lockkeeper::simulation::{Fault, Matcher};
 use lockkeeper::{Candidacy, Error, Keeper, Refusal};
 use tokio::time::sleep;
@@ -115,7 +117,7 @@ async fn a_lasting_error_is_reported_and_retried_slowly(store: Store) {
     let mut candidacy = stand(&fleet.keeper());
 
     let error = soon("an error", candidacy.next_error()).await;
-    assert!(matches!(error, Error::Refused { .. }), "{error:?}");
+    assert_matches!(error, Error::Refused { .. });
 
     // A generous bound for a minute of retries: four requests a second.
     sleep(secs(60)).await;
@@ -157,7 +159,7 @@ async fn a_refused_resignation_names_the_refusal(store: Store) {
         let _refusing = fleet.network.on(Matcher::requests()).refuse(refusal);
         let error = leader.resign().await.unwrap_err();
 
-        assert!(matches!(error, Error::ReleaseUnconfirmed { .. }), "{error:?}");
+        assert_matches!(error, Error::ReleaseUnconfirmed { .. });
         assert!(error.to_string().contains(&refusal.to_string()), "{error}");
     }
 }

@@ -3,6 +3,7 @@
 //! During the drain, new work starts only if running work may be waiting for it. That is so if draining work starts it.
 //! It may also be so for any carried work, as long as work from before `close` still runs and holds its lock.
 
+use std::assert_matches;
 use std::future::pending;
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::pin::pin;
@@ -174,11 +175,11 @@ async fn terms_end_at_once_and_no_job_starts_but_other_calls_are_served(store: S
     }
 
     // New terms and jobs are rejected. New carried work is served, because the payment is from before `close`.
-    assert!(matches!(candidacy.next_error().await, Error::Closed));
-    assert!(matches!(keeper.election("new").stand(), Err(Error::Closed)));
-    assert!(matches!(keeper.election("new").campaign().await, Err(Error::Closed)));
+    assert_matches!(candidacy.next_error().await, Error::Closed);
+    assert_matches!(keeper.election("new").stand(), Err(Error::Closed));
+    assert_matches!(keeper.election("new").campaign().await, Err(Error::Closed));
     carry_nothing(keeper).await.unwrap();
-    assert!(matches!(runs(&job(keeper).at_most_once()).await, Err(Error::Closed)));
+    assert_matches!(runs(&job(keeper).at_most_once()).await, Err(Error::Closed));
 
     // The drain does not wait for the work of `run`, which is cancelled when the payment has ended.
     let (endless, took) = timed(keeper.mutex("row").run(|_| pending::<Result<(), Error>>())).await;
@@ -367,7 +368,7 @@ async fn only_a_loop_that_is_called_after_close_fails_and_not_at_once() {
     sleep(ms(999)).await;
     assert!(!late.iter().any(Task::is_finished));
     for task in late {
-        assert!(matches!(soon("the error", task).await.unwrap(), Err(Error::Closed)));
+        assert_matches!(soon("the error", task).await.unwrap(), Err(Error::Closed));
     }
     assert_eq!(log.count_info("closing"), 0, "the keeper has waited for a loop");
 }
@@ -429,7 +430,7 @@ async fn consumers_whose_work_overlaps_do_not_keep_the_drain_going(store: Store)
 
     assert!(took < WORK * 2, "{took:?}");
     for consumer in consumers {
-        assert!(matches!(consumer.await.unwrap(), Err(Error::Closed)));
+        assert_matches!(consumer.await.unwrap(), Err(Error::Closed));
     }
 }
 
@@ -451,7 +452,7 @@ async fn work_that_has_lost_its_lock_lets_no_more_work_start(store: Store) {
     let carried = carry_nothing(&pair.closing).await;
 
     assert!(!closed.is_finished(), "the payment is still draining");
-    assert!(matches!(carried, Err(Error::Closed)), "{carried:?}");
+    assert_matches!(carried, Err(Error::Closed));
 }
 
 /// No renewal task watches a fixed lease, so only the drain can notice its end.

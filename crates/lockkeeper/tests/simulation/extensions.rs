@@ -1,5 +1,7 @@
 //! Tests the upgrade of a read hold that was extended.
 
+use std::assert_matches;
+
 use futures_util::poll;
 use lockkeeper::{HoldState, Lease};
 
@@ -19,5 +21,5 @@ async fn a_pending_upgrade_keeps_others_out_until_the_readers_deadline(store: St
     assert!(poll!(&mut upgrade).is_pending());
     let _writer = within_an_hour(fleet.keeper().rwlock("a").write()).await.unwrap();
 
-    assert!(matches!(view.state(), HoldState::Lost(_)), "two holders: {view:?}");
+    assert_matches!(view.state(), HoldState::Lost(_), "two holders: {view:?}");
 }

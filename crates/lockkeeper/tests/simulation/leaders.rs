@@ -1,5 +1,6 @@
 //! Tests `Election::lead` on each store: lost terms, errors, and the ways in which it ends.
 
+use std::assert_matches;
 use std::cell::{Cell, RefCell};
 use std::future::pending;
 use std::sync::Arc;
@@ -85,7 +86,7 @@ async fn a_missing_permission_ends_only_a_candidate_that_was_never_served(store:
 
     let refusing = fleet.network.on(Matcher::any()).refuse(Refusal::Permission);
     let newcomer = soon("the error", candidate()).await.unwrap();
-    assert!(matches!(newcomer, Err(Error::Refused { .. })), "{newcomer:?}");
+    assert_matches!(newcomer, Err(Error::Refused { .. }));
     assert!(!desk.is_taken_after(120).await);
 
     refusing.remove();
@@ -228,6 +229,6 @@ async fn work_that_fails_because_the_keeper_is_closing_ends_the_loop_cleanly() {
     });
     soon("the end", leading).await.unwrap();
 
-    assert!(matches!(seen.take(), Some((None, Err(Error::Closed)))));
+    assert_matches!(seen.take(), Some((None, Err(Error::Closed))));
     assert_eq!(warnings.total(), 0);
 }

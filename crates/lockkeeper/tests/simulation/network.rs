@@ -1,5 +1,6 @@
 //! Tests the simulated network and the model of Redis themselves, because the other tests rely on their behaviour.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::simulation::{CallKind, Fault, Matcher, ModelOptions};
@@ -173,7 +174,7 @@ async fn a_quorum_needs_a_majority_and_waits_out_a_restart() {
     // With node 0 down and node 1 in its quarantine, only one node may vote.
     redis.node(1).restart();
     let failed = mutex.try_lock().await;
-    assert!(matches!(failed, Err(Error::NoQuorum { .. })), "{failed:?}");
+    assert_matches!(failed, Err(Error::NoQuorum { .. }));
 
     sleep(secs(60)).await;
     drop(mutex.try_lock().await.unwrap());

@@ -3,6 +3,7 @@
 //! A test pauses a caller by not polling its future: `timeout(time, &mut call)` runs the call only for that time. It
 //! pauses the whole process with `advance`, which moves the clock before any task can run.
 
+use std::assert_matches;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -191,7 +192,7 @@ async fn the_unanswered_request_of_one_waiter_does_not_fail_the_next() {
     };
 
     let results = tokio::join!(short_wait.acquire(), second);
-    assert!(matches!(results, (Err(_), Ok(()))), "{results:?}");
+    assert_matches!(results, (Err(_), Ok(())));
 }
 
 /// The replies to a caller are lost, and then the machine is suspended until the server has forgotten its request.

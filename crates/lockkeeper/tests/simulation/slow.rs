@@ -3,6 +3,7 @@
 //! A first request times out after two seconds. The timeouts of its retries grow, up to an eighth of the lease. So a
 //! server that replies within a tenth of the lease costs no hold.
 
+use std::assert_matches;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -125,7 +126,7 @@ async fn a_participant_with_a_long_lease_bears_a_slower_server(store: SlowStore)
     let _slow = link.on(Matcher::any()).delay_requests(secs(5));
     let barrier = keeper.barrier("a", 1).lease(Lease::renewed(secs(120)));
     let round = timeout(secs(10), barrier.wait()).await;
-    assert!(matches!(round, Ok(Ok(_))), "{round:?}");
+    assert_matches!(round, Ok(Ok(_)));
 
     // A participant that is cancelled also gets the time to leave.
     let pair = keeper.barrier("b", 2).lease(Lease::renewed(secs(120)));
@@ -144,7 +145,7 @@ async fn a_last_retry_that_has_too_little_time_does_not_hide_a_refusal(store: Sl
     link.set_latency(ms(350));
     let _refusing = link.on(Matcher::requests()).refuse(Refusal::ReadOnly);
     let result = keeper.mutex("a").try_lock().await;
-    assert!(matches!(result, Err(Error::Refused { .. })), "{result:?}");
+    assert_matches!(result, Err(Error::Refused { .. }));
 }
 
 /// Runs `call` while the server answers other calls of the keeper.
@@ -184,12 +185,12 @@ async fn an_unanswered_wait_times_out_only_at_its_own_timeout() {
 
     let _silent = link.on(Matcher::requests().named("a")).black_hole();
     let (result, took) = beside_quick_calls(&keeper, timed(keeper.latch("a").max_wait(secs(400)).wait())).await;
-    assert!(matches!(result, Err(Error::TimedOut { .. })), "{result:?}");
+    assert_matches!(result, Err(Error::TimedOut { .. }));
     assert!(took >= secs(400), "{result:?}");
 
     // A call without a timeout must still end, although the server answers the other calls.
     let result = beside_quick_calls(&keeper, keeper.latch("a").wait()).await;
-    assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
+    assert_matches!(result, Err(Error::Unreachable { .. }));
 }
 
 #[test(paused, model = Flavour::ALL)]
@@ -278,7 +279,7 @@ async fn a_participant_retries_within_its_lease_while_other_calls_are_answered()
     };
 
     let rounds = tokio::join!(beside_quick_calls(&keeper, early.wait()), arriving_late);
-    assert!(matches!(rounds, (Ok(_), Ok(_))), "{rounds:?}");
+    assert_matches!(rounds, (Ok(_), Ok(_)));
 }
 
 #[test(paused, model = models())]
@@ -304,7 +305,7 @@ async fn an_arrival_with_a_long_lease_that_alone_is_unanswered_ends() {
     let _silent = link.on(Matcher::requests().named("a")).black_hole();
     let barrier = keeper.barrier("a", 2).lease(Lease::renewed(secs(3_600)));
     let result = beside_quick_calls(&keeper, barrier.wait()).await;
-    assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
+    assert_matches!(result, Err(Error::Unreachable { .. }));
 }
 
 /// A request that may have run is retried for at most 30 seconds, its *window*. Refused connections do not count.

@@ -2,6 +2,7 @@
 //!
 //! The request `lock acquire NAME LEASE [WAIT]` has its times in milliseconds.
 
+use std::assert_matches;
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -45,9 +46,9 @@ async fn python_holds_and_rust_finds_it_busy() {
     let mutex = mutex("refused-rust").await;
 
     assert!(python.ask::<bool>("lock acquire refused-rust 60000").await);
-    assert!(matches!(mutex.try_lock().await, Err(Error::Busy { .. })));
+    assert_matches!(mutex.try_lock().await, Err(Error::Busy { .. }));
     let waited = mutex.clone().max_wait(Duration::from_millis(300)).lock().await;
-    assert!(matches!(waited, Err(Error::TimedOut { .. })), "{waited:?}");
+    assert_matches!(waited, Err(Error::TimedOut { .. }));
 
     python.tell("lock release refused-rust").await;
     mutex.try_lock().await.expect("a free lock").unlock().await.unwrap();
@@ -124,10 +125,7 @@ async fn both_extend_what_the_other_waits_for() {
     assert!(python.ask::<bool>("lock extend extended 60000").await);
     assert!(time_left().await > Duration::from_secs(20));
 
-    assert!(matches!(
-        mutex("extended").await.try_lock().await,
-        Err(Error::Busy { .. })
-    ));
+    assert_matches!(mutex("extended").await.try_lock().await, Err(Error::Busy { .. }));
     python.tell("lock release extended").await;
 
     // The same with our hold.
@@ -162,8 +160,8 @@ async fn neither_frees_the_others() {
     let short = mutex.clone().lease(Lease::fixed(Duration::from_millis(500)));
     let guard = short.lock().await.unwrap();
     assert!(python.ask::<bool>("lock acquire foreign 60000").await);
-    assert!(matches!(guard.state(), HoldState::Lost(_)));
-    assert!(matches!(guard.unlock().await, Err(Error::Lost { .. })));
+    assert_matches!(guard.state(), HoldState::Lost(_));
+    assert_matches!(guard.unlock().await, Err(Error::Lost { .. }));
     assert!(python.ask::<bool>("lock owned foreign").await);
     python.tell("lock release foreign").await;
 }
@@ -178,7 +176,7 @@ async fn a_killed_python_holder_is_survived() {
     let mutex = mutex("killed-python").await;
 
     python.kill();
-    assert!(matches!(mutex.try_lock().await, Err(Error::Busy { .. })));
+    assert_matches!(mutex.try_lock().await, Err(Error::Busy { .. }));
 
     let guard = soon("the end of a dead process's lifetime", mutex.lock())
         .await

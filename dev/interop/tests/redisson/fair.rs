@@ -2,6 +2,7 @@
 //!
 //! Java's requests are `KIND lock NAME [LEASE]` and `KIND tryLock NAME [WAIT [LEASE]]`, with times in milliseconds.
 
+use std::assert_matches;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -77,7 +78,7 @@ async fn a_waiter_that_gives_up_leaves_no_entry() {
 
     // A waiter of ours times out.
     let timed_out = keeper.fair_mutex("fair-2").max_wait(ms(300)).lock().await;
-    assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
+    assert_matches!(timed_out, Err(Error::TimedOut { .. }));
     redis.wait_for_queue_length("fair-2", 0).await;
 
     // A waiter of ours is cancelled.
@@ -97,7 +98,7 @@ async fn a_waiter_that_gives_up_leaves_no_entry() {
     redis.wait_for_queue_length("fair-2", 1).await;
     let second = other.start("fair lock fair-2 60000");
     redis.wait_for_queue_length("fair-2", 2).await;
-    assert!(matches!(first.await.unwrap(), Err(Error::TimedOut { .. })));
+    assert_matches!(first.await.unwrap(), Err(Error::TimedOut { .. }));
     redis.wait_for_queue_length("fair-2", 1).await;
     assert!(second.is_under_way());
 
@@ -214,7 +215,7 @@ async fn a_try_overtakes_no_waiter() {
     let () = redis.server.query(cmd("DEL").arg("fair-6")).await;
 
     let busy = keeper.fair_mutex("fair-6").try_lock().await;
-    assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
+    assert_matches!(busy, Err(Error::Busy { .. }));
     assert!(!java.ask::<bool>("fair tryLock fair-6").await);
     redis.wait_for_queue_length("fair-6", 1).await;
 }

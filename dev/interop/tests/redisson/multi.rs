@@ -2,6 +2,7 @@
 //!
 //! Java's requests are `KIND lock NAME [LEASE]` and `KIND tryLock NAME [WAIT [LEASE]]`, with times in milliseconds.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -29,10 +30,7 @@ async fn one_name_that_java_holds_keeps_us_out_of_all() {
     for name in ["multi-1-a", "multi-1-b", "multi-1-c"] {
         java.tell(format!("mutex lock {name} 60000")).await;
         let failed = all.try_lock().await.unwrap_err();
-        assert!(
-            matches!(&failed, Error::Busy { name: busy, .. } if busy == name),
-            "{failed:?}"
-        );
+        assert_matches!(&failed, Error::Busy { name: busy, .. } if busy == name);
         for other in ["multi-1-a", "multi-1-b", "multi-1-c"] {
             assert_eq!(is_free(&keeper, other).await, other != name);
         }
@@ -65,13 +63,13 @@ async fn javas_multi_lock_is_a_lock_of_each_name() {
         let found = keeper.inspect(name).await.unwrap();
         assert_eq!(found.holders[0].owner, owner);
         let busy = keeper.mutex(name).try_lock().await;
-        assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
+        assert_matches!(busy, Err(Error::Busy { .. }));
     }
 
     // Our multi lock is busy for the same set in another order, and for a set with one name in common.
     for others in [&["multi-2-b", "multi-2-a"][..], &["multi-2-b", "multi-2-c"]] {
         let busy = multi_lock(&keeper, others).try_lock().await;
-        assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
+        assert_matches!(busy, Err(Error::Busy { .. }));
     }
 
     let waiting = tokio::spawn({

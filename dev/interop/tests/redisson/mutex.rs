@@ -2,6 +2,7 @@
 //!
 //! Java's requests are `KIND lock NAME [LEASE]` and `KIND tryLock NAME [WAIT [LEASE]]`, with times in milliseconds.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Lease, Unlocked};
@@ -82,7 +83,7 @@ async fn re_entry_counts_agree() {
     // Only the third unlock frees the lock.
     for _ in 0..2 {
         java.tell("mutex unlock mutex-5").await;
-        assert!(matches!(mutex.try_lock().await, Err(Error::Busy { .. })));
+        assert_matches!(mutex.try_lock().await, Err(Error::Busy { .. }));
     }
     java.tell("mutex unlock mutex-5").await;
     assert!(!keeper.inspect("mutex-5").await.unwrap().is_held());
@@ -193,8 +194,8 @@ async fn java_frees_ours_by_force() {
     assert!(java.ask::<bool>("mutex forceUnlock mutex-7").await);
     assert!(!java.ask::<bool>("mutex forceUnlock mutex-7").await);
     soon("the loss to be noticed", guard.lost()).await;
-    assert!(matches!(guard.state(), HoldState::Lost(_)));
-    assert!(matches!(guard.unlock().await, Err(Error::Lost { .. })));
+    assert_matches!(guard.state(), HoldState::Lost(_));
+    assert_matches!(guard.unlock().await, Err(Error::Lost { .. }));
 
     // A holder with a fixed lease notices at its next request. Our waiter is woken.
     let fixed = keeper.mutex("mutex-7").lease(Lease::fixed(LONG));
@@ -297,13 +298,13 @@ async fn a_key_of_another_kind_is_reported_as_such() {
     let () = redis.server.query(cmd("SET").arg("mutex-11").arg("a value")).await;
 
     let locked = keeper.mutex("mutex-11").try_lock().await;
-    assert!(matches!(locked, Err(Error::WrongKind { .. })));
+    assert_matches!(locked, Err(Error::WrongKind { .. }));
 
     let failed = java.attempt("mutex tryLock mutex-11").await.unwrap_err();
     assert!(failed.0.contains("WRONGTYPE"), "{failed}");
 
     let forced = keeper.force_unlock("mutex-11").await;
-    assert!(matches!(forced, Err(Error::WrongKind { .. })));
+    assert_matches!(forced, Err(Error::WrongKind { .. }));
 }
 
 /// Redisson's unlock writes a helper key, its "unlock latch". Version 3 leaves these keys until they expire.

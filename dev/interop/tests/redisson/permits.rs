@@ -3,6 +3,7 @@
 //! Java's requests end in `acquire NAME PERMITS [LEASE]` or `tryAcquire NAME PERMITS WAIT LEASE`.
 //! The times are in milliseconds. The answer has the permits' ids, joined by commas, or is `null` if none was acquired.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::{Error, Keeper, Lease, ObjectKind, Semaphore};
@@ -30,7 +31,7 @@ async fn java_uses_the_declared_number() {
 
     // We lower the total to one. Our own permit uses that up, even after Java has released its two.
     let lowered = keeper.semaphore("declared").permits(1).try_acquire().await;
-    assert!(matches!(lowered, Err(Error::Busy { .. })));
+    assert_matches!(lowered, Err(Error::Busy { .. }));
     java.tell(format!("permits release declared {theirs}")).await;
     assert_eq!(
         java.ask::<String>("permits tryAcquire declared 1 0 60000").await,
@@ -94,7 +95,7 @@ async fn numbers_agree() {
     let ours = semaphore.acquire().await.unwrap();
     assert_eq!(agreed().await, (0, 3, 3));
 
-    assert!(matches!(semaphore.try_acquire().await, Err(Error::Busy { .. })));
+    assert_matches!(semaphore.try_acquire().await, Err(Error::Busy { .. }));
     assert_eq!(
         java.ask::<String>("permits tryAcquire permits-1 1 0 60000").await,
         "null"
@@ -247,7 +248,7 @@ async fn ids_and_leases_are_known_to_both() {
             .await
     );
     let reported = permit.unlock().await;
-    assert!(matches!(reported, Err(Error::Lost { .. })), "{reported:?}");
+    assert_matches!(reported, Err(Error::Lost { .. }));
     java.tell(format!("permits release permits-4 {theirs}")).await;
     assert_eq!(semaphore.available_permits().await.unwrap(), 3);
 }

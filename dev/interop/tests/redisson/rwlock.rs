@@ -2,6 +2,7 @@
 //!
 //! Java's requests are `KIND lock NAME [LEASE]` and `KIND tryLock NAME [WAIT [LEASE]]`, with times in milliseconds.
 
+use std::assert_matches;
 use std::time::{Duration, Instant};
 
 use lockkeeper::{Error, Keeper, Lease, Polling, RwLock};
@@ -60,9 +61,9 @@ async fn readers_of_both_come_in_together() {
 
     // Each writer is kept out until the last reader of either side has gone.
     java.tell("read unlock rwlock-1").await;
-    assert!(matches!(lock.try_write().await, Err(Error::Busy { .. })));
+    assert_matches!(lock.try_write().await, Err(Error::Busy { .. }));
     java.tell("read unlock rwlock-1").await;
-    assert!(matches!(lock.try_write().await, Err(Error::Busy { .. })));
+    assert_matches!(lock.try_write().await, Err(Error::Busy { .. }));
     assert!(!other.ask::<bool>("write tryLock rwlock-1").await);
     guard.unlock().await.unwrap();
     assert!(other.ask::<bool>("write tryLock rwlock-1").await);
@@ -200,7 +201,7 @@ async fn javas_downgrade_lets_our_readers_in() {
     java.tell("read lock rwlock-6 60000").await;
     let lock = handle(&keeper, "rwlock-6");
     for busy in [lock.try_read().await.err(), lock.try_write().await.err()] {
-        assert!(matches!(busy, Some(Error::Busy { .. })), "{busy:?}");
+        assert_matches!(busy, Some(Error::Busy { .. }));
     }
 
     let reading = lock.clone().polling(Polling::every(seconds(1)));
@@ -211,10 +212,7 @@ async fn javas_downgrade_lets_our_readers_in() {
     let guard = soon("a read lock by a retry", waiting).await.unwrap().unwrap();
     guard.unlock().await.unwrap();
 
-    assert!(
-        matches!(lock.try_write().await, Err(Error::Busy { .. })),
-        "Java still reads"
-    );
+    assert_matches!(lock.try_write().await, Err(Error::Busy { .. }), "Java still reads");
     java.tell("read unlock rwlock-6").await;
     lock.try_write().await.expect("nobody is in").unlock().await.unwrap();
 }
@@ -228,7 +226,7 @@ async fn a_reader_becomes_the_writer_when_java_has_gone() {
     java.tell("read lock rwlock-7 60000").await;
     let guard = handle(&keeper, "rwlock-7").read().await.unwrap();
     let (guard, error) = guard.try_upgrade().await.expect_err("Java reads too").into_parts();
-    assert!(matches!(error, Error::Busy { .. }), "{error:?}");
+    assert_matches!(error, Error::Busy { .. });
 
     java.tell("read unlock rwlock-7").await;
     let writer = guard.try_upgrade().await.unwrap();
@@ -316,7 +314,7 @@ async fn assert_our_dead_reader_expires(keeper: &Keeper) {
 
     // Java's reader keeps our writer out for four seconds, which is twice the dead reader's lease.
     let timed_out = handle(keeper, "rwlock-9").max_wait(seconds(4)).write().await;
-    assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
+    assert_matches!(timed_out, Err(Error::TimedOut { .. }));
 
     // The writer may still have to wait: old Redisson versions keep the dead reader for one more watchdog timeout
     // of three seconds.
@@ -336,8 +334,9 @@ async fn locks_of_the_other_kind_are_reported_as_such() {
     java.tell("mutex lock rwlock-10 60000").await;
     let lock = handle(&keeper, "rwlock-10");
     for rejected in [lock.try_read().await.err(), lock.try_write().await.err()] {
-        assert!(
-            matches!(rejected, Some(Error::WrongKind { .. })),
+        assert_matches!(
+            rejected,
+            Some(Error::WrongKind { .. }),
             "{rejected:?}: Java's would come in"
         );
     }
@@ -346,7 +345,7 @@ async fn locks_of_the_other_kind_are_reported_as_such() {
     java.tell("mutex unlock rwlock-10").await;
     java.tell("read lock rwlock-10 60000").await;
     let rejected = keeper.mutex("rwlock-10").try_lock().await;
-    assert!(matches!(rejected, Err(Error::WrongKind { .. })), "{rejected:?}");
+    assert_matches!(rejected, Err(Error::WrongKind { .. }));
     java.tell("read unlock rwlock-10").await;
 }
 

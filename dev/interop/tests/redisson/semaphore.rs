@@ -2,6 +2,8 @@
 //!
 //! Java's requests end in `acquire NAME PERMITS` or `tryAcquire NAME PERMITS [WAIT]`, with `WAIT` in milliseconds.
 
+use std::assert_matches;
+
 use lockkeeper::Error;
 use lockkeeper_testkit::wait_until;
 use redis::cmd;
@@ -32,11 +34,11 @@ async fn numbers_agree() {
     assert_eq!(agreed().await, 1);
 
     // One permit is left, so neither side gets two.
-    assert!(matches!(semaphore.try_acquire_many(2).await, Err(Error::Busy { .. })));
+    assert_matches!(semaphore.try_acquire_many(2).await, Err(Error::Busy { .. }));
     assert!(!java.ask::<bool>("semaphore tryAcquire semaphore-1 2").await);
     assert!(!java.ask::<bool>("semaphore tryAcquire semaphore-1 2 300").await);
     let waited = semaphore.clone().max_wait(ms(300)).acquire_many(2).await;
-    assert!(matches!(waited, Err(Error::TimedOut { .. })), "{waited:?}");
+    assert_matches!(waited, Err(Error::TimedOut { .. }));
 
     // Permits have no owner, so either side may release them.
     java.tell("semaphore release semaphore-1 2").await;

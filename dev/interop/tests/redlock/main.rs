@@ -2,6 +2,7 @@
 //!
 //! The request `lock acquire NAME LEASE WAIT` has its times in milliseconds.
 
+use std::assert_matches;
 use std::env;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -91,9 +92,9 @@ async fn each_holds_and_the_other_finds_it_busy() {
     // The peer holds: we are kept out, and can read its owner id.
     assert!(acquires(&peer, "a", 0).await);
     let busy = mutex.try_lock().await;
-    assert!(matches!(busy, Err(Error::Busy { time_left: Some(_), .. })), "{busy:?}");
+    assert_matches!(busy, Err(Error::Busy { time_left: Some(_), .. }));
     let waited = mutex.clone().max_wait(Duration::from_millis(300)).lock().await;
-    assert!(matches!(waited, Err(Error::TimedOut { .. })), "{waited:?}");
+    assert_matches!(waited, Err(Error::TimedOut { .. }));
 
     let value: String = peer.ask("lock value a").await;
     let found = quorum.keeper().await.inspect("a").await.unwrap();
@@ -151,7 +152,7 @@ async fn two_of_three_keep_the_other_out() {
     quorum.wait_for_records("a", 0).await;
 
     assert!(acquires(&peer, "a", 0).await);
-    assert!(matches!(mutex.try_lock().await, Err(Error::Busy { .. })));
+    assert_matches!(mutex.try_lock().await, Err(Error::Busy { .. }));
     peer.tell("lock release a").await;
 }
 
@@ -179,10 +180,7 @@ async fn a_killed_peer_is_survived_and_a_lost_hold_is_noticed() {
     let (lost, taken) = tokio::join!(soon("the loss", guard.lost()), taken);
 
     assert!(taken);
-    assert!(
-        matches!(lost, LossReason::GoneOnServer | LossReason::DeadlinePassed),
-        "{lost:?}"
-    );
+    assert_matches!(lost, LossReason::GoneOnServer | LossReason::DeadlinePassed);
     assert!(!matches!(guard.unlock().await, Ok(Unlocked::Freed)));
 
     // Our late unlock has left the peer's keys on a majority.

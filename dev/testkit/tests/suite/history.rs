@@ -1,5 +1,6 @@
 //! Histories are recorded, survive a kill, and are checked.
 
+use std::assert_matches;
 use std::io::Write;
 use std::time::Duration;
 
@@ -86,7 +87,7 @@ fn a_recorded_history_is_read_back_as_it_was() {
     assert_eq!(active_until, entries[4].grant().unwrap().lost.unwrap());
 
     // The only fault is the attempt that still waits, which is the third of its process.
-    assert!(matches!(history.faults().as_slice(), [Fault::StillWaiting(entry)] if entry.number == 3));
+    assert_matches!(history.faults().as_slice(), [Fault::StillWaiting(entry)] if entry.number == 3);
     waiting.refused("timed out");
     History::read(&files).unwrap().assert_sound();
 }
@@ -203,7 +204,7 @@ fn turns_without_overlap_and_with_rising_tokens_are_sound() {
 #[test]
 fn two_holders_at_once_are_found_also_far_apart_and_across_kinds() {
     let overlap = history_of([hold("a", 100, 200, 1), hold("b", 199, 300, 2)]).faults();
-    assert!(matches!(overlap.as_slice(), [Fault::Overlap(pair)] if pair.0.process == "a" && pair.1.process == "b"));
+    assert_matches!(overlap.as_slice(), [Fault::Overlap(pair)] if pair.0.process == "a" && pair.1.process == "b");
 
     // A writer overlaps a reader, long after the first hold has ended.
     let far = history_of([
@@ -212,7 +213,7 @@ fn two_holders_at_once_are_found_also_far_apart_and_across_kinds() {
         hold("c", 955, 970, 4),
     ])
     .overlaps();
-    assert!(matches!(far.as_slice(), [Fault::Overlap(pair)] if pair.1.process == "c"));
+    assert_matches!(far.as_slice(), [Fault::Overlap(pair)] if pair.1.process == "c");
 
     // Both readers overlap the writer. That they overlap each other is no fault.
     let reader = history_of([
@@ -240,7 +241,7 @@ fn more_holds_than_permits_are_found() {
 
     assert_eq!(three.more_than(3, "job"), []);
     let found = three.more_than(2, "job");
-    assert!(matches!(found.as_slice(), [Fault::TooMany { entry, holds: 3 }] if entry.process == "d"));
+    assert_matches!(found.as_slice(), [Fault::TooMany { entry, holds: 3 }] if entry.process == "d");
     assert_eq!(three.more_than(1, "unheard of"), []);
 }
 
@@ -248,17 +249,14 @@ fn more_holds_than_permits_are_found() {
 fn repeated_and_falling_tokens_are_found() {
     // The hold of `b` was never active, but its token counts anyway.
     let repeated = history_of([hold("a", 100, 200, 7), hold("b", 300, 300, 7)]).faults();
-    assert!(matches!(repeated.as_slice(), [Fault::TokenRepeated(_)]), "{repeated:?}");
+    assert_matches!(repeated.as_slice(), [Fault::TokenRepeated(_)], "{repeated:?}");
 
     let falling = history_of([hold("a", 100, 200, 9), hold("b", 200, 300, 5), hold("c", 300, 400, 10)]).faults();
-    assert!(
-        matches!(falling.as_slice(), [Fault::TokenNotRisen(pair)] if pair.0.process == "a"),
-        "{falling:?}"
-    );
+    assert_matches!(falling.as_slice(), [Fault::TokenNotRisen(pair)] if pair.0.process == "a", "{falling:?}");
 
     // The fault names the earlier hold with the highest token.
     let far = history_of([hold("a", 100, 200, 9), hold("b", 200, 300, 10), hold("c", 300, 400, 8)]).falling_tokens();
-    assert!(matches!(far.as_slice(), [Fault::TokenNotRisen(pair)] if pair.0.process == "b" && pair.1.process == "c"));
+    assert_matches!(far.as_slice(), [Fault::TokenNotRisen(pair)] if pair.0.process == "b" && pair.1.process == "c");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! The checker's fast search agrees with a plain check of all pairs on small random histories, and handles a large one.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use lockkeeper_testkit::history::checker::Fault;
@@ -217,9 +218,6 @@ fn a_million_holds_are_judged_in_seconds() {
     let faults = history.faults();
 
     assert_in_time!(start.elapsed() < std::time::Duration::from_secs(30));
-    assert!(
-        matches!(faults.as_slice(), [Fault::Overlap(pair)] if pair.1.number == 500_010),
-        "{}",
-        faults.len()
-    );
+    assert_matches!(faults.as_slice(), [Fault::Overlap(pair)] if pair.1.number == 500_010, "{}",
+        faults.len());
 }

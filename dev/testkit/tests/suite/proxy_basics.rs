@@ -1,5 +1,6 @@
 //! The proxy without faults, and its listener.
 
+use std::assert_matches;
 use std::io::{ErrorKind, Read, Write};
 use std::time::Duration;
 
@@ -92,10 +93,7 @@ async fn large_and_nested_values_pass_whole_in_both_protocols() {
             .query_async(&mut connection)
             .await
             .unwrap();
-        assert!(
-            matches!(nested, Value::Array(ref entries) if entries.len() == 2),
-            "{nested:?}"
-        );
+        assert_matches!(nested, Value::Array(ref entries) if entries.len() == 2);
     }
 }
 

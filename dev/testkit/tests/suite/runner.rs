@@ -3,6 +3,7 @@
 //! Most tests run that program's case `numbered`, whose rows print their numbers. Rows 1 and 2 are in the lane `model`,
 //! 3 and 4 in `wire`, 5 in `stores`, 6 in `timed`, 7 to 13 in `long`, and 14 in `packets`.
 
+use std::assert_matches;
 use std::io::ErrorKind;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -82,7 +83,7 @@ fn the_slices_share_the_long_lane_evenly_and_leave_the_others_whole() {
         let ran = rows(&format!("LOCKKEEPER_LANES=all LOCKKEEPER_SLICE={slice}/3 numbered"));
         let (in_others, in_long) = ran.split_at(6);
         assert_eq!(in_others, [1, 2, 3, 4, 5, 6], "{ran:?}");
-        assert!(matches!(in_long.len(), 2 | 3), "{ran:?}");
+        assert_matches!(in_long.len(), 2 | 3, "{ran:?}");
         long.extend_from_slice(in_long);
     }
 

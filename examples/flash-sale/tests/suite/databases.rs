@@ -6,6 +6,7 @@ use flash_sale::stock::{Condition, Dialect, Sale, Stock, StockError};
 #[cfg(feature = "tls")]
 use lockkeeper_testkit::Authority;
 use lockkeeper_testkit::{Identity, PostgresServer, free_address, wait_until};
+use std::assert_matches;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use tempfile::TempDir;
@@ -97,7 +98,7 @@ async fn assert_sells(stock: Stock, dialect: Dialect) {
     let late = sale_of_current(&stock, 0).await;
     stock.put(TICKET, 1, None).await.expect("for sale");
     let refused = stock.record(late, Condition::Overwrite(seen)).await;
-    assert!(matches!(refused, Err(StockError::Reset)), "{refused:?}");
+    assert_matches!(refused, Err(StockError::Reset));
     assert!(record(0, Condition::SomeLeft).await);
     assert!(!record(0, Condition::SomeLeft).await);
     let books = stock.books(TICKET).await.expect("the books");
@@ -110,10 +111,7 @@ async fn assert_sells(stock: Stock, dialect: Dialect) {
         ..sale_of_current(&stock, 0).await
     };
     let refused = stock.record(stranger, Condition::Overwrite(seen)).await;
-    assert!(
-        matches!(&refused, Err(StockError::OtherStrategy(strategy)) if strategy == "mutex"),
-        "{refused:?}"
-    );
+    assert_matches!(&refused, Err(StockError::OtherStrategy(strategy)) if strategy == "mutex");
 
     // Of many concurrent buyers, only one gets the last ticket.
     stock.put(TICKET, 1, None).await.expect("for sale");

@@ -6,6 +6,7 @@ use flash_sale::service::Service;
 use flash_sale::stock::sqlite_url;
 use lockkeeper_testkit::{RedisServer, wait_until};
 use serde_json::json;
+use std::assert_matches;
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::task::JoinSet;
@@ -106,7 +107,7 @@ async fn no_holder_overwrites_a_reset() {
         restock(fleet.instances[1].address(), 3).await;
 
         for answer in buyers.join_all().await {
-            assert!(matches!(answer.status, 200 | 409), "{answer:?}");
+            assert_matches!(answer.status, 200 | 409, "{answer:?}");
         }
         assert!(fleet.sold().await <= 3, "{strategy:?}");
     }

@@ -1,5 +1,7 @@
 //! `run --as` with real processes, for each kind of lock.
 
+use std::assert_matches;
+
 use lockkeeper_testkit::RedisServer;
 
 use super::fixture::{
@@ -172,10 +174,7 @@ fn each_kind_explains_why_it_is_busy(wait: &str) {
             .lines()
             .filter(|line| !line.starts_with("lockkeeper: waiting for"))
             .collect();
-        assert!(
-            matches!(*errors, [error] if error.contains(printed)),
-            "{asked:?}: {text}"
-        );
+        assert_matches!(*errors, [error] if error.contains(printed), "{asked:?}: {text}");
 
         holder.assert_finishes();
     });

@@ -1,5 +1,6 @@
 //! Tests that the timeout `--wait` covers connecting, waiting and clean-up, even if the server does not respond.
 
+use std::assert_matches;
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
@@ -53,8 +54,9 @@ fn a_server_that_freezes_meanwhile_does_not_outlast_the_wait() {
         let (status, printed) = waiter.wait_for_exit();
         let took = started.elapsed();
         assert_in_time!(took < WAIT + LEEWAY, "{options:?} {names:?} took {took:?}: {printed}");
-        assert!(
-            matches!(status.code(), Some(exit::UNREACHABLE | exit::NOT_ACQUIRED)),
+        assert_matches!(
+            status.code(),
+            Some(exit::UNREACHABLE | exit::NOT_ACQUIRED),
             "{status:?}: {printed}"
         );
 
@@ -181,10 +183,7 @@ fn a_name_lookup_that_hangs_does_not_outlast_the_wait() {
     // The first connection may still acquire the lock, so success is possible too. The bound of 7 s covers the wait and
     // the release timeout of 5 s.
     assert_in_time!(started.elapsed() < Duration::from_secs(7) + LEEWAY, "{output:?}");
-    assert!(matches!(
-        code(&output.unwrap()),
-        0 | exit::UNREACHABLE | exit::NOT_ACQUIRED
-    ));
+    assert_matches!(code(&output.unwrap()), 0 | exit::UNREACHABLE | exit::NOT_ACQUIRED);
 }
 
 /// The guardian is the helper process that starts the command. The CLI starts it before it has the lock.

@@ -1,5 +1,7 @@
 //! Tests the command `doctor`. Its trial locks have timeouts of their own, so a slow machine can change its verdict.
 
+use std::assert_matches;
+
 use lockkeeper_testkit::wait_until;
 use zookeeper_client::{Acls, CreateMode};
 
@@ -64,7 +66,7 @@ async fn a_lock_is_tried_and_nothing_is_left(store: Store) {
         if let Ok((data, stat)) = client.get_data(&path).await
             && let Ok(children) = client.list_children(&path).await
         {
-            assert!(matches!(&data[..], b"" | b"lockkeeper"), "{path}");
+            assert_matches!(&data[..], b"" | b"lockkeeper", "{path}");
             assert_eq!(stat.ephemeral_owner, 0, "{path}");
             paths.extend(children.iter().map(|child| format!("{path}/{child}")));
         }

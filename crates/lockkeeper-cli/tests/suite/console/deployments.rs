@@ -8,6 +8,7 @@ use lockkeeper::{Error, Keeper, Lease, MutexGuard};
 use lockkeeper_testkit::{Process, RedisCluster, RedisServer, ReplicatedGroup, independent_masters, wait_until};
 use redis::cmd;
 use serde_json::Value;
+use std::assert_matches;
 use std::time::Duration;
 
 /// Longer than any of these tests.
@@ -140,10 +141,7 @@ async fn assert_seen_and_freed(url: &str, stored_on: impl AsyncFn(&str) -> Vec<u
         wait_for_change(&mut watch, "removed", name).await;
 
         let late = guard.unlock().await;
-        assert!(
-            matches!(late, Err(Error::Lost { .. })),
-            "the holder has lost the lock: {late:?}"
-        );
+        assert_matches!(late, Err(Error::Lost { .. }), "the holder has lost the lock");
     }
 
     wait_for_empty_list(&console).await;

@@ -356,6 +356,8 @@ impl MirroredKeys {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn stored(key: &str, revision: i64) -> KeyValue {
@@ -393,37 +395,37 @@ mod tests {
         assert!(event_after(&[("b", -1), ("a", -5)]).is_none());
 
         let event = event_after(&[("a", -1), ("b", -5)]);
-        assert!(matches!(
+        assert_matches!(
             event,
             Some(WatchEvent::FirstRemoved {
                 revision: Some(5),
                 none_ahead: false
             })
-        ));
+        );
 
         let event = event_after(&[("a", -5), ("b", -6)]);
-        assert!(matches!(
+        assert_matches!(
             event,
             Some(WatchEvent::FirstRemoved {
                 revision: Some(6),
                 none_ahead: true
             })
-        ));
+        );
 
         let event = event_after(&[("a", -5), ("b", -6), ("own", -6)]);
-        assert!(matches!(event, Some(WatchEvent::Changed)));
+        assert_matches!(event, Some(WatchEvent::Changed));
     }
 
     #[test]
     fn a_reused_key_is_another_entry() {
         let event = event_after(&[("a", -5), ("b", -6), ("b", 8)]);
-        assert!(matches!(
+        assert_matches!(
             event,
             Some(WatchEvent::FirstRemoved {
                 revision: Some(8),
                 none_ahead: true
             })
-        ));
+        );
     }
 
     #[test]

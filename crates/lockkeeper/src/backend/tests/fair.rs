@@ -3,6 +3,7 @@
 //! Callers are numbers (see [`owner`]), and times are milliseconds. Each waiter has a *timeout*, after which it counts
 //! as dead and loses its position. A request sets it to the lock's TTL plus the waiter's *grace*.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -123,13 +124,13 @@ impl FairQueue {
     /// Acquires, and asserts that the caller gets the lock.
     async fn take_lock(&self, caller: u64) {
         let reply = self.acquire(caller).await;
-        assert!(matches!(reply, Acquired::Granted { .. }), "{caller}: {reply:?}");
+        assert_matches!(reply, Acquired::Granted { .. }, "{caller}");
     }
 
     /// Acquires, and asserts that the caller must wait. It joins the queue, or stays in it.
     async fn enqueue(&self, caller: u64) {
         let reply = self.acquire(caller).await;
-        assert!(matches!(reply, Acquired::Busy(_)), "{caller}: {reply:?}");
+        assert_matches!(reply, Acquired::Busy(_), "{caller}");
     }
 
     async fn release(&self, caller: u64) -> Released {
@@ -232,8 +233,9 @@ async fn the_queue_has_redissons_layout(side: Side) {
     assert_woken(&next, seen).await;
     queue.assert_queue(&[(2, FULL_TIMEOUT), (4, FULL_TIMEOUT)]).await;
 
-    assert!(
-        matches!(queue.try_once(5).await, Acquired::Busy(_)),
+    assert_matches!(
+        queue.try_once(5).await,
+        Acquired::Busy(_),
         "a single attempt does not overtake"
     );
     queue.assert_queue(&[(2, FULL_TIMEOUT), (4, FULL_TIMEOUT)]).await;

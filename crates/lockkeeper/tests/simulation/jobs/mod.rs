@@ -11,6 +11,7 @@ mod repeating;
 mod schedules;
 mod waiting;
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -56,10 +57,7 @@ async fn assert_one_run(fleet: &Fleet, outage: impl Future<Output = ()>, case: &
     let (mut results, ()) = tokio::join!(join_all(jobs.iter().map(runs)), outage);
 
     results.sort_by_key(|run| matches!(run, Ok(true)));
-    assert!(
-        matches!(results[..], [Ok(false), Ok(false), Ok(true)]),
-        "{case}: {results:?}"
-    );
+    assert_matches!(results[..], [Ok(false), Ok(false), Ok(true)], "{case}: {results:?}");
     assert!(!runs(&fleet.replica().job).await.unwrap(), "{case}: no mark");
 }
 

@@ -1,5 +1,7 @@
 //! Outages that last longer than an ordinary call tolerates, before a job's work and after it.
 
+use std::assert_matches;
+
 use lockkeeper::Effect;
 
 use super::*;
@@ -133,7 +135,7 @@ async fn the_retries_of_a_mark_delay_close_by_at_most_a_lease(store: Store) {
 
         assert!(took <= secs(longest), "{is_cut_off} {closes_after}: {took:?}");
         let (result, took) = timed(run).await;
-        assert!(matches!(result.unwrap(), Err(Error::Unrecorded { .. })));
+        assert_matches!(result.unwrap(), Err(Error::Unrecorded { .. }));
         assert!(took < secs(1), "{took:?}");
     }
 }

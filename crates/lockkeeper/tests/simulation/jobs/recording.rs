@@ -1,6 +1,8 @@
 //! Tests a job's mark, which records the latest time whose run has succeeded. The write of the mark is slow or fails,
 //! or the mark expires.
 
+use std::assert_matches;
+
 use lockkeeper::simulation::{CallKind, Flavour, Network, SessionModel};
 use lockkeeper::{Effect, Lease};
 
@@ -100,7 +102,7 @@ async fn a_success_that_cannot_be_recorded_says_that_it_may_run_again(store: Sto
         let (result, took) = timed(replica.job.run(|_| succeeding(fail))).await;
         let error = result.unwrap_err();
 
-        assert!(matches!(error, Error::Unrecorded { .. }), "{error:?}");
+        assert_matches!(error, Error::Unrecorded { .. });
         assert!(error.to_string().contains("has finished, but may run again"), "{error}");
         assert_eq!(error.effect(), Effect::Possible);
         assert!(!error.is_retryable());
@@ -204,11 +206,9 @@ async fn at_most_once_does_not_start_again_after_a_run_that_outlasts_its_mark(st
     });
 
     let results: Vec<_> = join_all(calls).await.into_iter().map(Result::unwrap).collect();
-    assert!(
-        matches!(
-            results[..],
-            [Ok(true), Err(Error::TimedOut { .. })] | [Err(Error::TimedOut { .. }), Ok(true)]
-        ),
+    assert_matches!(
+        results[..],
+        [Ok(true), Err(Error::TimedOut { .. })] | [Err(Error::TimedOut { .. }), Ok(true)],
         "{results:?}"
     );
 }
@@ -259,7 +259,7 @@ async fn a_mark_expires_after_three_periods_and_not_before_ten_minutes(store: St
         assert!(runs(&job.clone().due(hour(1_000_000))).await.unwrap());
 
         sleep(ttl - ms(100)).await;
-        assert!(matches!(runs(&job).await, Err(Error::MarkInFuture { .. })));
+        assert_matches!(runs(&job).await, Err(Error::MarkInFuture { .. }));
 
         sleep(ms(200)).await;
         assert!(runs(&job).await.unwrap());

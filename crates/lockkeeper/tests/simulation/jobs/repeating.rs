@@ -3,6 +3,7 @@
 //! The wall clock of each test starts at 09:04:00 UTC. Schedules are in Berlin's time, which in January is an hour
 //! ahead, but all expected times are in UTC.
 
+use std::assert_matches;
 use std::sync::{Arc, Mutex};
 
 use lockkeeper::Lease;
@@ -419,7 +420,7 @@ async fn a_missing_permission_ends_only_a_loop_that_was_never_served(store: Stor
         .on(Matcher::requests())
         .refuse(Refusal::Permission);
     let newcomer = soon("the error", service.deploy(EVERY_FIVE_MINUTES).1).await.unwrap();
-    assert!(matches!(newcomer.unwrap_err().downcast(), Ok(Error::Refused { .. })));
+    assert_matches!(newcomer.unwrap_err().downcast(), Ok(Error::Refused { .. }));
 
     assert_eq!(service.starts_within(120).await, "");
     // The old loop has retried since 09:05. A generous bound for that minute: four requests a second.

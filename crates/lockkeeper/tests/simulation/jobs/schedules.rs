@@ -1,5 +1,7 @@
 //! Single calls of a job with a cron schedule, as cron or an operator makes them.
 
+use std::assert_matches;
+
 use lockkeeper::InvalidInput;
 
 use super::*;
@@ -46,7 +48,7 @@ async fn a_run_that_is_repeated_in_the_morning_does_not_take_the_next_night(stor
     for night in nights() {
         clock.step_to(night);
         let failed = job.run(async |_| Err::<(), _>(RunError::Work)).await;
-        assert!(matches!(failed, Err(RunError::Work)));
+        assert_matches!(failed, Err(RunError::Work));
 
         // An operator repeats the failed run seven hours later.
         clock.step_to(night + secs(7 * 3_600));
@@ -79,7 +81,7 @@ async fn a_mark_from_a_wrong_clock_is_an_error_until_it_is_cleared(store: Store)
     // The clock was a year ahead. The error names the call's scheduled time, that of the mark, and the remedy.
     clock.step_to(utc("2027-01-10 09:00:00"));
     let error = runs(&job).await.unwrap_err();
-    assert!(matches!(error, Error::MarkInFuture { .. }), "{error:?}");
+    assert_matches!(error, Error::MarkInFuture { .. });
     for part in ["2027-01-10T02:00:00Z", "2028-01-10T02:00:00Z", "clear_mark"] {
         assert!(error.to_string().contains(part), "{error}");
     }
@@ -89,7 +91,7 @@ async fn a_mark_from_a_wrong_clock_is_an_error_until_it_is_cleared(store: Store)
 
     // A call for yesterday also finds a later mark, but a correct one. So its error does not advise clearing it.
     let late = runs(&job.due(utc("2027-01-09 09:00:00"))).await.unwrap_err();
-    assert!(matches!(late, Error::Superseded { .. }), "{late}");
+    assert_matches!(late, Error::Superseded { .. });
     assert!(!late.to_string().contains("clear"), "{late}");
 }
 
@@ -137,15 +139,12 @@ async fn a_bad_schedule_fails_before_any_request() {
         let job = keeper.job("job").cron(expression, zone);
 
         let error = runs(&job).await.unwrap_err();
-        assert!(
-            matches!(
-                error,
-                Error::Invalid {
-                    what: InvalidInput::Schedule,
-                    ..
-                }
-            ),
-            "{error:?}"
+        assert_matches!(
+            error,
+            Error::Invalid {
+                what: InvalidInput::Schedule,
+                ..
+            }
         );
 
         let repeat_error = job.repeat(async |_| Ok::<_, Error>(())).await.unwrap_err();

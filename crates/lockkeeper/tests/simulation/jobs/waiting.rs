@@ -1,5 +1,7 @@
 //! How long a call of a job waits, for a busy lock and for a failing server.
 
+use std::assert_matches;
+
 use lockkeeper::simulation::CallKind;
 
 use super::*;
@@ -57,7 +59,7 @@ async fn a_call_waits_for_a_busy_job_for_one_period_or_its_timeout(store: Store)
 
     // A wait of zero is a try.
     let result = runs(&job.max_wait(Duration::ZERO)).await;
-    assert!(matches!(result, Err(Error::Busy { .. })), "{result:?}");
+    assert_matches!(result, Err(Error::Busy { .. }));
 }
 
 #[test(paused, model = STORES)]
@@ -99,7 +101,7 @@ async fn a_call_that_cannot_read_the_mark_counts_as_failed_once(store: Store) {
     assert!(runs(&replica.job.clone().due(hour(1))).await.unwrap());
     assert!(!runs(&replica.job.clone().due(hour(1))).await.unwrap());
     let late = runs(&replica.job.clone().due(hour(0))).await;
-    assert!(matches!(late, Err(Error::Superseded { .. })), "{late:?}");
+    assert_matches!(late, Err(Error::Superseded { .. }));
     assert_eq!(replica.keeper.stats().failed, 0);
 
     fleet.network.stop(0);
@@ -176,7 +178,7 @@ async fn a_call_skips_if_the_run_has_succeeded_while_others_kept_the_lock_busy(s
     sleep(secs(1)).await;
 
     let (result, took) = timed(runs(&minutely(&waiter))).await;
-    assert!(matches!(result, Ok(false)), "{result:?}");
+    assert_matches!(result, Ok(false));
     assert!(took >= secs(60), "{took:?}");
 }
 

@@ -1,5 +1,7 @@
 //! Lost, late and slow requests, outages, and an overloaded server.
 
+use std::assert_matches;
+
 use lockkeeper::simulation::{CallKind, Fault, Matcher};
 use lockkeeper::{Effect, Error, HoldState, Lease, Refusal};
 use serde_json::json;
@@ -295,7 +297,7 @@ async fn a_call_ends_on_time_although_it_needs_several_requests() {
     cluster.network.set_latency(ms(400));
 
     let (result, took) = timed(election.max_wait(secs(2)).campaign()).await;
-    assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
+    assert_matches!(result, Err(Error::Unreachable { .. }));
     assert_eq!(took, secs(2), "{took:?}");
 
     sleep(secs(10)).await;
@@ -352,7 +354,7 @@ async fn a_standby_waits_out_the_holder_of_a_deleted_lease(may_watch: bool) {
         // The standby cannot know whether the holder is still working, so it waits for a whole lease.
         cluster.model.delete(NAME);
         sleep(LEASE - ms(1)).await;
-        assert!(matches!(hold.state(), HoldState::Lost(_)));
+        assert_matches!(hold.state(), HoldState::Lost(_));
         assert!(cluster.is_free());
 
         assert!(wait_for_takeover(&leader, &standby).await < secs(2));

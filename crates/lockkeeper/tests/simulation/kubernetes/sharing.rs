@@ -1,5 +1,7 @@
 //! A Lease that other libraries and tools use too.
 
+use std::assert_matches;
+
 use lockkeeper::{Error, Keeper, TimeoutCause};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
@@ -48,15 +50,12 @@ async fn a_holder_without_a_duration_stays_until_it_is_removed(duration: Value) 
     write_foreign_holder(&cluster, duration, 0);
 
     let waited = election.clone().max_wait(secs(3_000)).campaign().await;
-    assert!(
-        matches!(
-            waited,
-            Err(Error::TimedOut {
-                cause: TimeoutCause::Busy(_),
-                ..
-            })
-        ),
-        "{waited:?}"
+    assert_matches!(
+        waited,
+        Err(Error::TimedOut {
+            cause: TimeoutCause::Busy(_),
+            ..
+        })
     );
 
     assert!(keeper.force_unlock_holder(NAME, "pod-7_go").await.unwrap());

@@ -1,5 +1,7 @@
 //! Tests how soon a standby takes over from the leader, and how many requests it sends while it waits.
 
+use std::assert_matches;
+
 use lockkeeper::simulation::{CallKind, Matcher};
 use lockkeeper::{Error, Lease};
 use tokio::time::{Instant, sleep};
@@ -95,7 +97,7 @@ async fn an_abandoned_lease_is_busy_until_a_keeper_has_seen_it_expire() {
     // The new keeper watches for one lease, from its first read. That time adds up although each try has a new handle.
     for _ in 0..3 {
         let tried = keeper.election(NAME).try_campaign().await;
-        assert!(matches!(tried, Err(Error::Busy { .. })), "{tried:?}");
+        assert_matches!(tried, Err(Error::Busy { .. }));
         sleep(secs(10)).await;
     }
 
@@ -115,7 +117,7 @@ async fn an_observer_reports_a_crash_and_writes_nothing(may_watch: bool) {
 
     link.crash();
     let (change, took) = timed(observation.changed()).await;
-    assert!(matches!(change, Ok(None)), "{took:?}");
+    assert_matches!(change, Ok(None), "{took:?}");
     assert!((LEASE..LEASE + secs(1)).contains(&took), "{took:?}");
     assert_eq!(observer.count(&writes()), 0);
 }

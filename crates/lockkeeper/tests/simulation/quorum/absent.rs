@@ -1,6 +1,7 @@
 //! Tests a quorum in which some nodes are unreachable while the majority decides. No caller waits for those nodes, and
 //! any grant that they make later is revoked.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::simulation::{CallKind, Matcher, ModelOptions};
@@ -31,7 +32,7 @@ async fn a_request_still_unsent_at_the_decision_is_never_sent(nodes: Nodes) {
     // The second keeper cannot connect to node 0, so its acquire for that node is unsent when the others reply busy.
     let away = second.link.on(on(0..1, Matcher::any())).hold_requests();
     let busy = second.mutex("a").lease(LONG).try_lock().await;
-    assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
+    assert_matches!(busy, Err(Error::Busy { .. }));
 
     // The connection succeeds only when the lock is free. A late acquire would now be granted.
     guard.unlock().await.unwrap();
@@ -103,7 +104,7 @@ async fn a_short_wait_on_slow_nodes_is_no_outage(nodes: Nodes) {
     redis.network.on(Matcher::any()).delay_replies(ms(100));
 
     let (ended, took) = timed(mutex.lock()).await;
-    assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");
+    assert_matches!(ended, Err(Error::TimedOut { .. }));
     assert_eq!(took, WAIT);
 
     // All nodes fall silent. The caller repeats its short wait until the error is no longer a timeout.

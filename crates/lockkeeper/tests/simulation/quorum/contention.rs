@@ -1,5 +1,7 @@
 //! Tests contenders that each win only some of the nodes. They never hold the lock together, and always make progress.
 
+use std::assert_matches;
+
 use futures_util::future::join_all;
 use lockkeeper::simulation::{Fault, Matcher, ModelServer};
 use lockkeeper::{Error, Layout, Lease};
@@ -77,7 +79,7 @@ async fn tries_that_split_the_nodes_leave_them_free(nodes: Nodes) {
         for attempt in tries {
             match attempt {
                 Ok(guard) => drop(guard.unlock().await.unwrap()),
-                Err(error) => assert!(matches!(error, Error::Busy { .. }), "{error:?}"),
+                Err(error) => assert_matches!(error, Error::Busy { .. }),
             }
         }
 
@@ -99,7 +101,7 @@ async fn a_minority_that_is_free_calls_nobody_while_the_lock_is_held(nodes: Node
     let waiters = [(); 4].map(|()| redis.client());
     let waits = waiters.iter().map(async |waiter| {
         let (ended, took) = timed(waiter.mutex("a").max_wait(secs(2)).lock()).await;
-        assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");
+        assert_matches!(ended, Err(Error::TimedOut { .. }));
         assert_eq!(took, secs(2));
         waiter.link.count(&acquires("a").on_node(0))
     });

@@ -2,6 +2,7 @@
 //!
 //! One server is the reference: a quorum must keep all data that a single server keeps.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::simulation::{CallKind, Matcher, ModelServer};
@@ -228,7 +229,7 @@ async fn force_unlock_rejects_on_any_node_what_it_rejects_on_one_server(placemen
             let Err(expected) = operator_in(of_keeper, &entry.on_one_server()).force_unlock("a").await else {
                 continue;
             };
-            assert!(matches!(expected, Error::WrongKind { .. }), "{expected:?}");
+            assert_matches!(expected, Error::WrongKind { .. });
             rejected += 1;
 
             for layout in LAYOUTS {
@@ -258,7 +259,7 @@ async fn only_a_plain_keeper_and_the_cli_release_another_programs_string(nodes: 
             }
 
             let result = redis.client().force_unlock("a").await;
-            assert!(matches!(result, Err(Error::WrongKind { .. })), "{text}: {result:?}");
+            assert_matches!(result, Err(Error::WrongKind { .. }), "{text}");
             assert_eq!(redis.nodes_with("a"), nodes, "{text}");
 
             release.make(&redis).await;
@@ -282,7 +283,7 @@ async fn force_unlock_spares_a_hash_that_looks_like_a_read_write_lock(of_keeper:
 
             let result = operator_in(of_keeper, &redis).force_unlock("a").await;
 
-            assert!(matches!(result, Err(Error::WrongKind { .. })), "{entry:?}: {result:?}");
+            assert_matches!(result, Err(Error::WrongKind { .. }), "{entry:?}");
             assert!(entry.is_intact_on(redis.server()), "{entry:?}");
         }
     }

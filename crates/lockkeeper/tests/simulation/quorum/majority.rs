@@ -1,5 +1,6 @@
 //! Tests how a majority grants a lock, finds it busy or releases it, and what each node stores afterwards.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::simulation::Matcher;
@@ -84,7 +85,7 @@ async fn a_busy_attempt_leaves_nothing_behind(nodes: Nodes) {
     assert_eq!(redis.nodes_with("a"), nodes.majority().len());
 
     let (timed_out, took) = timed(mutex.clone().max_wait(ms(100)).lock()).await;
-    assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
+    assert_matches!(timed_out, Err(Error::TimedOut { .. }));
     assert_eq!(took, ms(100));
     sleep(TWO_ROUNDS).await;
     assert_eq!(redis.nodes_with("a"), nodes.majority().len());
@@ -154,7 +155,7 @@ async fn too_few_nodes_are_an_outage_and_not_a_holder(nodes: Nodes) {
     let (extended, freed) = tokio::join!(guard.extend(secs(40)), other.unlock());
     assert!(extended.unwrap_err().is_lost());
     let error = freed.unwrap_err();
-    assert!(matches!(error, Error::ReleaseUnconfirmed { .. }), "{error:?}");
+    assert_matches!(error, Error::ReleaseUnconfirmed { .. });
     assert_eq!(error.effect(), Effect::Possible);
 
     // New calls report the outage, and exactly which nodes are down, whether or not the name is held.
@@ -192,17 +193,15 @@ async fn each_node_reports_its_own_outcome() {
     // Three failures rule out a majority, so the call waits neither for the frozen node 2 nor for the healthy node 4.
     let error = redis.client().mutex("a").try_lock().await.unwrap_err();
     use NodeOutcome::{Pending, Refused, Unreachable, WrongKind};
-    assert!(
-        matches!(
-            &*outcomes(&error),
-            [
-                Refused(Refusal::OutOfMemory, _),
-                Unreachable(_),
-                Pending,
-                WrongKind(_),
-                Pending
-            ]
-        ),
+    assert_matches!(
+        &*outcomes(&error),
+        [
+            Refused(Refusal::OutOfMemory, _),
+            Unreachable(_),
+            Pending,
+            WrongKind(_),
+            Pending
+        ],
         "{error:?}"
     );
 
@@ -362,10 +361,10 @@ async fn another_kind_of_key_on_a_majority_is_reported(nodes: Nodes) {
     }
 
     let error = client.mutex("a").try_lock().await.unwrap_err();
-    assert!(matches!(error, Error::WrongKind { .. }), "{error:?}");
+    assert_matches!(error, Error::WrongKind { .. });
     sleep(TWO_ROUNDS).await;
     assert_eq!(redis.nodes_with("a"), nodes.majority().len());
-    assert!(matches!(client.force_unlock("a").await, Err(Error::WrongKind { .. })));
+    assert_matches!(client.force_unlock("a").await, Err(Error::WrongKind { .. }));
 
     // A single wrong key is outvoted and left unchanged.
     for node in nodes.majority().skip(1) {

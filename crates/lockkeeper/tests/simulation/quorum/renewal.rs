@@ -1,5 +1,7 @@
 //! Tests renewal on a quorum. It needs a majority, and restores the lock's record on nodes that lack it.
 
+use std::assert_matches;
+
 use futures_util::future::join_all;
 use lockkeeper::simulation::{CallKind, Matcher};
 use lockkeeper::{HoldState, Lease, LossReason, Unlocked};
@@ -30,7 +32,7 @@ async fn a_hold_is_renewed_while_a_majority_answers_and_no_longer(nodes: Nodes) 
     // One more node stops, so no majority is left.
     redis.network.stop(nodes.minority().end);
     let reason = within_an_hour(guard.lost()).await;
-    assert!(matches!(reason, LossReason::RenewalFailed(_)), "{reason:?}");
+    assert_matches!(reason, LossReason::RenewalFailed(_));
     // Drift and margin take 101 ms, so the deadline passes while a majority still has the record.
     assert_eq!(sent.elapsed(), ms(900 - 101));
     let rest = Vec::from_iter(nodes.minority().end..nodes.count());

@@ -4,6 +4,7 @@
 //! majority and *writes it back* to the nodes. It rejects a token that is more than an hour ahead of those of a
 //! majority. A node keeps one *high-water mark* for all names, and an entry for each name that is ahead of that mark.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::simulation::ModelServer;
@@ -152,8 +153,9 @@ async fn a_node_that_is_far_ahead_does_not_complete_a_majority() {
 
     let error = client.mutex("a").try_lock().await.unwrap_err();
     use NodeOutcome::{Done, Refused, Unreachable};
-    assert!(
-        matches!(&*outcomes(&error), [Refused(Refusal::Other, _), Done, Unreachable(_)]),
+    assert_matches!(
+        &*outcomes(&error),
+        [Refused(Refusal::Other, _), Done, Unreachable(_)],
         "{error:?}"
     );
 
@@ -254,10 +256,7 @@ async fn a_write_back_does_not_count_on_a_node_that_another_owner_holds() {
 
     let error = client.mutex("a").try_lock().await.unwrap_err();
     use NodeOutcome::{Done, NotThere, Unreachable};
-    assert!(
-        matches!(&*outcomes(&error), [NotThere, Done, Unreachable(_)]),
-        "{error:?}"
-    );
+    assert_matches!(&*outcomes(&error), [NotThere, Done, Unreachable(_)], "{error:?}");
 
     assert_eq!(client.link.count(&acquires("a")), 3);
 }

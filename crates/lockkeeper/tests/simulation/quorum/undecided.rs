@@ -1,5 +1,7 @@
 //! Inspections of a lock whose state depends on nodes that do not reply.
 
+use std::assert_matches;
+
 use lockkeeper::simulation::Matcher;
 use lockkeeper::{HoldState, Inspection, Layout, MutexGuard, ObjectKind};
 use tokio::time::sleep;
@@ -185,5 +187,5 @@ async fn the_hold_is_lost_if_the_node_stays_silent(nodes: Nodes) {
 
     within_an_hour(guard.lost()).await;
 
-    assert!(matches!(guard.state(), HoldState::Lost(_)));
+    assert_matches!(guard.state(), HoldState::Lost(_));
 }

@@ -1,6 +1,7 @@
 //! Tests an acquire that gets no reply while other requests of the same keeper do. The acquire is waiting in a backlog,
 //! so the keeper must not report an outage.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::simulation::Flavour::{self, Etcd, Postgres, ZooKeeper};
@@ -75,7 +76,7 @@ async fn a_backlog_ends_an_earlier_silence(flavour: Flavour) {
     for (wait, progress) in [(6, &[5][..]), (6, &[1, 3, 5]), (4, &[3]), (9, &[8])] {
         let wait = secs(wait);
         let (ended, took) = lock_behind_backlog(flavour, Some(wait), progress).await;
-        assert!(matches!(ended, Err(Error::TimedOut { .. })), "{progress:?}: {ended:?}");
+        assert_matches!(ended, Err(Error::TimedOut { .. }), "{progress:?}");
         assert_eq!(took, wait);
     }
 }
@@ -92,6 +93,6 @@ async fn a_busy_attempt_that_outlasts_a_response_timeout_is_reported_as_busy() {
     process.link.on(Matcher::requests()).delay_replies(ms(1_500));
     let (ended, took) = timed(process.mutex("a").try_lock()).await;
 
-    assert!(matches!(ended, Err(Error::Busy { .. })), "{ended:?}");
+    assert_matches!(ended, Err(Error::Busy { .. }));
     assert_eq!(took.as_secs(), 3, "two slow replies");
 }

@@ -1,5 +1,7 @@
 //! A hold ends with its lease or with its session, whichever is first.
 
+use std::assert_matches;
+
 use lockkeeper::simulation::{CallKind, Matcher};
 use lockkeeper::{HoldState, Lease, LossReason};
 use tokio::time::sleep;
@@ -24,7 +26,7 @@ async fn a_long_lease_is_doubtful_after_half_of_the_session_and_lost_with_it(fla
     assert_eq!(guard.state(), HoldState::Doubtful);
 
     let (reason, took) = timed(guard.lost()).await;
-    assert!(matches!(reason, LossReason::RenewalFailed(_)), "{reason:?}");
+    assert_matches!(reason, LossReason::RenewalFailed(_));
     assert_eq!(took, after_half);
 }
 

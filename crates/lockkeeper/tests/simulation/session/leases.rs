@@ -2,6 +2,8 @@
 //!
 //! Once six sessions are open, further leases are rounded up to coarse timeouts, each four times the previous one.
 
+use std::assert_matches;
+
 use futures_util::future::join_all;
 use lockkeeper::simulation::{CallKind, Matcher};
 use lockkeeper::{Error, HoldState, Lease, LossReason};
@@ -59,7 +61,7 @@ async fn a_crashed_participant_breaks_the_barrier_after_its_own_lease(flavour: F
 
     // The shorter of the two leases decides.
     let (result, took) = timed(other.barrier("a", 4).wait()).await;
-    assert!(matches!(result, Err(Error::BarrierBroken { .. })), "{result:?}");
+    assert_matches!(result, Err(Error::BarrierBroken { .. }));
     assert!(secs(2) <= took && took < ms(3_050), "{took:?}");
 }
 
@@ -77,7 +79,7 @@ async fn the_loss_of_a_short_lease_does_not_touch_a_long_one(flavour: Flavour) {
         assert_eq!(long.state(), HoldState::Held);
     }
 
-    assert!(matches!(short.state(), HoldState::Lost(_)));
+    assert_matches!(short.state(), HoldState::Lost(_));
 }
 
 #[test(paused, model = Flavour::ALL)]

@@ -1,5 +1,6 @@
 //! Many waiters of one keeper, each with its own entry. Only the first of them polls.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::{join_all, poll_immediate};
@@ -102,7 +103,7 @@ async fn all_waiters_of_a_long_queue_learn_of_an_outage(flavour: Flavour) {
 
     other.link.partition();
     for result in timeout(secs(45), join_all(waiters)).await.unwrap() {
-        assert!(matches!(result, Ok(Err(Error::Unreachable { .. }))), "{result:?}");
+        assert_matches!(result, Ok(Err(Error::Unreachable { .. })));
     }
 }
 

@@ -1,5 +1,7 @@
 //! Tests the session model and its fault controls, because the other tests rely on their behaviour.
 
+use std::assert_matches;
+
 use lockkeeper::simulation::{CallKind, Matcher, SessionDefect};
 use lockkeeper::{Error, HoldState};
 use tokio::time::{Instant, sleep};
@@ -77,7 +79,7 @@ async fn only_postgres_loses_a_release_in_a_crash_and_its_keeper_retries_it(flav
     process.mutex("a").lock().await.unwrap().unlock().await.unwrap();
 
     store.model.crash();
-    assert!(matches!(process.inspect("a").await, Err(Error::Unreachable { .. })));
+    assert_matches!(process.inspect("a").await, Err(Error::Unreachable { .. }));
     assert_eq!(store.roles("a").len(), usize::from(flavour == Postgres));
 
     store.model.restart();

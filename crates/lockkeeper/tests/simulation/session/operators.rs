@@ -1,5 +1,6 @@
 //! Tests what holders see when an operator unlocks by force or restores a backup, and what the keepers clean up.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::simulation::{CallKind, Matcher};
@@ -95,7 +96,7 @@ async fn a_forced_unlock_needs_the_right_name(flavour: Flavour) {
     let guard = keeper.mutex("a").lock().await.unwrap();
 
     assert!(!keeper.force_unlock_holder("b", guard.owner()).await.unwrap());
-    assert!(matches!(other.mutex("a").try_lock().await, Err(Error::Busy { .. })));
+    assert_matches!(other.mutex("a").try_lock().await, Err(Error::Busy { .. }));
     assert_eq!(guard.state(), HoldState::Held);
 }
 

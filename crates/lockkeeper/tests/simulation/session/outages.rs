@@ -1,5 +1,7 @@
 //! Holders and waiters whose connection or session fails.
 
+use std::assert_matches;
+
 use futures_util::future::poll_immediate;
 use lockkeeper::simulation::{CallKind, Matcher, SessionOptions};
 use lockkeeper::{Error, HoldState, Keeper, Lease};
@@ -38,7 +40,7 @@ async fn a_waiter_does_not_rely_on_its_entry_in_a_lost_session(flavour: Flavour)
     assert_eq!(granted - old_session_ends, ms(1) + ROUND_TRIP * reads);
 
     let late = holder.mutex("a").max_wait(secs(7)).lock().await;
-    assert!(matches!(late, Err(Error::TimedOut { .. })), "{late:?}");
+    assert_matches!(late, Err(Error::TimedOut { .. }));
     assert_eq!(guard.state(), HoldState::Held);
 }
 
@@ -137,7 +139,7 @@ async fn a_broken_watch_is_an_outage_and_no_busy_lock(flavour: Flavour) {
         other.link.partition();
     });
 
-    assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
+    assert_matches!(result, Err(Error::Unreachable { .. }));
     assert_eq!(took, secs(14));
 }
 

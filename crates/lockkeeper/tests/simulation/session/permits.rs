@@ -2,6 +2,7 @@
 //!
 //! Each held permit has an entry on the server. A process whose callers wait has one more entry, its *applicant*.
 
+use std::assert_matches;
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -271,12 +272,9 @@ async fn of_two_permits_beyond_the_total_only_the_first_is_held(flavour: Flavour
     first.set_permits(1).await.unwrap();
 
     let both = tokio::join!(first.try_acquire(), second.try_acquire());
-    assert!(
-        matches!(
-            both,
-            (Ok(_), Err(Error::Busy { .. })) | (Err(Error::Busy { .. }), Ok(_))
-        ),
-        "{both:?}"
+    assert_matches!(
+        both,
+        (Ok(_), Err(Error::Busy { .. })) | (Err(Error::Busy { .. }), Ok(_))
     );
 
     assert_eq!(store.network.count(&commits(NAME).containing("add permit")), 2);

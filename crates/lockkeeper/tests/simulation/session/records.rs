@@ -3,6 +3,8 @@
 //! Each of these objects has a *record* with its state. A change of it also stores a *receipt*, from which a retry
 //! learns that the first request has run.
 
+use std::assert_matches;
+
 use futures_util::future::{join_all, poll_immediate};
 use lockkeeper::simulation::{CallKind, Fault, Matcher};
 use lockkeeper::{Barrier, Effect, Error, LatchEnd};
@@ -114,7 +116,7 @@ async fn a_participant_that_times_out_before_its_arrival_breaks_the_barrier(flav
 
     let requests = keeper.link.on(Matcher::any()).hold_requests();
     let waited = barrier.clone().max_wait(ms(200)).wait().await;
-    assert!(matches!(waited, Err(Error::Unreachable { .. })), "{waited:?}");
+    assert_matches!(waited, Err(Error::Unreachable { .. }));
     assert_eq!(store.model.record("b"), None);
 
     requests.release();
@@ -204,7 +206,7 @@ async fn a_dead_process_breaks_its_round_and_returns_its_permits(flavour: Flavou
     let semaphore = keeper.semaphore("s");
     let ((met, broke), (permit, granted)) = tokio::join!(timed(other.wait()), timed(semaphore.acquire()));
 
-    assert!(matches!(met, Err(Error::BarrierBroken { .. })), "{met:?}");
+    assert_matches!(met, Err(Error::BarrierBroken { .. }));
     assert_eq!(permit.unwrap().num_permits(), 1);
     // Each gets the event, reads and writes. The participant also tidies up before it returns.
     assert_eq!(broke - left, ms(1) + ROUND_TRIP * 5);
@@ -223,7 +225,7 @@ async fn an_expired_semaphore_frees_its_name_without_its_creator(flavour: Flavou
     creator.link.crash();
     sleep(ms(490)).await;
     let early = keeper.mutex("reused").try_lock().await;
-    assert!(matches!(early, Err(Error::WrongKind { .. })), "{early:?}");
+    assert_matches!(early, Err(Error::WrongKind { .. }));
 
     sleep(ms(10)).await;
     drop(keeper.mutex("reused").try_lock().await.unwrap());

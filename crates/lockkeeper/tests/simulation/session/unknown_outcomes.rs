@@ -1,6 +1,7 @@
 //! Tests writes to an object's record, such as a barrier's, whose outcome is unknown: the write is lost together with
 //! its session, or is undone. The randomized simulation found these cases.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::simulation::{CallKind, Fault, Flavour, Matcher};
@@ -53,10 +54,10 @@ async fn a_participant_that_is_told_of_a_break_has_broken_its_round(flavour: Fla
 
         let late = cut_off_at_its_write(&store, "start").await.barrier("start", parties);
         let result = late.wait().await;
-        assert!(matches!(result, Err(Error::BarrierBroken { .. })), "{result:?}");
+        assert_matches!(result, Err(Error::BarrierBroken { .. }));
 
         let result = timeout(Duration::from_secs(1), early).await;
-        assert!(matches!(result, Ok(Ok(Err(Error::BarrierBroken { .. })))), "{result:?}");
+        assert_matches!(result, Ok(Ok(Err(Error::BarrierBroken { .. }))));
     }
 }
 
@@ -88,8 +89,8 @@ async fn a_first_participant_that_is_told_of_a_break_has_broken_the_barrier(flav
         let other = timeout(RECOVERY * 2, other.barrier("start", 2).wait()).await;
         let first = first.await.unwrap();
 
-        assert!(matches!(first, Err(Error::BarrierBroken { .. })), "{first:?}");
-        assert!(matches!(other, Ok(Err(Error::BarrierBroken { .. }))), "{other:?}");
+        assert_matches!(first, Err(Error::BarrierBroken { .. }));
+        assert_matches!(other, Ok(Err(Error::BarrierBroken { .. })));
     }
 }
 
@@ -126,8 +127,8 @@ async fn a_participant_that_misses_the_opening_breaks_the_next_round_unless_it_h
         } else {
             let last = waiting.await.unwrap();
             let early = early.await.unwrap();
-            assert!(matches!(last, Err(Error::BarrierBroken { .. })), "{last:?}");
-            assert!(matches!(early, Ok(Err(Error::BarrierBroken { .. }))), "{early:?}");
+            assert_matches!(last, Err(Error::BarrierBroken { .. }));
+            assert_matches!(early, Ok(Err(Error::BarrierBroken { .. })));
         }
     }
 }
@@ -149,7 +150,7 @@ async fn an_arrival_in_doubt_does_not_break_a_barrier_that_was_reset_since(flavo
     };
     let (_, late, ()) = tokio::join!(barrier.wait(), arriving_late, resetting);
 
-    assert!(matches!(late, Err(Error::BarrierBroken { .. })), "{late:?}");
+    assert_matches!(late, Err(Error::BarrierBroken { .. }));
     assert!(!barrier.is_broken().await.unwrap());
 }
 

@@ -36,6 +36,7 @@ mod state;
 mod stores;
 mod turn;
 
+use std::assert_matches;
 use std::rc::Rc;
 
 use lockkeeper::Error;
@@ -123,10 +124,7 @@ fn every_object_that_is_left_out_is_unsupported(store: Store) {
                 _ => Guard::acquire(keeper, store, object, &turn).await.err(),
             };
 
-            assert!(
-                matches!(error, Some(Error::Unsupported { .. })),
-                "{object:?}: {error:?}"
-            );
+            assert_matches!(error, Some(Error::Unsupported { .. }), "{object:?}");
             Ok(())
         };
 

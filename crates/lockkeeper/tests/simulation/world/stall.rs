@@ -1,6 +1,7 @@
 //! Tests a caller whose future is not polled. Its reply stays unread, and that must not make a healthy server seem
 //! unreachable to other callers.
 
+use std::assert_matches;
 use std::pin::pin;
 
 use futures_util::poll;
@@ -18,7 +19,7 @@ fn a_stalled_caller_does_not_make_a_healthy_server_seem_unreachable() {
         assert!(poll!(&mut stalled).is_pending());
 
         let error = mutex.clone().max_wait(ms(700)).lock().await.unwrap_err();
-        assert!(matches!(error, lockkeeper::Error::TimedOut { .. }), "{error:?}");
+        assert_matches!(error, lockkeeper::Error::TimedOut { .. });
         Ok(())
     });
 

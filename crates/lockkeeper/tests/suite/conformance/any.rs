@@ -1,5 +1,6 @@
 //! Tests acquiring any one of several mutexes, whichever is free.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -318,7 +319,7 @@ async fn a_call_that_fails_leaves_nothing(store: StoreUnderTest) {
     let waiting = spawn_quiet_waiter(&keeper, &NAMES).await;
     keeper.close().await;
     let error = soon("the end", waiting).await.unwrap().unwrap_err();
-    assert!(matches!(error, Error::Closed));
+    assert_matches!(error, Error::Closed);
     wait_until_nothing_is_left(&other, held).await;
 }
 

@@ -1,5 +1,6 @@
 //! Tests what breaks a barrier, and how a reset makes it usable again.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::poll_immediate;
@@ -155,7 +156,7 @@ async fn a_broken_barrier_stays_so_until_it_is_reset(store: StoreUnderTest) {
 
     // A wait that times out breaks the barrier. With a zero timeout, its arrival is sure to reach the server first.
     let waited = barriers[0].clone().max_wait(Duration::ZERO).wait().await;
-    assert!(matches!(waited, Err(Error::TimedOut { .. })), "{waited:?}");
+    assert_matches!(waited, Err(Error::TimedOut { .. }));
     wait_for("a broken barrier", async || barriers[1].is_broken().await.unwrap()).await;
     for _ in 0..3 {
         assert_broken(&soon("an error", barriers[1].wait()).await, "broken");
@@ -214,7 +215,7 @@ async fn closing_the_keeper_breaks_the_round_at_once(store: StoreUnderTest) {
 
     soon("the close", first.close()).await;
     let closed = soon("the one that goes", goes).await.unwrap();
-    assert!(matches!(closed, Err(Error::Closed)));
+    assert_matches!(closed, Err(Error::Closed));
 
     assert!(
         second.barrier("closing", 3).is_broken().await.unwrap(),
@@ -222,5 +223,5 @@ async fn closing_the_keeper_breaks_the_round_at_once(store: StoreUnderTest) {
     );
 
     assert_broken(&soon("the one that stays", stays).await.unwrap(), "closing");
-    assert!(matches!(barrier.wait().await, Err(Error::Closed)));
+    assert_matches!(barrier.wait().await, Err(Error::Closed));
 }

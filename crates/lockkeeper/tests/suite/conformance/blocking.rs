@@ -1,5 +1,6 @@
 //! The blocking API behaves like the async API. A separate runtime sets up the store.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
@@ -59,7 +60,7 @@ fn assert_free(mutex: &Mutex) {
 fn locks_and_excludes(pair: &Pair) {
     let (first, second) = pair.two("a");
     let guard = first.blocking_lock().unwrap();
-    assert!(matches!(second.blocking_try_lock(), Err(Error::Busy { .. })));
+    assert_matches!(second.blocking_try_lock(), Err(Error::Busy { .. }));
 
     let token = guard.token();
     assert_eq!(guard.unlock().unwrap(), Unlocked::Freed);
@@ -79,10 +80,7 @@ fn a_thread_does_not_reenter_unless_both_calls_ask(pair: &Pair) {
     // Under rayon, the inner calls could be those of another job.
     for (outer, inner) in [(&plain, &plain), (&plain, &reentrant), (&reentrant, &plain)] {
         let guard = outer.blocking_lock().unwrap();
-        assert!(
-            matches!(inner.blocking_try_lock(), Err(Error::Busy { .. })),
-            "two holders"
-        );
+        assert_matches!(inner.blocking_try_lock(), Err(Error::Busy { .. }), "two holders");
         assert_invalid(inner.blocking_lock(), "reentrant_per_thread");
         assert_eq!(guard.unlock().unwrap(), Unlocked::Freed);
     }
@@ -100,15 +98,16 @@ fn a_thread_reenters(pair: &Pair) {
 
     thread::scope(|scope| {
         let elsewhere = scope.spawn(|| first.blocking_try_lock().map(drop));
-        assert!(
-            matches!(elsewhere.join().unwrap(), Err(Error::Busy { .. })),
+        assert_matches!(
+            elsewhere.join().unwrap(),
+            Err(Error::Busy { .. }),
             "two holders: another thread is another caller"
         );
     });
 
     assert_eq!(outer.unlock().unwrap(), Unlocked::StillHeld);
     drop(inner);
-    assert!(matches!(second.blocking_try_lock(), Err(Error::Busy { .. })));
+    assert_matches!(second.blocking_try_lock(), Err(Error::Busy { .. }));
     assert_eq!(innermost.unlock().unwrap(), Unlocked::Freed);
     assert_free(&second);
 }
@@ -143,8 +142,9 @@ fn a_movable_guard_ends_in_another_thread(pair: &Pair) {
     let (first, second) = pair.two("moved");
     let first = first.reentrant_per_thread();
     let guard = first.blocking_lock().unwrap().into_async();
-    assert!(
-        matches!(first.blocking_try_lock(), Err(Error::Busy { .. })),
+    assert_matches!(
+        first.blocking_try_lock(),
+        Err(Error::Busy { .. }),
         "two holders: a movable guard allows no re-entry"
     );
 
@@ -170,7 +170,7 @@ fn closing_frees(pair: &Pair) {
     assert_free(&second);
 
     holder.join().unwrap().unwrap();
-    assert!(matches!(first.blocking_lock(), Err(Error::Closed)));
+    assert_matches!(first.blocking_lock(), Err(Error::Closed));
 }
 
 #[test(on = STORES.needing(&[Capability::OtherObjects]).shared_layer())]

@@ -2,6 +2,7 @@
 //!
 //! The *margin* is the time that a leader's work has to stop after its term has ended.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::{Candidacy, Error, Keeper, LossReason, Token};
@@ -102,9 +103,9 @@ async fn closing_the_keeper_ends_its_candidacies(store: StoreUnderTest) {
     assert_eq!(keeper.close().await.freed, ["jobs"]);
     assert_eq!(leader.changed().await.unwrap(), None);
     for candidacy in [&mut leader, &mut standby] {
-        assert!(matches!(soon("the end", candidacy.changed()).await, Err(Error::Closed)));
+        assert_matches!(soon("the end", candidacy.changed()).await, Err(Error::Closed));
     }
-    assert!(matches!(keeper.election("jobs").stand().err(), Some(Error::Closed)));
+    assert_matches!(keeper.election("jobs").stand().err(), Some(Error::Closed));
 }
 
 #[test(on = STORES.in_virtual_time())]
@@ -114,12 +115,12 @@ async fn a_loop_that_ignores_the_end_does_not_spin(store: StoreUnderTest) {
     keeper.close().await;
 
     // Each method reports the end once, and then never returns again. A clone reports it anew.
-    assert!(matches!(candidacy.next_error().await, Error::Closed));
-    assert!(matches!(candidacy.changed().await, Err(Error::Closed)));
+    assert_matches!(candidacy.next_error().await, Error::Closed);
+    assert_matches!(candidacy.changed().await, Err(Error::Closed));
 
     assert!(timeout(LEASE, candidacy.next_error()).await.is_err());
     assert!(timeout(LEASE, candidacy.changed()).await.is_err());
-    assert!(matches!(candidacy.clone().changed().await, Err(Error::Closed)));
+    assert_matches!(candidacy.clone().changed().await, Err(Error::Closed));
 }
 
 #[test(on = STORES.core())]
@@ -157,7 +158,7 @@ async fn a_deposed_leader_campaigns_again(store: StoreUnderTest) {
     let hold = leader.hold().unwrap();
 
     assert!(operator.force_unlock("jobs").await.unwrap());
-    assert!(matches!(timeout(LEASE, leader.changed()).await.unwrap(), Ok(None)));
+    assert_matches!(timeout(LEASE, leader.changed()).await.unwrap(), Ok(None));
     assert!(wait_for_term(&mut leader).await > term, "a token has fallen");
 
     // A view of the old term still reports its loss, although the candidacy has dropped that term's guard.
@@ -252,6 +253,6 @@ async fn invalid_options_are_rejected_at_once(store: StoreUnderTest) {
         keeper.election(""),
         keeper.election("jobs").candidate("x".repeat(2_000)),
     ] {
-        assert!(matches!(election.stand(), Err(Error::Invalid { .. })));
+        assert_matches!(election.stand(), Err(Error::Invalid { .. }));
     }
 }

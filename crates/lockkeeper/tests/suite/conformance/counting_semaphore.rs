@@ -1,5 +1,6 @@
 //! The counting semaphore, whose permits have no lease.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -44,7 +45,7 @@ async fn zero_permits_succeed_at_once(store: StoreUnderTest) {
 #[test(on = STORES.core())]
 async fn releases_make_permits(store: StoreUnderTest) {
     let semaphore = store.keeper().await.counting_semaphore("made");
-    assert!(matches!(semaphore.try_acquire().await, Err(Error::Busy { .. })));
+    assert_matches!(semaphore.try_acquire().await, Err(Error::Busy { .. }));
 
     semaphore.release(1).await.unwrap();
     semaphore.release(1).await.unwrap();
@@ -98,7 +99,7 @@ async fn adding_may_go_below_zero(store: StoreUnderTest) {
     let semaphore = store.keeper().await.counting_semaphore("added");
     semaphore.add_permits(-5).await.unwrap();
     assert_eq!(available(&semaphore).await, -5);
-    assert!(matches!(semaphore.try_acquire().await, Err(Error::Busy { .. })));
+    assert_matches!(semaphore.try_acquire().await, Err(Error::Busy { .. }));
 
     semaphore.release(10).await.unwrap();
     assert_eq!(available(&semaphore).await, 5);
@@ -161,9 +162,9 @@ async fn a_timed_wait_ends_with_the_permits_or_on_time(store: StoreUnderTest) {
     here.try_set_permits(2).await.unwrap();
 
     // Two permits exist. A single attempt fails for four, and succeeds for two.
-    assert!(matches!(here.try_acquire_many(4).await, Err(Error::Busy { .. })));
+    assert_matches!(here.try_acquire_many(4).await, Err(Error::Busy { .. }));
     let zero = here.clone().max_wait(Duration::ZERO).acquire_many(4).await;
-    assert!(matches!(zero, Err(Error::Busy { .. })), "{zero:?}");
+    assert_matches!(zero, Err(Error::Busy { .. }));
 
     here.clone()
         .max_wait(Duration::ZERO)

@@ -1,5 +1,6 @@
 //! A semaphore whose handles declare the number of permits.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::{Error, ObjectKind, Semaphore};
@@ -76,7 +77,7 @@ async fn a_lower_total_takes_no_permit_from_its_holder(store: StoreUnderTest) {
 
     // Three permits are held, of a total that is now two. Each row has the count before that hold's release.
     for (permit, available) in [(one, -1), (two, 0)] {
-        assert!(matches!(new.try_acquire().await, Err(Error::Busy { .. })));
+        assert_matches!(new.try_acquire().await, Err(Error::Busy { .. }));
         assert_eq!(stored.available_permits().await.unwrap(), available);
         permit.unlock().await.unwrap();
     }
@@ -180,6 +181,6 @@ async fn an_impossible_declaration_changes_nothing(store: StoreUnderTest) {
     // A declaration does not overwrite another kind of object.
     assert!(keeper.latch("impossible").try_set_count(7).await.unwrap());
     let rejected = keeper.semaphore("impossible").permits(2).acquire().await;
-    assert!(matches!(rejected, Err(Error::WrongKind { .. })));
+    assert_matches!(rejected, Err(Error::WrongKind { .. }));
     assert_eq!(keeper.latch("impossible").count().await.unwrap(), 7);
 }

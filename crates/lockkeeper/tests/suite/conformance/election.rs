@@ -1,5 +1,6 @@
 //! Leader election: at most one leader, rising terms, and observers.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -47,7 +48,7 @@ async fn one_candidate_leads_and_the_next_follows(store: StoreUnderTest) {
     assert_eq!(leadership.state(), HoldState::Held);
     for keeper in [&first, &second] {
         let busy = keeper.election("jobs").try_campaign().await;
-        assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
+        assert_matches!(busy, Err(Error::Busy { .. }));
     }
 
     let next = second.election("jobs").candidate("two");
@@ -232,7 +233,7 @@ async fn a_leader_learns_that_it_was_deposed(store: StoreUnderTest) {
     assert!(next.token() > leadership.token());
 
     assert_eq!(soon("the loss", leadership.lost()).await, LossReason::GoneOnServer);
-    assert!(matches!(leadership.unlock().await, Err(Error::Lost { .. })));
+    assert_matches!(leadership.unlock().await, Err(Error::Lost { .. }));
     assert_eq!(next.state(), HoldState::Held);
 }
 
@@ -326,7 +327,7 @@ async fn a_closing_keeper_ends_its_terms_and_observations(store: StoreUnderTest)
     assert_eq!(first.close().await.freed, ["closed"]);
     assert_eq!(leader.await.unwrap(), LossReason::KeeperClosed);
     let error = soon("the end of the observation", observing).await.unwrap();
-    assert!(matches!(error, Error::Closed));
+    assert_matches!(error, Error::Closed);
 
     let next = second.election("closed").try_campaign().await.unwrap();
     next.unlock().await.unwrap();

@@ -1,5 +1,6 @@
 //! The fair mutex, which serves the callers of all processes in the order of their arrival.
 
+use std::assert_matches;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -41,9 +42,10 @@ async fn a_fair_lock_excludes_and_frees(store: StoreUnderTest) {
     let guard = first.fair_mutex("order:1").lock().await.unwrap();
 
     let tried = second.fair_mutex("order:1").try_lock().await;
-    assert!(matches!(tried, Err(Error::Busy { .. })));
-    assert!(
-        matches!(second.mutex("order:1").try_lock().await, Err(Error::Busy { .. })),
+    assert_matches!(tried, Err(Error::Busy { .. }));
+    assert_matches!(
+        second.mutex("order:1").try_lock().await,
+        Err(Error::Busy { .. }),
         "two holders: a plain mutex of this name is the same lock"
     );
 
@@ -92,7 +94,7 @@ async fn a_try_overtakes_nobody(store: StoreUnderTest) {
     guard.unlock().await.unwrap();
     // The lock is briefly free or already with the waiter. The try must fail either way.
     let tried = first.fair_mutex("try").try_lock().await;
-    assert!(matches!(tried, Err(Error::Busy { .. })));
+    assert_matches!(tried, Err(Error::Busy { .. }));
 
     let guard = soon("the waiter", waiting).await.unwrap().unwrap();
     guard.unlock().await.unwrap();
@@ -157,7 +159,7 @@ async fn a_holder_whose_lease_ends_needs_no_message(store: StoreUnderTest) {
 
     let next = soon("the next", second.fair_mutex("ends").lock()).await.unwrap();
     assert_just_expired(started, lease);
-    assert!(matches!(guard.unlock().await, Err(Error::Lost { .. })));
+    assert_matches!(guard.unlock().await, Err(Error::Lost { .. }));
     assert_eq!(
         next.state(),
         HoldState::Held,
@@ -173,7 +175,7 @@ async fn a_zero_wait_is_one_attempt_and_does_not_enqueue(store: StoreUnderTest) 
 
     let guard = mutex.lock().await.unwrap();
     let tried = first.fair_mutex("zero").max_wait(Duration::ZERO).lock().await;
-    assert!(matches!(tried, Err(Error::Busy { .. })));
+    assert_matches!(tried, Err(Error::Busy { .. }));
     assert_eq!(first.inspect("zero").await.unwrap().waiting, []);
 
     guard.unlock().await.unwrap();
@@ -345,7 +347,7 @@ async fn closing_the_keeper_frees_the_lock_and_leaves_the_queue(store: StoreUnde
     let report = soon("the end", first.close()).await;
     assert_eq!(report.freed, ["held"]);
     assert_eq!(report.unconfirmed, [""; 0]);
-    assert!(matches!(soon("the waiter", waiting).await.unwrap(), Err(Error::Closed)));
+    assert_matches!(soon("the waiter", waiting).await.unwrap(), Err(Error::Closed));
 
     wait_for_queue_length(&second, "waited", 0).await;
     drop(second.fair_mutex("held").try_lock().await.unwrap());

@@ -1,5 +1,7 @@
 //! Redisson's fenced mutex, and the spin mutex. Each is the same lock as the ordinary mutex of its name.
 
+use std::assert_matches;
+
 use lockkeeper::{Error, Layout, Unlocked};
 use lockkeeper_testkit::assert_invalid;
 
@@ -19,7 +21,7 @@ async fn fenced_locks_exclude_and_their_tokens_rise(store: StoreUnderTest) {
         let keeper = if round % 2 == 0 { &first } else { &second };
         let guard = keeper.redisson_fenced_mutex("ledger").lock().await.unwrap();
         let tried = first.redisson_fenced_mutex("ledger").try_lock().await;
-        assert!(matches!(tried, Err(Error::Busy { .. })));
+        assert_matches!(tried, Err(Error::Busy { .. }));
 
         assert!(last < Some(guard.token()), "token {last:?} then {:?}", guard.token());
         last = Some(guard.token());
@@ -40,7 +42,7 @@ async fn a_plain_mutex_and_a_fenced_one_of_a_name_share_the_lock_and_the_order_o
         let (mutex, other) = if round % 2 == 0 { (mutex, other) } else { (other, mutex) };
 
         let guard = mutex.lock().await.unwrap();
-        assert!(matches!(other.try_lock().await, Err(Error::Busy { .. })));
+        assert_matches!(other.try_lock().await, Err(Error::Busy { .. }));
         assert!(last < Some(guard.token()), "token {last:?} then {:?}", guard.token());
         last = Some(guard.token());
         guard.unlock().await.unwrap();
@@ -60,8 +62,8 @@ async fn a_spin_mutex_excludes_and_waits_by_asking(store: StoreUnderTest) {
 
     let guard = first.spin_mutex("spin").lock().await.unwrap();
     let tried = second.spin_mutex("spin").try_lock().await;
-    assert!(matches!(tried, Err(Error::Busy { .. })));
-    assert!(matches!(second.mutex("spin").try_lock().await, Err(Error::Busy { .. })));
+    assert_matches!(tried, Err(Error::Busy { .. }));
+    assert_matches!(second.mutex("spin").try_lock().await, Err(Error::Busy { .. }));
 
     let waiting = spawn(async move { second.spin_mutex("spin").lock().await });
     tokio::task::yield_now().await;

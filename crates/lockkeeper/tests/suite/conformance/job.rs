@@ -3,6 +3,7 @@
 //! A successful run stores its scheduled time as the job's *mark*, and later calls for that time skip the work.
 //! The jobs here are hourly, and due in `hour(0)` unless a test calls `due`. `runs` returns whether its work has run.
 
+use std::assert_matches;
 use std::future::pending;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -107,10 +108,7 @@ async fn a_job_runs_once_in_each_period(store: StoreUnderTest) {
 
     // This call is due in hour 0, which is before the mark.
     let late = runs(&one).await;
-    assert!(
-        matches!(late, Err(Error::Superseded { due, mark, .. }) if (due, mark) == (hour(0), hour(2))),
-        "{late:?}"
-    );
+    assert_matches!(late, Err(Error::Superseded { due, mark, .. }) if (due, mark) == (hour(0), hour(2)));
 
     let found = keeper.inspect("job").await.unwrap();
     assert_eq!(found.kind, Some(ObjectKind::Job));
@@ -150,10 +148,10 @@ async fn a_run_excludes_mutexes_and_the_runs_of_other_periods(store: StoreUnderT
     assert_eq!(found.mark, Some(hour(0)));
 
     let locked = store.mutex(&keeper, "job").try_lock().await;
-    assert!(matches!(locked, Err(Error::Busy { .. })), "{locked:?}");
+    assert_matches!(locked, Err(Error::Busy { .. }));
     for due in [hour(1), hour(2)] {
         let result = runs(&other.clone().due(due).max_wait(Duration::ZERO)).await;
-        assert!(matches!(result, Err(Error::Busy { .. })), "{result:?}");
+        assert_matches!(result, Err(Error::Busy { .. }));
     }
 
     // Hour 0 has already run, so a call for it skips without waiting for the lock.

@@ -1,5 +1,6 @@
 //! Tests that a keeper does not release a healthy hold by itself while its guard or one of its views exists.
 
+use std::assert_matches;
 use std::future::pending;
 use std::time::Duration;
 
@@ -47,7 +48,7 @@ async fn closing_waits_for_the_view_of_a_leader(store: StoreUnderTest) {
     assert_eq!(soon("the signal", view.lost()).await, LossReason::KeeperClosed);
     outlast_the_margin().await;
     let early = standby.election("jobs").try_campaign().await;
-    assert!(matches!(early, Err(Error::Busy { .. })), "two leaders: {early:?}");
+    assert_matches!(early, Err(Error::Busy { .. }), "two leaders");
     assert!(!closing.is_finished());
 
     drop(view);

@@ -1,5 +1,6 @@
 //! The count-down latch.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -27,7 +28,7 @@ fn start_waiter(latch: &CountDownLatch) -> JoinHandle<Result<LatchEnd, Error>> {
 async fn set_and_warm_up(latch: &CountDownLatch, count: u32) {
     assert!(latch.try_set_count(count).await.unwrap());
     let timed_out = latch.clone().max_wait(Duration::ZERO).wait().await;
-    assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
+    assert_matches!(timed_out, Err(Error::TimedOut { .. }));
 }
 
 /// Waits until `waits` waiters of `keeper` have seen the latch closed, and sleep until a signal or a re-check.
@@ -189,7 +190,7 @@ async fn a_zero_wait_is_one_check(store: StoreUnderTest) {
     set_and_warm_up(&latch, 1).await;
     let before = keeper.round_trips();
     let timed_out = latch.clone().max_wait(Duration::ZERO).wait().await;
-    assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
+    assert_matches!(timed_out, Err(Error::TimedOut { .. }));
     assert_eq!(keeper.round_trips() - before, 1);
 }
 
@@ -267,7 +268,7 @@ async fn a_name_of_another_kind_is_rejected(store: StoreUnderTest) {
 
     latch.try_set_count(1).await.unwrap();
     let rejected = keeper.mutex("other").try_lock().await;
-    assert!(matches!(rejected, Err(Error::WrongKind { .. })), "{rejected:?}");
+    assert_matches!(rejected, Err(Error::WrongKind { .. }));
     assert_eq!(latch.count().await.unwrap(), 1);
 }
 
@@ -290,8 +291,8 @@ async fn closing_ends_waits(store: StoreUnderTest) {
     wait_for_sleeping_waiters(&store, &keeper, "closing", before, 1).await;
 
     keeper.close().await;
-    assert!(matches!(soon("the waiter", wait).await.unwrap(), Err(Error::Closed)));
-    assert!(matches!(latch.count_down().await, Err(Error::Closed)));
+    assert_matches!(soon("the waiter", wait).await.unwrap(), Err(Error::Closed));
+    assert_matches!(latch.count_down().await, Err(Error::Closed));
 }
 
 #[test(on = STORES)]

@@ -1,5 +1,7 @@
 //! Choosing the plain layout, for a handle or for a whole keeper.
 
+use std::assert_matches;
+
 use lockkeeper::{Error, Keeper, Layout};
 
 use super::capability::Capability::{OtherObjects, PlainLayout};
@@ -51,5 +53,5 @@ async fn the_error_beside_a_plain_lock_names_that_layout(store: StoreUnderTest) 
     assert!(error.to_string().contains("Layout::Plain"), "{error}");
 
     let shared = new.any_mutex(["a"]).layout(Layout::Plain).try_lock().await;
-    assert!(matches!(shared, Err(Error::Busy { .. })), "two holders: {shared:?}");
+    assert_matches!(shared, Err(Error::Busy { .. }), "two holders");
 }

@@ -2,6 +2,7 @@
 //!
 //! On the stores with sessions, a keeper opens a session for each length of lease. These holds have two sessions.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::{Error, Lease};
@@ -24,10 +25,7 @@ async fn each_hold_has_its_own_lease_and_all_count_together(store: StoreUnderTes
     assert!(first.remaining() < SHORTER, "the first permit has the shorter lease");
     assert!(second.remaining() > SHORTER, "the second permit has the longer lease");
 
-    assert!(
-        matches!(long.try_acquire().await, Err(Error::Busy { .. })),
-        "two holders"
-    );
+    assert_matches!(long.try_acquire().await, Err(Error::Busy { .. }), "two holders");
     first.unlock().await.unwrap();
     drop(long.try_acquire().await.unwrap());
 
@@ -41,7 +39,7 @@ async fn each_hold_has_its_own_lease_and_all_count_together(store: StoreUnderTes
 
     // A writer excludes a reader with the other lease, until it downgrades. It keeps its own lease then.
     let writer = long.write().await.unwrap();
-    assert!(matches!(short.try_read().await, Err(Error::Busy { .. })), "two holders");
+    assert_matches!(short.try_read().await, Err(Error::Busy { .. }), "two holders");
     let reader = writer.downgrade().await.unwrap();
     assert!(reader.remaining() > SHORTER);
     drop(short.read().await.unwrap());

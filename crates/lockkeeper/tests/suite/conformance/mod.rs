@@ -49,6 +49,8 @@ mod thousands;
 mod timing;
 mod waiting;
 
+use std::assert_matches;
+
 use lockkeeper::{Error, InvalidInput, LossReason};
 
 pub(crate) use self::table::StoreSet;
@@ -61,8 +63,5 @@ const GONE: LossReason = LossReason::GoneOnServer;
 #[track_caller]
 fn assert_invalid_input<T>(result: Result<T, Error>, expected: InvalidInput) {
     let error = result.err();
-    assert!(
-        matches!(&error, Some(Error::Invalid { what, .. }) if *what == expected),
-        "{error:?}"
-    );
+    assert_matches!(&error, Some(Error::Invalid { what, .. }) if *what == expected);
 }

@@ -1,5 +1,6 @@
 //! The multi lock, which holds all of its names or none. Here they are mutexes of one keeper.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -52,13 +53,13 @@ async fn all_names_are_locked_and_freed(store: StoreUnderTest) {
 
         for keeper in [&first, &second] {
             let busy = keeper.mutex(name).try_lock().await;
-            assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
+            assert_matches!(busy, Err(Error::Busy { .. }));
         }
     }
 
     for _ in 0..2 {
         let busy = second.multi_lock(["c", "d"]).try_lock().await;
-        assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
+        assert_matches!(busy, Err(Error::Busy { .. }));
     }
 
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
@@ -307,7 +308,7 @@ async fn a_zero_wait_is_one_full_attempt(store: StoreUnderTest) {
 
     let guard = mutex.lock().await.expect("all are free");
     let busy = second.multi_lock(NAMES).max_wait(Duration::ZERO).lock().await;
-    assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
+    assert_matches!(busy, Err(Error::Busy { .. }));
     guard.unlock().await.unwrap();
 }
 

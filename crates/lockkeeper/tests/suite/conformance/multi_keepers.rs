@@ -1,5 +1,6 @@
 //! Multi locks whose members differ in keeper or kind.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -91,10 +92,7 @@ async fn a_busy_member_leaves_the_others_free(store: StoreUnderTest) {
 
         // A failed try leaves the other names free.
         let failed = all.try_lock().await;
-        assert!(
-            matches!(&failed, Err(Error::Busy { name, .. }) if name == busy),
-            "{failed:?}"
-        );
+        assert_matches!(&failed, Err(Error::Busy { name, .. }) if name == busy);
         for name in others.clone() {
             assert!(is_free(&other, name).await);
         }
@@ -142,7 +140,7 @@ async fn the_loss_of_one_member_cancels_carried_work(store: StoreUnderTest) {
 
     assert!(other.force_unlock("b").await.unwrap());
     assert_lost!(soon("the loss", work).await.unwrap(), GONE);
-    assert!(matches!(hold.state(), HoldState::Lost(_)));
+    assert_matches!(hold.state(), HoldState::Lost(_));
     for name in NAMES {
         wait_until_free(&other, name).await;
     }

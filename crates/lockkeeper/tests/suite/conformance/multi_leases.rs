@@ -1,5 +1,6 @@
 //! The lease of a multi lock covers all its names, and so does a loss.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Lease, LossReason, Unlocked};
@@ -122,7 +123,7 @@ async fn closing_frees_all(store: StoreUnderTest) {
     assert_eq!(report.freed, NAMES.map(String::from).to_vec());
     assert_eq!(report.unconfirmed, [""; 0]);
 
-    assert!(matches!(soon("the waiter", waiter).await.unwrap(), Err(Error::Closed)));
+    assert_matches!(soon("the waiter", waiter).await.unwrap(), Err(Error::Closed));
     assert_eq!(holder.await.unwrap(), LossReason::KeeperClosed);
     for name in ["a", "b", "c", "d"] {
         assert!(is_free(&second, name).await);

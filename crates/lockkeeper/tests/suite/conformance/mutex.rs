@@ -1,5 +1,6 @@
 //! The mutex: exclusion, tokens, leases, forced unlocks and closing. `waiting` and `ownership` have the rest.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -24,7 +25,7 @@ async fn locks_excludes_and_frees(store: StoreUnderTest) {
     assert!(guard.remaining() > SOON && guard.remaining() < Duration::from_secs(30));
 
     for other in [&first, &second] {
-        assert!(matches!(other.try_lock().await, Err(Error::Busy { .. })));
+        assert_matches!(other.try_lock().await, Err(Error::Busy { .. }));
     }
 
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
@@ -157,7 +158,7 @@ async fn extending_keeps_a_fixed_lease(store: StoreUnderTest) {
     for _ in 0..4 {
         tokio::time::sleep(ms(150)).await;
         guard.extend(lease).await.unwrap();
-        assert!(matches!(second.try_lock().await, Err(Error::Busy { .. })));
+        assert_matches!(second.try_lock().await, Err(Error::Busy { .. }));
     }
 
     assert_invalid(guard.extend(Duration::ZERO).await, "lease: 0ns is too short");
@@ -262,12 +263,12 @@ async fn closing_frees_what_is_held(store: StoreUnderTest) {
     assert_eq!(report.freed, ["closed"]);
     assert!(report.unconfirmed.is_empty());
     assert_eq!(holder.await.unwrap(), LossReason::KeeperClosed);
-    assert!(matches!(soon("the wait to end", waiting).await, Err(Error::Closed)));
+    assert_matches!(soon("the wait to end", waiting).await, Err(Error::Closed));
 
     let freed = soon("the lock of a closed keeper", store.mutex(&other, "closed").try_lock()).await;
     drop(freed.unwrap());
     let rejected = store.mutex(&keeper, "closed").lock().await;
-    assert!(matches!(rejected, Err(Error::Closed)));
+    assert_matches!(rejected, Err(Error::Closed));
 }
 
 #[test(on = STORES.shared_layer())]

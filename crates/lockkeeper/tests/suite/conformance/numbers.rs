@@ -2,6 +2,7 @@
 //!
 //! From redisson/redisson#4023.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::{Error, Keeper, Layout, ObjectKind, Unlocked};
@@ -203,10 +204,7 @@ async fn a_plain_mutex_rejects_the_key_of_a_number(store: StoreUnderTest) {
         // A forced unlock finds no holder of a semaphore, and rejects the kinds that never have one.
         match keeper.force_unlock(name).await {
             Ok(was_held) => assert!(stored.kind().has_holders() && !was_held, "{stored:?}"),
-            Err(error) => assert!(
-                matches!(error, Error::WrongKind { found, .. } if found == stored.kind()),
-                "{error}"
-            ),
+            Err(error) => assert_matches!(error, Error::WrongKind { found, .. } if found == stored.kind()),
         }
         assert_eq!(stored.count(&keeper, name).await.unwrap(), 3, "{stored:?}");
     }

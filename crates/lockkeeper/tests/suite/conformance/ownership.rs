@@ -1,5 +1,6 @@
 //! A hold belongs to its guard, not to a task or a thread. Only a `Scope` lets async code re-enter it.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Lease, LossReason, Scope, Unlocked};
@@ -54,14 +55,15 @@ async fn a_scope_reenters_what_it_holds(store: StoreUnderTest) {
     let innermost = scope.try_lock(&other).await.unwrap();
     assert_eq!(keeper.round_trips(), before, "re-entry costs no round trip");
     assert_eq!(outer.token(), innermost.token());
-    assert!(
-        matches!(other.try_lock().await, Err(Error::Busy { .. })),
+    assert_matches!(
+        other.try_lock().await,
+        Err(Error::Busy { .. }),
         "outside of the scope it is busy"
     );
 
     assert_eq!(outer.unlock().await.unwrap(), Unlocked::StillHeld);
     drop(inner);
-    assert!(matches!(other.try_lock().await, Err(Error::Busy { .. })));
+    assert_matches!(other.try_lock().await, Err(Error::Busy { .. }));
     assert_eq!(innermost.unlock().await.unwrap(), Unlocked::Freed);
 
     drop(scope.lock(&mutex).await.unwrap());
@@ -74,7 +76,7 @@ async fn a_guard_outlives_its_scope(store: StoreUnderTest) {
     let mutex = store.mutex(&keeper, "moved");
     let guard = Scope::new().lock(&mutex).await.unwrap();
 
-    assert!(matches!(Scope::new().try_lock(&mutex).await, Err(Error::Busy { .. })));
+    assert_matches!(Scope::new().try_lock(&mutex).await, Err(Error::Busy { .. }));
     assert_eq!(guard.state(), HoldState::Held);
 
     spawn(async move { guard.unlock().await.unwrap() }).await.unwrap();

@@ -1,5 +1,6 @@
 //! Tests on a real clock that each store expires and renews locks. Other cases check the exact times, in virtual time.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::{Error, Lease, LossReason, MultiLock, Unlocked};
@@ -55,10 +56,7 @@ async fn a_renewed_lease_outlasts_a_wait(store: StoreUnderTest) {
 
     // First, because a holder that knows of its loss is no second holder.
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
-    assert!(
-        matches!(timed_out, Err(Error::TimedOut { waited, .. }) if waited >= BEYOND),
-        "{timed_out:?}"
-    );
+    assert_matches!(timed_out, Err(Error::TimedOut { waited, .. }) if waited >= BEYOND);
     drop(soon("the lock after the wait", second.lock()).await.unwrap());
 }
 

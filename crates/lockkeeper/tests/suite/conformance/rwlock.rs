@@ -1,5 +1,6 @@
 //! The read-write lock: exclusion, leases, tokens and inspection. The other `rwlock_` modules have the rest.
 
+use std::assert_matches;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -249,10 +250,7 @@ async fn other_kinds_are_rejected_and_kept(store: StoreUnderTest) {
     ];
     for rejected in rejected {
         let wanted = ObjectKind::RwLock;
-        assert!(
-            matches!(&rejected, Err(Error::WrongKind { wanted: reported, .. }) if *reported == wanted),
-            "{rejected:?}"
-        );
+        assert_matches!(&rejected, Err(Error::WrongKind { wanted: reported, .. }) if *reported == wanted);
     }
 
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
@@ -264,7 +262,7 @@ async fn other_kinds_are_rejected_and_kept(store: StoreUnderTest) {
 
     let fenced = store.only_redis([keeper.redisson_fenced_mutex("one")]);
     for mutex in fenced.chain([twin, keeper.mutex("two"), keeper.fair_mutex("two")]) {
-        assert!(matches!(mutex.try_lock().await, Err(Error::WrongKind { .. })));
+        assert_matches!(mutex.try_lock().await, Err(Error::WrongKind { .. }));
     }
 
     assert_eq!(reader.unlock().await.unwrap(), Unlocked::Freed);

@@ -1,5 +1,6 @@
 //! Upgrades and downgrades of a read-write lock.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Lease, LossReason, Unlocked};
@@ -70,7 +71,7 @@ async fn the_only_reader_becomes_the_writer(store: StoreUnderTest) {
 
     let writer = reader.try_upgrade().await.unwrap();
     assert!(writer.token().get() > 0);
-    assert!(matches!(view.state(), HoldState::Lost(_)), "the read hold is given up");
+    assert_matches!(view.state(), HoldState::Lost(_), "the read hold is given up");
 
     let started = Instant::now();
     while started.elapsed() < ms(1_000) {
@@ -101,7 +102,7 @@ async fn two_readers_cannot_both_become_writers(store: StoreUnderTest) {
     let (one, error) = one.into_parts();
     let (another, other_error) = another.into_parts();
     for error in [error, other_error] {
-        assert!(matches!(error, Error::Busy { .. }), "{error:?}");
+        assert_matches!(error, Error::Busy { .. });
         assert!(error.is_busy());
     }
 

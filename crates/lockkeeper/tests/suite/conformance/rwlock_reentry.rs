@@ -1,5 +1,6 @@
 //! Re-entry into a read-write lock, by scope in async code and by thread.
 
+use std::assert_matches;
 use std::thread;
 use std::time::Duration;
 
@@ -126,7 +127,7 @@ async fn a_longer_lease_or_another_scope_cannot_reenter(store: StoreUnderTest) {
     assert_invalid(failed, "could outlast");
 
     let failed = Scope::new().read(&lock.clone().max_wait(Duration::ZERO)).await;
-    assert!(matches!(failed, Err(Error::Busy { .. })), "{failed:?}");
+    assert_matches!(failed, Err(Error::Busy { .. }));
     assert_eq!(outer.unlock().await.unwrap(), Unlocked::Freed);
 }
 
@@ -217,7 +218,7 @@ fn a_thread_converts(pair: &Pair) {
     let reader = lock.blocking_read().unwrap();
     let stranger = other.blocking_read().unwrap();
     let (reader, error) = reader.try_upgrade().unwrap_err().into_parts();
-    assert!(matches!(error, Error::Busy { .. }), "{error:?}");
+    assert_matches!(error, Error::Busy { .. });
 
     stranger.unlock().unwrap();
     let writer = reader.try_upgrade().unwrap();
@@ -245,12 +246,12 @@ fn a_thread_waits_until_the_release(pair: &Pair) {
         let waiting = scope.spawn(|| second.blocking_read().map(|guard| guard.unlock()));
         wait_for_waiter();
         writer.unlock().unwrap();
-        assert!(matches!(waiting.join().unwrap(), Ok(Ok(Unlocked::Freed))));
+        assert_matches!(waiting.join().unwrap(), Ok(Ok(Unlocked::Freed)));
 
         let reader = first.blocking_read().unwrap();
         let waiting = scope.spawn(|| second.blocking_write().map(|guard| guard.unlock()));
         wait_for_waiter();
         reader.unlock().unwrap();
-        assert!(matches!(waiting.join().unwrap(), Ok(Ok(Unlocked::Freed))));
+        assert_matches!(waiting.join().unwrap(), Ok(Ok(Unlocked::Freed)));
     });
 }

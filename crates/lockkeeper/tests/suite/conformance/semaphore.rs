@@ -1,5 +1,6 @@
 //! The semaphore whose permits are leased. A triple of counts is always `(available, held, total)`.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
@@ -47,7 +48,7 @@ async fn several_are_taken_together_or_not_at_all(store: StoreUnderTest) {
     let five = semaphore.try_acquire_many(5).await.unwrap();
     assert_eq!(available_held_total(&semaphore).await, (1, 9, 10));
 
-    assert!(matches!(semaphore.try_acquire_many(2).await, Err(Error::Busy { .. })));
+    assert_matches!(semaphore.try_acquire_many(2).await, Err(Error::Busy { .. }));
     assert_eq!(
         available_held_total(&semaphore).await,
         (1, 9, 10),
@@ -82,7 +83,7 @@ async fn a_release_wakes_a_waiter(store: StoreUnderTest) {
 
         // A store with sessions does not report when the permit expires.
         let error = other.try_acquire().await.unwrap_err();
-        assert!(matches!(error, Error::Busy { time_left, .. } if time_left.is_some() != store.has_sessions()));
+        assert_matches!(error, Error::Busy { time_left, .. } if time_left.is_some() != store.has_sessions());
 
         let waiting = spawn_waiter(keeper, async move { other.acquire().await }).await;
         assert_eq!(permit.unlock().await.unwrap(), Unlocked::Freed);
@@ -179,7 +180,7 @@ async fn permits_that_end_are_available_again(store: StoreUnderTest) {
 
     wait_for_counts(&semaphore, (5, 3, 8)).await;
     for permit in &ending {
-        assert!(matches!(permit.state(), HoldState::Lost(LossReason::DeadlinePassed)));
+        assert_matches!(permit.state(), HoldState::Lost(LossReason::DeadlinePassed));
     }
 
     let more = semaphore.try_acquire_many(5).await.expect("what ended is available");
@@ -226,7 +227,7 @@ async fn an_expired_permit_is_reported_and_released_once(store: StoreUnderTest) 
 
     wait_for_counts(&semaphore, (3, 0, 3)).await;
     let reported = ending.unlock().await;
-    assert!(matches!(reported, Err(Error::Lost { .. })), "{reported:?}");
+    assert_matches!(reported, Err(Error::Lost { .. }));
 
     // The clean-up must not raise the number of permits above the total.
     let kept = semaphore.acquire_many(3).await.unwrap();

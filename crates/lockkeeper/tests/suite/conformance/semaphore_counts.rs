@@ -1,5 +1,6 @@
 //! Setting, changing and removing the permits of a semaphore. A triple of counts is always `(available, held, total)`.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -20,10 +21,7 @@ async fn without_permits_there_are_none(store: StoreUnderTest) {
     let other = store.keeper().await;
     let semaphore = keeper.semaphore("unset");
     assert_eq!(available_held_total(&semaphore).await, (0, 0, 0));
-    assert!(matches!(
-        semaphore.try_acquire().await,
-        Err(Error::Busy { time_left: None, .. })
-    ));
+    assert_matches!(semaphore.try_acquire().await, Err(Error::Busy { time_left: None, .. }));
 
     // A waiter continues once permits are set.
     let waiting = spawn_waiter(&keeper, async move { semaphore.acquire().await }).await;
@@ -81,7 +79,7 @@ async fn lowering_below_the_held_count_makes_availability_negative(store: StoreU
 
     semaphore.set_permits(1).await.unwrap();
     assert_eq!(available_held_total(&semaphore).await, (-2, 3, 1));
-    assert!(matches!(semaphore.try_acquire().await, Err(Error::Busy { .. })));
+    assert_matches!(semaphore.try_acquire().await, Err(Error::Busy { .. }));
 
     semaphore.set_permits(4).await.unwrap();
     assert_eq!(available_held_total(&semaphore).await, (1, 3, 4));

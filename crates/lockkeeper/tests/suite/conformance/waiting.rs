@@ -1,5 +1,6 @@
 //! How callers wait for a mutex: wake-ups, timeouts, order, cancellation and polling.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,7 +47,7 @@ async fn a_zero_wait_is_one_full_attempt(store: StoreUnderTest) {
     let (first, second) = store.two("zero").await;
     let guard = first.max_wait(Duration::ZERO).lock().await.expect("free");
     let tried = second.max_wait(Duration::ZERO).lock().await;
-    assert!(matches!(tried, Err(Error::Busy { .. })));
+    assert_matches!(tried, Err(Error::Busy { .. }));
     drop(guard);
 }
 
@@ -158,10 +159,7 @@ async fn polling_gives_up_after_its_attempts(store: StoreUnderTest) {
 
     let started = Instant::now();
     let failed = soon("giving up", second.polling(polling).lock()).await;
-    assert!(
-        matches!(&failed, Err(Error::AttemptsExhausted { name, attempts: 5, .. }) if name == "polled"),
-        "{failed:?}"
-    );
+    assert_matches!(&failed, Err(Error::AttemptsExhausted { name, attempts: 5, .. }) if name == "polled");
 
     // Five attempts have four pauses between them.
     assert!(started.elapsed() >= Duration::from_millis(4 * 20));

@@ -1,6 +1,7 @@
 //! Certificates as `openssl` makes them, on every store, and a server that has only a copy of one.
 
 use std::any::Any;
+use std::assert_matches;
 use std::fs::read_to_string;
 use std::net::{SocketAddr, TcpListener};
 use std::process::Command;
@@ -85,10 +86,7 @@ fn trusting(url: &str, identity: &Identity, name: &str) -> String {
 /// Asserts that locking fails with the TLS fault `expected`. Returns the error's message.
 async fn assert_fault(url: &str, expected: &str) -> String {
     let error = lock_at(url).await.unwrap_err();
-    assert!(
-        matches!(error, Error::Tls { fault, .. } if fault.to_string() == expected),
-        "{error:?}"
-    );
+    assert_matches!(error, Error::Tls { fault, .. } if fault.to_string() == expected);
     error.to_string()
 }
 

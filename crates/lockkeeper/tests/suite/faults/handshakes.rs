@@ -1,5 +1,6 @@
 //! TLS handshakes: when they resume a session, and whom a slow one delays.
 
+use std::assert_matches;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -134,7 +135,7 @@ async fn a_removed_authority_is_no_longer_trusted() {
 
     fs::copy(Authority::new().file(), tls.authority.file()).unwrap();
     let rejected = reconnect(&keeper, &server).await;
-    assert!(matches!(rejected, Err(Error::Tls { .. })), "{rejected:?}");
+    assert_matches!(rejected, Err(Error::Tls { .. }));
 
     fs::write(tls.authority.file(), trusted).unwrap();
     reconnect(&keeper, &server).await.unwrap();

@@ -1,5 +1,6 @@
 //! Elections on a real Kubernetes API server: permissions, connections and restarts.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::{Credentials, Error, HoldState, Keeper, Lease, Refusal, TlsFault, Unlocked};
@@ -223,7 +224,7 @@ async fn a_leader_whose_network_is_silent_steps_down_first() {
     relay.hold();
     let next = soon("the next leader", standby.election("janitor").campaign()).await;
 
-    assert!(matches!(leadership.state(), HoldState::Lost(_)), "two holders");
+    assert_matches!(leadership.state(), HoldState::Lost(_), "two holders");
     assert!(next.unwrap().token() > leadership.token());
 }
 

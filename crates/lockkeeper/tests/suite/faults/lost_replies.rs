@@ -4,6 +4,7 @@
 //! Leases and sessions outlast the test, so no expiry hides what a procedure leaves behind. etcd's move to a new lease
 //! needs an election, and is in `session/etcd/members.rs`.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -58,7 +59,7 @@ impl Procedure {
 async fn use_mutex(keeper: &Keeper, other: &Keeper, name: &str) -> Result<(), Error> {
     let rival = other.mutex(name).lease(LEASE).max_wait(LONG_TIMEOUT);
     let guard = keeper.mutex(name).lease(LEASE).lock().await?;
-    assert!(matches!(rival.try_lock().await, Err(Error::Busy { .. })));
+    assert_matches!(rival.try_lock().await, Err(Error::Busy { .. }));
 
     // Unlike the other calls, this one leaves the retry to its caller.
     if guard.extend(LONG).await.is_err() {
@@ -93,7 +94,7 @@ async fn use_multi_mutex(keeper: &Keeper, other: &Keeper, name: &str) -> Result<
     let names = [name.to_owned(), format!("{name}a"), format!("{name}b")];
     let guard = keeper.multi_lock(&names).lease(LEASE).lock().await?;
     for name in &names {
-        assert!(matches!(other.mutex(name).try_lock().await, Err(Error::Busy { .. })));
+        assert_matches!(other.mutex(name).try_lock().await, Err(Error::Busy { .. }));
     }
 
     guard.unlock().await?;
@@ -106,7 +107,7 @@ async fn use_multi_mutex(keeper: &Keeper, other: &Keeper, name: &str) -> Result<
 async fn downgrade_and_upgrade(keeper: &Keeper, other: &Keeper, name: &str) -> Result<(), Error> {
     let reader = keeper.rwlock(name).lease(LEASE).write().await?.downgrade().await?;
     let writer = reader.try_upgrade().await?;
-    assert!(matches!(other.rwlock(name).try_read().await, Err(Error::Busy { .. })));
+    assert_matches!(other.rwlock(name).try_read().await, Err(Error::Busy { .. }));
 
     writer.unlock().await?;
     other.rwlock(name).write().await?.unlock().await?;
@@ -217,7 +218,7 @@ async fn run_losing(lost: u64, procedure: Procedure, Route { url, network }: &Ro
 
     network.lose_reply(lost);
     let result = real_time::timeout(LONG_TIMEOUT, procedure.run(&keeper, other, &name)).await;
-    assert!(matches!(result, Ok(Ok(()))), "{name}: {result:?}");
+    assert_matches!(result, Ok(Ok(())), "{name}");
     let replies = network.replies();
 
     assert!(!matches!(bystander.state(), HoldState::Lost(_)), "{name}");

@@ -1,5 +1,6 @@
 //! The times of the blocking API, on a manual clock.
 
+use std::assert_matches;
 use std::thread;
 use std::time::Duration;
 
@@ -27,10 +28,7 @@ fn assert_ends_after_span<T: Send>(clock: &ManualClock, keeper: &Keeper, call: i
 }
 
 fn assert_timed_out(result: &Result<(), Error>) {
-    assert!(
-        matches!(result, Err(Error::TimedOut { waited: SPAN, .. })),
-        "{result:?}"
-    );
+    assert_matches!(result, Err(Error::TimedOut { waited: SPAN, .. }));
 }
 
 #[test(model = LAYOUTS)]
@@ -72,10 +70,7 @@ fn a_fixed_lease_ends(layout: Layout) {
 fn a_threads_own_hold_fails_a_call_for_any_kind_and_reports_its_loss() {
     let (clock, keeper, _) = two_processes();
     let _guard = keeper.mutex("a").lease(Lease::fixed(SPAN)).blocking_lock().unwrap();
-    assert!(matches!(
-        keeper.fair_mutex("a").blocking_lock(),
-        Err(Error::Invalid { .. })
-    ));
+    assert_matches!(keeper.fair_mutex("a").blocking_lock(), Err(Error::Invalid { .. }));
 
     clock.blocking_advance(SPAN).unwrap();
     assert!(keeper.mutex("a").blocking_try_lock().unwrap_err().is_lost());

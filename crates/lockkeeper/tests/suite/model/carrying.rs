@@ -1,6 +1,7 @@
 //! Tests running work under a lock: work that continues after its caller is cancelled, and which result the call
 //! returns when the work fails or the lock is lost.
 
+use std::assert_matches;
 use std::future::pending;
 use std::time::Duration;
 
@@ -73,7 +74,7 @@ async fn work_never_starts_without_the_lock() {
     hourly(&keeper, "a").max_wait(SECOND).carry(never).await.unwrap_err();
 
     keeper.close().await;
-    assert!(matches!(guard.carry(never).await, Err(Error::Closed)));
+    assert_matches!(guard.carry(never).await, Err(Error::Closed));
 }
 
 #[test(paused)]
@@ -100,10 +101,10 @@ async fn a_loss_that_only_the_release_detects_replaces_a_value_but_not_an_error(
 
     assert_lost!(mutex.carry(forced(Ok(1))).await, gone);
     let carried = mutex.carry(forced(Err(Error::Closed))).await;
-    assert!(matches!(carried, Err(Error::Closed)));
+    assert_matches!(carried, Err(Error::Closed));
 
     let ran = mutex.run(forced(Err(Error::Closed))).await;
-    assert!(matches!(ran, Err(Error::Closed)));
+    assert_matches!(ran, Err(Error::Closed));
     assert_lost!(mutex.run(forced(Ok(1))).await, gone);
 }
 

@@ -1,5 +1,6 @@
 //! The lease that a keeper gives to the handles that set none.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, InvalidInput, Keeper, Lease, MultiLock};
@@ -79,7 +80,7 @@ async fn an_invalid_default_lease_fails_the_calls_that_use_it() {
     for lease in [Duration::ZERO, Duration::MAX] {
         let keeper = keeper_with(lease);
         let error = keeper.mutex("a").lock().await.unwrap_err();
-        assert!(matches!(error, Error::Invalid { what, .. } if what == InvalidInput::Lease));
+        assert_matches!(error, Error::Invalid { what, .. } if what == InvalidInput::Lease);
         assert!(keeper.mutex("a").lease(Lease::renewed(OWN)).lock().await.is_ok());
     }
 }

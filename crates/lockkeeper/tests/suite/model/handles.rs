@@ -1,6 +1,7 @@
 //! Scopes, hold views and guards never claim a lock that they do not have. A candidacy reports that its runtime has
 //! ended, and a keeper reports a call that needs another store.
 
+use std::assert_matches;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -50,7 +51,7 @@ async fn a_scope_knows_two_servers_apart() {
 
     let other = there.embedded_peer().unwrap();
     let tried = other.mutex("same").try_lock().await;
-    assert!(matches!(tried, Err(Error::Busy { .. })), "{tried:?}");
+    assert_matches!(tried, Err(Error::Busy { .. }));
 
     // The scope can re-enter both locks.
     let again = scope.lock(&here.mutex("same")).await.unwrap();
@@ -117,7 +118,7 @@ async fn a_view_of_a_handed_off_guard_is_not_held() {
     assert_ne!(view.token(), second.token());
     assert_eq!(second.state(), HoldState::Held);
 
-    assert!(matches!(view.state(), HoldState::Lost(_)), "{:?}", view.state());
+    assert_matches!(view.state(), HoldState::Lost(_));
     assert_eq!(view.remaining(), Duration::ZERO);
 }
 
@@ -155,7 +156,7 @@ fn a_candidacy_ends_with_the_runtime_of_its_embedded_keeper() {
     let resigned = Runtime::Paused
         .build()
         .block_on(soon("the resignation", candidacy.resign()));
-    assert!(matches!(resigned, Err(Error::Closed)));
+    assert_matches!(resigned, Err(Error::Closed));
 }
 
 #[test]

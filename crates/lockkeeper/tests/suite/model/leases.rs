@@ -1,5 +1,6 @@
 //! Long waits and long work against short leases, and what a timeout says about the holder.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -42,7 +43,7 @@ async fn work_and_extend_in_turn_outlast_the_lease() {
 
     for _ in 0..20 {
         tokio::time::advance(3 * second).await;
-        assert!(matches!(other.mutex("steps").try_lock().await, Err(Error::Busy { .. })));
+        assert_matches!(other.mutex("steps").try_lock().await, Err(Error::Busy { .. }));
         guard.extend(5 * second).await.unwrap();
     }
 

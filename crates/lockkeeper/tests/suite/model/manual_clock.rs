@@ -1,5 +1,6 @@
 //! The embedded engine on a manual clock, while tokio's clock runs normally.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::{Clock, Error, HoldState, Keeper, Layout, Lease, LossReason, ManualClock, MutexGuard};
@@ -83,7 +84,7 @@ async fn a_wait_timeout_ignores_real_time() {
     tokio::time::sleep(20 * MS).await;
 
     let result = assert_ends_after(&clock, 5 * MS, waiter).await;
-    assert!(matches!(result, Err(Error::TimedOut { waited, .. }) if waited == 5 * MS));
+    assert_matches!(result, Err(Error::TimedOut { waited, .. }) if waited == 5 * MS);
 }
 
 #[test(on = BothRuntimes)]
@@ -165,7 +166,7 @@ async fn a_barrier_survives_a_long_advance_and_times_out() {
 
     let alone = spawn(async move { barrier.max_wait(MINUTE).wait().await });
     let waited = assert_ends_after(&clock, MINUTE, alone).await;
-    assert!(matches!(waited, Err(Error::TimedOut { .. })));
+    assert_matches!(waited, Err(Error::TimedOut { .. }));
 }
 
 /// After a long wait, other processes and readers get a turn of some milliseconds. On a stopped clock, such a turn
@@ -208,7 +209,7 @@ async fn a_task_can_advance_past_a_future_that_is_not_polled() {
     assert!(futures_util::future::poll_immediate(&mut waiter).await.is_none());
 
     spawn(async move { clock.advance(2 * MINUTE).await }).await.unwrap();
-    assert!(matches!(waiter.await, Err(Error::TimedOut { .. })));
+    assert_matches!(waiter.await, Err(Error::TimedOut { .. }));
 }
 
 #[test(on = BothRuntimes)]

@@ -1,5 +1,6 @@
 //! An embedded keeper that a test cuts off from its engine, and the loops that outlast that.
 
+use std::assert_matches;
 use std::future::pending;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
@@ -30,10 +31,7 @@ async fn a_hold_outlasts_a_short_outage_and_is_lost_at_its_deadline() {
     let deadline = Instant::now() + guard.remaining();
     let reason = guard.lost().await;
 
-    assert!(
-        matches!(&reason, LossReason::RenewalFailed(error) if error.is_unreachable()),
-        "{reason:?}"
-    );
+    assert_matches!(&reason, LossReason::RenewalFailed(error) if error.is_unreachable());
     assert!(Instant::now() >= deadline);
     assert!(deadline.elapsed() <= ms(1));
 
@@ -103,5 +101,5 @@ async fn close_ends_a_job_call_that_cannot_read_its_mark() {
 
     let (ran, _) = tokio::join!(biased; soon("the end of the call", runs(&job)), keeper.close());
 
-    assert!(matches!(ran, Err(Error::Closed)), "{ran:?}");
+    assert_matches!(ran, Err(Error::Closed));
 }

@@ -3,6 +3,7 @@
 //! Callers of one process that want one name share a queue. A background task, the dispatcher, acquires the lock for
 //! the first of them, and pauses between attempts as that caller's `Polling` says.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::poll_immediate;
@@ -54,9 +55,9 @@ async fn the_pause_of_an_exhausted_caller_is_not_inherited() {
 
     // The first times out, and the second uses up its attempt.
     let timed_out = soon("the first", in_front).await.unwrap();
-    assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
+    assert_matches!(timed_out, Err(Error::TimedOut { .. }));
     let used_up = soon("the polling one", polling).await.unwrap();
-    assert!(matches!(used_up, Err(Error::AttemptsExhausted { .. })), "{used_up:?}");
+    assert_matches!(used_up, Err(Error::AttemptsExhausted { .. }));
 
     // After the release, the third gets the lock without the second's pause.
     held.unlock().await.unwrap();

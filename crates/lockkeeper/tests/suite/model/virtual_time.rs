@@ -1,5 +1,6 @@
 //! The embedded engine honours tokio's paused clock: hours pass in no time, and nothing sleeps for real.
 
+use std::assert_matches;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ async fn a_renewed_hold_lives_through_hours_and_a_fixed_one_does_not() {
     assert_eq!(fixed.state(), HoldState::Lost(LossReason::DeadlinePassed));
 
     let tried = other.mutex("renewed").try_lock().await;
-    assert!(matches!(tried, Err(Error::Busy { .. })));
+    assert_matches!(tried, Err(Error::Busy { .. }));
     assert!(other.mutex("fixed").try_lock().await.is_ok());
 }
 
@@ -77,7 +78,7 @@ async fn a_wait_takes_exactly_its_timeout() {
     for mutex in [keeper.mutex("budget"), other.mutex("budget")] {
         let started = Instant::now();
         let timed_out = mutex.max_wait(90 * SECOND).lock().await;
-        assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
+        assert_matches!(timed_out, Err(Error::TimedOut { .. }));
 
         let waited = started.elapsed();
         assert!(
@@ -106,10 +107,7 @@ async fn polling_pauses_as_configured() {
     let started = Instant::now();
     let polling = Polling::every(10 * SECOND).attempts(4);
     let failed = other.mutex("polled").polling(polling).lock().await;
-    assert!(
-        matches!(failed, Err(Error::AttemptsExhausted { attempts: 4, .. })),
-        "{failed:?}"
-    );
+    assert_matches!(failed, Err(Error::AttemptsExhausted { attempts: 4, .. }));
 
     // Three pauses, each with up to a tenth of jitter.
     assert!(

@@ -10,6 +10,7 @@
 //! - A yield of less than 5 ms is skipped, and none is longer than 100 ms.
 //! - The queue yields once in a *round*: only if its head has arrived after the last yield.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -190,7 +191,7 @@ fn an_unresponsive_waiter_costs_only_the_handoff_ttl() {
 
     mutex.release(&holder);
     mutex.engine.pass(HANDOFF_TTL);
-    assert!(matches!(mutex.acquire_or_enqueue(&second), Acquired::Granted { .. }));
+    assert_matches!(mutex.acquire_or_enqueue(&second), Acquired::Granted { .. });
 }
 
 #[test]
@@ -242,7 +243,7 @@ fn holds_with_a_yield(mutex: &ContendedMutex, turns: usize) -> Vec<usize> {
         if !waiting.has_the_lock() {
             yielded.push(turn);
             mutex.engine.pass(time_left.expect("the rest of the yield"));
-            assert!(matches!(mutex.acquire_or_enqueue(&waiting), Acquired::Granted { .. }));
+            assert_matches!(mutex.acquire_or_enqueue(&waiting), Acquired::Granted { .. });
         }
         std::mem::swap(&mut holder, &mut waiting);
     }
@@ -349,7 +350,7 @@ fn a_round_that_outlasts_the_yield_record_still_ends_with_a_yield() {
 
     for pair in processes.windows(2) {
         // Extends the lease of the hand-off.
-        assert!(matches!(mutex.acquire_or_enqueue(&pair[0]), Acquired::Granted { .. }));
+        assert_matches!(mutex.acquire_or_enqueue(&pair[0]), Acquired::Granted { .. });
         mutex.engine.pass(25_000);
         mutex.release(&pair[0]);
         mutex.engine.pass(1);
@@ -395,8 +396,8 @@ fn a_fair_waiter_gets_a_turn_and_is_woken() {
         })
     };
 
-    assert!(matches!(acquire_fair(), Acquired::Busy(_)));
-    assert!(matches!(mutex.release(&holder), Released::Freed { receivers } if receivers > 0));
+    assert_matches!(acquire_fair(), Acquired::Busy(_));
+    assert_matches!(mutex.release(&holder), Released::Freed { receivers } if receivers > 0);
     assert_eq!(
         fair_subscription.channel().messages(),
         1,
@@ -414,7 +415,7 @@ fn a_fair_waiter_gets_a_turn_and_is_woken() {
     mutex.enqueue(&holder);
     mutex.release(&queued);
     assert_eq!(fair_subscription.channel().messages(), 2);
-    assert!(matches!(acquire_fair(), Acquired::Granted { .. }));
+    assert_matches!(acquire_fair(), Acquired::Granted { .. });
 }
 
 #[test]
@@ -444,15 +445,15 @@ fn a_lone_holder_yields_for_as_long_as_another_client_polls() {
         mutex.poll(300);
 
         // The first release writes the record. At the second, an eighth of 39 ms is too short for a yield.
-        assert!(matches!(release_and_retry_after(1), Acquired::Granted { .. }));
-        assert!(matches!(release_and_retry_after(39), Acquired::Granted { .. }));
+        assert_matches!(release_and_retry_after(1), Acquired::Granted { .. });
+        assert_matches!(release_and_retry_after(39), Acquired::Granted { .. });
 
         // An eighth of 39 + 41 ms is a yield of 10 ms, after which the holder gets the lock again.
         assert_eq!(release_and_retry_after(41), Acquired::Busy(Busy::until(Some(10))));
-        assert!(matches!(release_and_retry_after(10), Acquired::Granted { .. }));
+        assert_matches!(release_and_retry_after(10), Acquired::Granted { .. });
 
         // The other client's 300 ms of polling have ended, and the record with them.
-        assert!(matches!(release_and_retry_after(210), Acquired::Granted { .. }));
+        assert_matches!(release_and_retry_after(210), Acquired::Granted { .. });
         assert_eq!(mutex.engine.text(mutex.target.yield_key()), None);
     }
 }
@@ -533,7 +534,7 @@ fn a_queueing_client_cannot_take_the_turn_of_outside_waiters() {
     assert!(busy.time_left_ms.is_some_and(|left| left > 0));
 
     // The lock is free for a client outside the queue.
-    assert!(matches!(mutex.try_once(), Acquired::Granted { .. }));
+    assert_matches!(mutex.try_once(), Acquired::Granted { .. });
 }
 
 #[test]
@@ -547,7 +548,7 @@ fn leaving_the_queue_of_a_free_lock_wakes_the_next_waiter() {
     assert_eq!(released.take_messages(), [retry_after(left)]);
 
     // While the lock is held, the waiters are woken by its release.
-    assert!(matches!(mutex.try_once(), Acquired::Granted { .. }));
+    assert_matches!(mutex.try_once(), Acquired::Granted { .. });
     mutex.enqueue(&head);
     assert_eq!(mutex.leave_queue(&released), Released::NotThere);
     assert_eq!(head.take_messages(), []);

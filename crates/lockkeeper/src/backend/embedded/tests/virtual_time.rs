@@ -3,6 +3,7 @@
 //! The embedded engine has no thread or timer. Each call first catches up: it runs all work that has become due, in
 //! order, and each piece as of the time at which it was due.
 
+use std::assert_matches;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
@@ -52,10 +53,10 @@ impl Renewing {
     async fn of(engine: &EmbeddedEngine, target: &Arc<Target>, period: Duration) -> Self {
         let owner = OwnerSource::new().next();
         let lease = period * 3;
-        assert!(matches!(
+        assert_matches!(
             try_acquire(engine, target, &owner, lease).await,
             Acquired::Granted { .. }
-        ));
+        );
 
         let began = Moment::of(&**engine.clock());
         Self {
@@ -118,7 +119,7 @@ async fn time_moved_by_hand_ends_a_fixed_hold() {
 
     tokio::time::advance(Duration::from_millis(1)).await;
     let granted = try_acquire(&engine, &target, &owners.next(), SECOND).await;
-    assert!(matches!(granted, Acquired::Granted { .. }), "{granted:?}");
+    assert_matches!(granted, Acquired::Granted { .. });
 }
 
 #[test(paused)]

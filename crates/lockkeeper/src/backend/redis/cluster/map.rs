@@ -165,6 +165,8 @@ impl Redirect {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn at(port: u16) -> HostAndPort {
@@ -199,10 +201,8 @@ mod tests {
             Redirect::parse("ASK 3999 h:6381", "source"),
             Some(Redirect::Ask(at(6381)))
         );
-        assert!(matches!(
-            Redirect::parse("MOVED 3999 :6381", "source"),
-            Some(Redirect::Moved { to, .. }) if to.0 == "source"
-        ));
+        assert_matches!(Redirect::parse("MOVED 3999 :6381", "source"),
+            Some(Redirect::Moved { to, .. }) if to.0 == "source");
         assert_eq!(Redirect::parse("CROSSSLOT Keys in request", "source"), None);
     }
 }

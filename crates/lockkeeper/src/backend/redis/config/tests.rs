@@ -1,5 +1,6 @@
 //! The URLs of Redis, and with them the syntax and the parameters that all stores share.
 
+use std::assert_matches;
 use std::path::PathBuf;
 
 use super::*;
@@ -26,13 +27,13 @@ fn nodes(url: &str) -> Vec<RedisConfig> {
 #[track_caller]
 fn assert_rejected(url: &str, advice: &str) {
     let error = Keeper::connect_lazy(url).expect_err(url);
-    assert!(matches!(
+    assert_matches!(
         error,
         Error::Invalid {
             what: crate::InvalidInput::Configuration,
             ..
         }
-    ));
+    );
 
     let shown = format!("{error} {error:?}");
     assert!(shown.contains(advice), "{url}: {shown}");

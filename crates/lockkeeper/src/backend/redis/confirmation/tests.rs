@@ -1,5 +1,6 @@
 //! The rule and its evidence, event by event. The simulation tests them together with the rounds.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use super::evidence::{Evidence, Shortfall};
@@ -293,10 +294,7 @@ fn a_round_waits_briefly_inquires_and_then_waits_fully() {
         rule.next(Stage::WaitedFully, 0, at(1_200)),
         Next::Inquiry(Stage::InquiredTwice)
     );
-    assert!(matches!(
-        rule.next(Stage::InquiredTwice, 0, at(1_200)),
-        Next::Unconfirmed(_)
-    ));
+    assert_matches!(rule.next(Stage::InquiredTwice, 0, at(1_200)), Next::Unconfirmed(_));
     assert_eq!(rule.next(Stage::Begun, 0, at(1_200)), full);
 }
 
@@ -421,10 +419,7 @@ fn a_fixed_number_is_never_changed() {
         rule.next(Stage::Begun, 0, at(200)),
         Next::Wait(wait(2, FULL), Stage::WaitedFully)
     );
-    assert!(matches!(
-        rule.next(Stage::WaitedFully, 1, at(1_200)),
-        Next::Unconfirmed(_)
-    ));
+    assert_matches!(rule.next(Stage::WaitedFully, 1, at(1_200)), Next::Unconfirmed(_));
 }
 
 fn refused(refusal: Refusal) -> StepError {

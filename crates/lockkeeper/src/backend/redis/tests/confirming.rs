@@ -1,5 +1,7 @@
 //! Grants that replicas must confirm, step by step.
 
+use std::assert_matches;
+
 use lockkeeper_testkit::one_replica::wait_for_confirmation;
 use lockkeeper_testkit::{Matcher, Proxy, ReplicatedGroup, assert_in_time, wait_until};
 
@@ -81,12 +83,12 @@ async fn a_retry_on_another_connection_is_no_confirmation() {
         redis.group.restore_link(1).await;
         // On a busy machine the replica may confirm too late.
         let confirmed = wait_until("a confirmation", LONG_TIMEOUT, async || redis.acquire(&acquire).await).await;
-        assert!(matches!(confirmed, Acquired::Granted { .. }), "{confirmed:?}");
+        assert_matches!(confirmed, Acquired::Granted { .. });
 
         // A busy reply needs no confirmation.
         redis.group.cut_link(1);
         let other = redis.acquire(&asking(&target, &owner())).await;
-        assert!(matches!(other, Ok(Acquired::Busy(_))), "{other:?}");
+        assert_matches!(other, Ok(Acquired::Busy(_)));
     }
 }
 

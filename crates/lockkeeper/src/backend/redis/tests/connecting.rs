@@ -1,5 +1,6 @@
 //! Connecting, and the errors when it fails.
 
+use std::assert_matches;
 use std::net::TcpListener;
 
 use lockkeeper_testkit::RedisFeature;
@@ -20,15 +21,12 @@ async fn a_server_that_is_down_is_unreachable_at_once() {
     let error = connecting(&format!("redis://:hunter2@127.0.0.1:{port}"), &keeper)
         .await
         .unwrap_err();
-    assert!(
-        matches!(
-            &error,
-            Error::Unreachable {
-                effect: Effect::None,
-                ..
-            }
-        ),
-        "{error:?}"
+    assert_matches!(
+        &error,
+        Error::Unreachable {
+            effect: Effect::None,
+            ..
+        }
     );
     assert!(!shown(&error).contains("hunter2"));
     assert!(shown(&error).contains(&port.to_string()), "{error}");
@@ -69,16 +67,14 @@ async fn a_wrong_password_is_reported_without_showing_it() {
         let error = connecting(&format!("redis://{login}{address}"), &keeper)
             .await
             .unwrap_err();
-        assert!(
-            matches!(
-                &error,
-                Error::Refused {
-                    refusal: Refusal::Permission,
-                    effect: Effect::None,
-                    ..
-                }
-            ),
-            "{login}: {error:?}"
+        assert_matches!(
+            &error,
+            Error::Refused {
+                refusal: Refusal::Permission,
+                effect: Effect::None,
+                ..
+            },
+            "{login}"
         );
         assert!(!shown(&error).contains("hunter2"), "{login}: {error}");
     }
@@ -94,7 +90,7 @@ async fn a_database_that_is_not_there_is_refused() {
     let server = RedisServer::start();
     let keeper = Keeper::start();
     let error = connecting(&server.url_for_db(99), &keeper).await.unwrap_err();
-    assert!(matches!(&error, Error::Refused { .. }), "{error:?}");
+    assert_matches!(&error, Error::Refused { .. });
 }
 
 #[test(wire)]

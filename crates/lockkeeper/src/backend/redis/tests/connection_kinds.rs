@@ -4,6 +4,7 @@
 //! call.
 
 use lockkeeper_testkit::wait_until;
+use std::assert_matches;
 use std::sync::mpsc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread;
@@ -129,10 +130,7 @@ async fn without_a_runtime_the_keepers_does_the_work() {
         .await
         .unwrap()
         .unwrap();
-    assert!(matches!(
-        outcome.unwrap().reply,
-        Reply::Acquired(Acquired::Granted { .. })
-    ));
+    assert_matches!(outcome.unwrap().reply, Reply::Acquired(Acquired::Granted { .. }));
 
     assert!(caller.join().is_ok());
     wait_for_our_connections(&redis, 1).await;

@@ -1,5 +1,7 @@
 //! Server errors, and the state that they leave.
 
+use std::assert_matches;
+
 use lockkeeper_testkit::RedisFeature;
 
 use super::*;
@@ -35,10 +37,7 @@ async fn a_full_server_grants_nothing_but_renews_and_releases() {
         let free = target(layout, &format!("free{layout:?}"));
         let refused = asking(&free, &super::owner());
         let error = redis.acquire(&refused).await.unwrap_err();
-        assert!(
-            matches!(&error.cause, Cause::Refused(Refusal::OutOfMemory, _)),
-            "{error:?}"
-        );
+        assert_matches!(&error.cause, Cause::Refused(Refusal::OutOfMemory, _), "{error:?}");
         assert_eq!(error.effect, Effect::None);
         assert_eq!(refused.requests.open_until(), None);
         assert!(
@@ -219,14 +218,12 @@ async fn a_missing_permission_is_reported_and_nothing_is_written() {
     // A permission error is not a loss. The hold still exists.
     as_user(&mut redis, "noread").await;
     let results = redis.renew(vec![renewing(&held, &owner)]).await.unwrap();
-    assert!(
-        matches!(
-            &results[0],
-            Err(StepError {
-                cause: Cause::Refused(Refusal::Permission, _),
-                ..
-            })
-        ),
+    assert_matches!(
+        &results[0],
+        Err(StepError {
+            cause: Cause::Refused(Refusal::Permission, _),
+            ..
+        }),
         "{results:?}"
     );
 

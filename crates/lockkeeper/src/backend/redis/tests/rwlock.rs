@@ -5,6 +5,7 @@
 //!
 //! Also covers messages, cluster slots, out-of-memory servers, and the cost of renewals and of many readers.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::StreamExt;
@@ -236,7 +237,7 @@ async fn every_key_has_a_ttl_and_one_slot() {
                 ticket_role: TicketRole::Joins(samples::ticket(&owner())),
                 ..asking(target, &owner())
             };
-            assert!(matches!(redis.acquire(&asking).await, Ok(Acquired::Busy(_))));
+            assert_matches!(redis.acquire(&asking).await, Ok(Acquired::Busy(_)));
         }
 
         // The downgrade deletes the grant record, so the keys are checked before it too.
@@ -281,20 +282,20 @@ async fn a_full_server_renews_and_frees() {
     assert_eq!(used, "OK");
 
     let refused = redis.acquire(&asking(&read, &owner())).await;
-    assert!(matches!(
+    assert_matches!(
         refused,
         Err(StepError {
             cause: Cause::Refused(crate::error::Refusal::OutOfMemory, _),
             ..
         })
-    ));
+    );
 
     let patient = Acquire {
         ticket_role: TicketRole::Joins(samples::ticket(&owner())),
         ..asking(&write, &owner().writing())
     };
     // The reply is "busy" even if the writer cannot register as waiting.
-    assert!(matches!(redis.acquire(&patient).await, Ok(Acquired::Busy(_))));
+    assert_matches!(redis.acquire(&patient).await, Ok(Acquired::Busy(_)));
 
     assert_eq!(
         redis
@@ -407,7 +408,7 @@ async fn neither_a_release_nor_a_writer_examines_a_crowd_of_readers() {
     let reply = redis.acquire(&asking(&write, &owner().writing())).await;
     let commands = redis.server.total_commands().await - before;
 
-    assert!(matches!(reply, Ok(Acquired::Busy(_))));
+    assert_matches!(reply, Ok(Acquired::Busy(_)));
     // The bound is generous. Examining each reader would take about 800 commands.
     assert!(commands < 100, "{commands}");
 }

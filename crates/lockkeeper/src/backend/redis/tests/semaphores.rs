@@ -4,6 +4,7 @@
 //! set `{name}:timeout`, with the id and expiry of each held permit. An operation that sets or removes such an object
 //! replies 1 if it did so, and 0 otherwise. A count-down replies with the new count.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use futures_util::StreamExt;
@@ -293,10 +294,7 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
 
     // Only the release of a permit that is still held returns one.
     assert_eq!(redis.release(&target, &short).await, Ok(Released::NotThere));
-    assert!(matches!(
-        redis.release(&target, &next).await,
-        Ok(Released::Freed { .. })
-    ));
+    assert_matches!(redis.release(&target, &next).await, Ok(Released::Freed { .. }));
     assert_eq!(redis.release(&target, &next).await, Ok(Released::NotThere));
     assert_eq!(stored(&redis, &target).await, "1");
     assert_eq!(messages_seen.received(&redis).await, [published(channel, "1")]);
@@ -305,10 +303,7 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
     assert_two_permits_are_held_without_expiry(&redis, &target).await;
 
     // Releasing those two publishes the available count, which lacks the deleted permit.
-    assert!(matches!(
-        redis.release(&target, &java).await,
-        Ok(Released::Freed { .. })
-    ));
+    assert_matches!(redis.release(&target, &java).await, Ok(Released::Freed { .. }));
     assert_eq!(stored(&redis, &target).await, "2");
     assert_eq!(messages_seen.received(&redis).await, [published(channel, "2")]);
 }
@@ -409,10 +404,7 @@ async fn without_memory_nothing_new_is_taken_and_holders_continue() {
         redis.acquire(&leased(&target, &ids(1), 20_000)).await,
         redis.acquire(&asking(&counter, &owner())).await,
     ] {
-        assert!(
-            matches!(&refused, Err(error) if matches!(error.cause, Cause::Refused(Refusal::OutOfMemory, _))),
-            "{refused:?}"
-        );
+        assert_matches!(&refused, Err(error) if matches!(error.cause, Cause::Refused(Refusal::OutOfMemory, _)));
     }
 
     assert_eq!(
@@ -420,14 +412,8 @@ async fn without_memory_nothing_new_is_taken_and_holders_continue() {
         [Ok(Renewed::Held)]
     );
 
-    assert!(matches!(
-        redis.release(&target, &held).await,
-        Ok(Released::Freed { .. })
-    ));
-    assert!(matches!(
-        redis.release(&counter, &taker).await,
-        Ok(Released::Freed { .. })
-    ));
+    assert_matches!(redis.release(&target, &held).await, Ok(Released::Freed { .. }));
+    assert_matches!(redis.release(&counter, &taker).await, Ok(Released::Freed { .. }));
     for name in ["s", "c"] {
         assert_eq!(redis.ask::<String>(&["GET", name]).await, "5", "{name}");
     }

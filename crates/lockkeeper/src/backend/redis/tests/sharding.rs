@@ -1,5 +1,7 @@
 //! One address that stands for several servers, and the probe that finds this out.
 
+use std::assert_matches;
+
 use futures_util::future::join_all;
 use lockkeeper_testkit::managed::WITHHELD_COMMANDS;
 use lockkeeper_testkit::{ManagedRedis, RedisFeature, Restriction};
@@ -44,7 +46,7 @@ impl Client {
         let holds: Vec<_> = (0..count).map(|_| new(owner())).collect();
         let acquire = async |hold: &Renew| {
             let result = self.ask(Acquire::new(&hold.target, &hold.owner, 3_600_000)).await;
-            assert!(matches!(result, Ok(Acquired::Granted { .. })), "{result:?}");
+            assert_matches!(result, Ok(Acquired::Granted { .. }));
         };
         for holds in holds.chunks(100) {
             join_all(holds.iter().map(acquire)).await;
@@ -66,7 +68,7 @@ impl Client {
     async fn assert_excluded_by(&self, holds: &[Renew]) {
         for hold in holds {
             let second = self.ask(asking(&hold.target, &owner())).await;
-            assert!(matches!(second, Ok(Acquired::Busy(_))), "two holders: {second:?}");
+            assert_matches!(second, Ok(Acquired::Busy(_)), "two holders");
         }
     }
 }
@@ -123,7 +125,7 @@ async fn replicas_stay_rejected_once_a_small_shard_was_found() {
     for _ in 0..40 {
         let refused = client.ask(asking(&target(Layout::Redisson, "a"), &owner())).await;
         let cause = refused.unwrap_err().cause;
-        assert!(matches!(cause, Cause::Refused(Refusal::Unsupported, _)), "{cause:?}");
+        assert_matches!(cause, Cause::Refused(Refusal::Unsupported, _));
     }
 }
 
@@ -163,9 +165,6 @@ async fn replicas_are_rejected_behind_a_proxy_after_a_failed_probe() {
             .ask(asking(&target(Layout::Redisson, "a"), &owner()))
             .await
             .unwrap_err();
-        assert!(
-            matches!(error.cause, Cause::Refused(refusal, _) if refusal == expected),
-            "{error:?}"
-        );
+        assert_matches!(error.cause, Cause::Refused(refusal, _) if refusal == expected, "{error:?}");
     }
 }

@@ -4,6 +4,8 @@
 //! token. In any other case it *declines*, and the general script follows. A release in the plain layout works alike.
 //! In Redisson's layout it is *native*: `HDEL`, `PUBLISH` and `EXISTS` in one request, without a script.
 
+use std::assert_matches;
+
 use lockkeeper_testkit::wait_until;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -283,7 +285,7 @@ async fn a_full_server_refuses_acquires_and_performs_releases() {
         assert_eq!(unlock(&redis, &step).await, FREED);
 
         let error = redis.acquire(&step).await.unwrap_err();
-        assert!(matches!(error.cause, Cause::Refused(Refusal::OutOfMemory, _)));
+        assert_matches!(error.cause, Cause::Refused(Refusal::OutOfMemory, _));
         assert_eq!(error.effect, Effect::None);
         assert!(!redis.ask::<bool>(&["EXISTS", "a"]).await);
     }
@@ -373,7 +375,7 @@ async fn a_name_that_was_just_busy_waits_for_no_replica() {
 
     let assert_busy = async || {
         let refused = engine.ask(StepOrigin::Caller, asking(&step.target, &owner()), 6 * LONG_TIMEOUT);
-        assert!(matches!(refused.await.unwrap().reply, Acquired::Busy(_)));
+        assert_matches!(refused.await.unwrap().reply, Acquired::Busy(_));
     };
     assert_busy().await;
     let waits = redis.server.calls("wait").await;

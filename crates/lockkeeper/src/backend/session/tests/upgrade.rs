@@ -1,5 +1,6 @@
 //! Upgrades PostgreSQL's schema to made-up versions, while clients of the current one use it.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -69,8 +70,9 @@ async fn holders_and_waiters_outlive_an_upgrade_until_their_version_is_retired()
 
     // A new client of version 1 can connect. The holder and the waiter are as before.
     let newcomer = Keeper::connect(&url).await.unwrap();
-    assert!(
-        matches!(mutex(&newcomer).try_lock().await, Err(Error::Busy { .. })),
+    assert_matches!(
+        mutex(&newcomer).try_lock().await,
+        Err(Error::Busy { .. }),
         "two holders"
     );
     assert!((&mut waiter).now_or_never().is_none(), "two holders");

@@ -2,6 +2,7 @@
 //!
 //! Times are milliseconds. The clock stands still, so a retry runs in the same millisecond as its first request.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use lockkeeper_testkit::RedisFeature;
@@ -53,7 +54,7 @@ fn acquires(engine: &ClockedEngine) -> Vec<Acquire> {
 
 fn assert_granted(engine: &ClockedEngine, acquire: &Acquire) {
     let reply = engine.reply(acquire.clone());
-    assert!(matches!(reply, Ok(Acquired::Granted { .. })), "{acquire:?}: {reply:?}");
+    assert_matches!(reply, Ok(Acquired::Granted { .. }), "{acquire:?}");
 }
 
 fn check(acquire: &Acquire) -> Renew {

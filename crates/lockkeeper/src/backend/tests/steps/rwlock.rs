@@ -3,6 +3,7 @@
 //! The lock is a hash with the field `mode` and a field for each holder. Each read hold also has a key whose TTL is its
 //! lease, and a reader whose key has expired is *dead*. Times are milliseconds.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use crate::backend::embedded::tests::Foreign;
@@ -141,10 +142,10 @@ fn a_dead_reader_blocks_no_writer_despite_the_ttl_of_the_hash(side: Side) {
 
     engine.pass(1_000);
     let writer = engine.writer();
-    assert!(matches!(
+    assert_matches!(
         engine.ask(Acquire::new(&write, &writer, 1_000)),
         Acquired::Granted { .. }
-    ));
+    );
     assert_eq!(engine.inspect(&read).holders.len(), 1, "the dead field is gone");
     assert_eq!(engine.release(&read, &dead), Ok(Released::NotThere));
     assert_eq!(engine.release(&write, &writer), Ok(Released::Freed { receivers: 0 }));
@@ -296,13 +297,13 @@ fn the_only_live_reader_becomes_the_writer_in_one_step(side: Side) {
 
     engine.release(&read, &two).unwrap();
     let granted = engine.convert(&write, &one, 5_000).unwrap();
-    assert!(matches!(
+    assert_matches!(
         granted,
         Acquired::Granted {
             first_token: 1..,
             block: 1
         }
-    ));
+    );
 
     assert_eq!(engine.convert(&write, &one, 4_000), Ok(granted), "the same token");
     assert_eq!(engine.left("a"), Some(5_000));

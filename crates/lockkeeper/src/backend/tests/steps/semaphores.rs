@@ -4,6 +4,7 @@
 //! a `COUNTING_SEMAPHORE` is only a number. `set` and `add` reply 1 if they took effect. A semaphore publishes its
 //! available permits when they rise.
 
+use std::assert_matches;
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -373,7 +374,7 @@ fn numbers_stay_exact_or_are_refused(side: Side) {
     assert_eq!(counter.operate(add(most)), 1);
 
     let refused = counter.operate_as(add(1), &counter.owners.next()).unwrap_err();
-    assert!(matches!(refused.cause, Cause::Refused(..)), "{refused:?}");
+    assert_matches!(refused.cause, Cause::Refused(..), "{refused:?}");
     assert_eq!(counter.counts(), (most, 0));
 
     // Texts that are no canonical integer below 2^53.

@@ -3,6 +3,7 @@
 //! A diagnosis has findings, each with an id and a severity, and the guarantee that the deployment gives. Ids such as
 //! "P1" are the rows of the table of promises in `guide/failover.md`.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -307,15 +308,12 @@ async fn a_failure_to_connect_is_an_error() {
     let url = format!("redis://:wrong-hunter2@{}", server.address());
 
     let error = diagnoses(&url).await.unwrap_err();
-    assert!(
-        matches!(
-            &error,
-            Error::Refused {
-                refusal: Refusal::Permission,
-                ..
-            }
-        ),
-        "{error:?}"
+    assert_matches!(
+        &error,
+        Error::Refused {
+            refusal: Refusal::Permission,
+            ..
+        }
     );
     assert!(!format!("{error} {error:?}").contains("hunter2"));
 

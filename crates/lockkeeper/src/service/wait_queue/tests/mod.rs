@@ -6,6 +6,7 @@
 
 mod exploration;
 
+use std::assert_matches;
 use std::sync::{Arc, LazyLock, mpsc};
 use std::time::Duration;
 
@@ -147,8 +148,8 @@ fn polling(polling: Polling) -> Request {
 #[test]
 fn the_first_caller_asks_and_later_ones_wait_for_the_outcome() {
     let mut queue = ClockedQueue::new(&MUTEX);
-    assert!(matches!(queue.arrive(&waiting()), Admission::Direct(DirectRole::First)));
-    assert!(matches!(queue.arrive(&waiting()), Admission::Queued(_)));
+    assert_matches!(queue.arrive(&waiting()), Admission::Direct(DirectRole::First));
+    assert_matches!(queue.arrive(&waiting()), Admission::Queued(_));
     assert!(queue.state.commands.start_dispatcher);
     assert!(queue.is_pausing());
 
@@ -161,20 +162,17 @@ fn the_first_caller_asks_and_later_ones_wait_for_the_outcome() {
 fn a_try_does_not_ask_while_this_process_holds_the_lock() {
     let mut queue = ClockedQueue::new(&MUTEX);
     queue.grant(&waiting());
-    assert!(matches!(queue.arrive(&trying()), Admission::Busy(Some(_))));
+    assert_matches!(queue.arrive(&trying()), Admission::Busy(Some(_)));
 
     // After 15 s without a renewal, the hold is doubtful. The try then needs a request.
     queue.now += 15_000;
-    assert!(matches!(
-        queue.arrive(&trying()),
-        Admission::Direct(DirectRole::Independent)
-    ));
+    assert_matches!(queue.arrive(&trying()), Admission::Direct(DirectRole::Independent));
 }
 
 #[test]
 fn a_try_does_not_overtake_waiters() {
     let mut queue = ClockedQueue::new(&FENCED_MUTEX);
-    assert!(matches!(queue.arrive(&waiting()), Admission::Direct(_)));
+    assert_matches!(queue.arrive(&waiting()), Admission::Direct(_));
     queue.state.end_direct(DirectRole::First);
     let hold = queue.grant(&waiting());
     let waiter = queue.queued(&waiting());
@@ -190,20 +188,17 @@ fn a_try_does_not_overtake_waiters() {
 
     // The attempt finds the lock busy, so a try fails without a request.
     queue.find_busy(&waiter);
-    assert!(matches!(queue.arrive(&trying()), Admission::Busy(_)));
+    assert_matches!(queue.arrive(&trying()), Admission::Busy(_));
 
     // That reply counts for only 100 ms (`recheck_plain`). A later try asks the server itself.
     queue.now += 200;
-    assert!(matches!(
-        queue.arrive(&trying()),
-        Admission::Direct(DirectRole::Independent)
-    ));
+    assert_matches!(queue.arrive(&trying()), Admission::Direct(DirectRole::Independent));
 }
 
 #[test]
 fn a_busy_reply_concerns_only_the_caller_who_asked() {
     let mut queue = ClockedQueue::new(&SEMAPHORE);
-    assert!(matches!(queue.arrive(&waiting()), Admission::Direct(_)));
+    assert_matches!(queue.arrive(&waiting()), Admission::Direct(_));
     let greedy = queue.state.enqueue_first(&waiting().with_permits(5), queue.now());
     let modest = queue.queued(&waiting());
     assert!(Arc::ptr_eq(&queue.expect_attempt(), &greedy));
@@ -230,10 +225,8 @@ fn the_last_attempt_of_one_caller_is_no_pause_for_the_next() {
 
     queue.state.begin_last_attempt(&first);
     queue.find_busy(&first);
-    assert!(matches!(
-        &queue.state.commands.fail[..],
-        [(waiter, Error::AttemptsExhausted { attempts: 2, .. })] if Arc::ptr_eq(waiter, &first)
-    ));
+    assert_matches!(&queue.state.commands.fail[..],
+        [(waiter, Error::AttemptsExhausted { attempts: 2, .. })] if Arc::ptr_eq(waiter, &first));
     assert!(Arc::ptr_eq(&queue.expect_attempt(), &next));
 }
 
@@ -275,9 +268,7 @@ fn an_outage_counts_from_the_arrival_of_each_waiter() {
     queue.time_out(&old);
 
     // After 2 + 7.5 + 2 s, the old waiter has had no reply for more than 10 s. The new one has waited only 2 s.
-    assert!(
-        matches!(&queue.state.commands.fail[..], [(waiter, Error::Unreachable { .. })] if Arc::ptr_eq(waiter, &old))
-    );
+    assert_matches!(&queue.state.commands.fail[..], [(waiter, Error::Unreachable { .. })] if Arc::ptr_eq(waiter, &old));
     assert!(queue.state.has_waiters());
 }
 
@@ -357,11 +348,11 @@ fn a_guard_that_is_not_picked_up_is_taken_back() {
     assert!(queue.is_pausing());
 
     queue.now += 1_000;
-    assert!(matches!(queue.next(), DispatcherStep::TakeBack(late) if Arc::ptr_eq(&late, &waiter)));
+    assert_matches!(queue.next(), DispatcherStep::TakeBack(late) if Arc::ptr_eq(&late, &waiter));
 
     // The queue is empty, so the keeper can close.
     queue.state.release_hold(&hold, queue.now());
-    assert!(matches!(queue.next(), DispatcherStep::Stop(None)));
+    assert_matches!(queue.next(), DispatcherStep::Stop(None));
 }
 
 #[test]

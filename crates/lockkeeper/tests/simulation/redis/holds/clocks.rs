@@ -1,5 +1,6 @@
 //! Only the holder's boot clock and the server's clock matter. The client's wall clock never does.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, LossReason, Unlocked};
@@ -115,9 +116,9 @@ async fn clocks_of_clients_may_differ_by_hours(layout: Layout) {
 
     for hours in [0, 1, 24] {
         late.put_forward(secs(hours * 3600));
-        assert!(matches!(second.try_lock().await, Err(Error::Busy { .. })));
+        assert_matches!(second.try_lock().await, Err(Error::Busy { .. }));
         let (timed_out, took) = timed(second.clone().max_wait(ms(50)).lock()).await;
-        assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
+        assert_matches!(timed_out, Err(Error::TimedOut { .. }));
         assert_eq!(took, ms(50));
     }
 

@@ -1,5 +1,7 @@
 //! After a failover, a hold is doubtful until the new server confirms it.
 
+use std::assert_matches;
+
 use lockkeeper::simulation::ModelOptions;
 use lockkeeper::{HoldState, Keeper, Layout, Lease, LossReason};
 use tokio::time::{Instant, sleep};
@@ -139,5 +141,5 @@ async fn a_lease_counts_from_the_first_request_because_a_failover_may_lose_the_r
     assert_eq!(guard.state(), HoldState::Held);
 
     let _next = redis.client().mutex("a").lock().await.unwrap();
-    assert!(matches!(guard.state(), HoldState::Lost(_)), "two holders");
+    assert_matches!(guard.state(), HoldState::Lost(_), "two holders");
 }

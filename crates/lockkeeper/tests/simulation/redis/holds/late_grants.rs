@@ -2,6 +2,7 @@
 //!
 //! From etcd-io/etcd#11456.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -116,7 +117,7 @@ async fn a_wait_that_ends_during_a_freeze_reports_the_outage_and_leaves_nothing(
 
     freeze_over_an_acquire(&client);
     let (outcome, took) = timed(mutex.lock()).await;
-    assert!(matches!(outcome, Err(Error::Unreachable { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(Error::Unreachable { .. }));
     assert_eq!(took, ms(300));
 
     tokio::time::sleep_until(thaw).await;

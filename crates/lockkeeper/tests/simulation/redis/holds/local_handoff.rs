@@ -3,6 +3,7 @@
 //! The *hand-off budget* limits for how long, and to how many callers, one hold is passed on. Each of those callers
 //! needs a fencing token, so the grant reserves a *block* of tokens.
 
+use std::assert_matches;
 use std::cell::Cell;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
@@ -25,7 +26,7 @@ type Locking<'a> = Pin<Box<dyn Future<Output = Result<MutexGuard, Error>> + 'a>>
 fn enqueue(mutex: &Mutex) -> Locking<'_> {
     let mut locking: Locking<'_> = Box::pin(mutex.lock());
     let polled = locking.as_mut().poll(&mut Context::from_waker(Waker::noop()));
-    assert!(matches!(polled, Poll::Pending), "the lock is held");
+    assert_matches!(polled, Poll::Pending, "the lock is held");
     locking
 }
 
@@ -391,10 +392,7 @@ async fn a_queue_behind_a_busy_first_attempt_is_not_forgotten(layout: Layout) {
             queue.insert(0, first);
         } else {
             let ended = soon("the only attempt", first).await;
-            assert!(
-                matches!(ended, Err(Error::AttemptsExhausted { attempts: 1, .. })),
-                "{ended:?}"
-            );
+            assert_matches!(ended, Err(Error::AttemptsExhausted { attempts: 1, .. }));
         }
 
         assert!(timeout(ms(20), &mut queue[0]).await.is_err());

@@ -1,6 +1,7 @@
 //! Tests that a lock is owned by its guard and is released with it, and that the wait timeout and the lease are
 //! independent.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::{Error, Keeper, Layout, Lease, Mutex, Unlocked};
@@ -17,9 +18,9 @@ async fn tasks_of_one_thread_exclude_each_other(layout: Layout) {
     let mutex = redis.client().mutex("one-thread");
     let (first, _) = locking(&mutex).await.unwrap().unwrap();
 
-    assert!(matches!(mutex.try_lock().await, Err(Error::Busy { .. })));
+    assert_matches!(mutex.try_lock().await, Err(Error::Busy { .. }));
     let (timed_out, took) = timed(mutex.clone().max_wait(ms(100)).lock()).await;
-    assert!(matches!(timed_out, Err(Error::TimedOut { .. })), "{timed_out:?}");
+    assert_matches!(timed_out, Err(Error::TimedOut { .. }));
     assert_eq!(took, ms(100));
 
     let mut second = Box::pin(mutex.lock());

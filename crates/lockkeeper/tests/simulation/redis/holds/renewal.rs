@@ -1,5 +1,6 @@
 //! Renewal survives faults, stops with the hold, touches no other hold, and never re-acquires a lock.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ async fn assert_stays(state: HoldState, guard: &MutexGuard, other: &Mutex, span:
     while started.elapsed() < span {
         assert_eq!(guard.state(), state, "after {:?}", started.elapsed());
         let attempt = other.try_lock().await;
-        assert!(matches!(attempt, Err(Error::Busy { .. })), "{attempt:?}");
+        assert_matches!(attempt, Err(Error::Busy { .. }));
         sleep(ms(25) - ROUND_TRIP).await;
     }
 }
@@ -211,7 +212,7 @@ async fn a_deleted_key_is_reported_and_never_made_again(layout: Layout) {
 async fn assert_excludes_until_its_deadline(client: &Client, guard: &MutexGuard, other: &Mutex) {
     client.link.partition();
     let _next = within_an_hour(other.lock()).await.unwrap();
-    assert!(matches!(guard.state(), HoldState::Lost(_)), "two holders: {guard:?}");
+    assert_matches!(guard.state(), HoldState::Lost(_), "two holders: {guard:?}");
 }
 
 #[test(paused, model = LAYOUTS)]
@@ -281,7 +282,7 @@ async fn a_disconnected_holder_notices_the_loss_before_the_next_grant(layout: La
     assert!(began.elapsed() > lease);
 
     let (reason, reported) = reported.await.unwrap();
-    assert!(matches!(reason, LossReason::RenewalFailed(_)), "{reason:?}");
+    assert_matches!(reason, LossReason::RenewalFailed(_));
     assert_eq!(reported, trusted(lease));
     assert_eq!(guard.state(), HoldState::Lost(reason.clone()));
     assert_lost!(guard.unlock().await, reason);

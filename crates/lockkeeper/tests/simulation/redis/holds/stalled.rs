@@ -1,5 +1,7 @@
 //! Callers that stall or give up, and a server that stalls, do not block other callers.
 
+use std::assert_matches;
+
 use futures_util::poll;
 use lockkeeper::{Error, Layout, Polling, Unlocked};
 use tokio::time::{Instant, sleep};
@@ -53,7 +55,7 @@ async fn an_exhausted_direct_attempt_wakes_the_queue() {
 
     slow.release();
     let used_up = first.await.unwrap();
-    assert!(matches!(used_up, Err(Error::AttemptsExhausted { .. })), "{used_up:?}");
+    assert_matches!(used_up, Err(Error::AttemptsExhausted { .. }));
 
     // The second caller's acquire is sent in this same instant, just ahead of the release, so it is still busy.
     let freed = Instant::now();

@@ -1,5 +1,6 @@
 //! A barrier over a bad network, and with participants that die.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::{Error, Lease};
@@ -30,7 +31,7 @@ async fn a_lost_reply_to_a_leave_still_reports_the_timeout() {
 
     let left = barrier.clone().max_wait(ms(50)).wait().await;
 
-    assert!(matches!(left, Err(Error::TimedOut { .. })), "{left:?}");
+    assert_matches!(left, Err(Error::TimedOut { .. }));
     assert_eq!(lost.times_fired(), 1);
     assert_eq!(redis.network.count(&leaves), 2);
     assert!(barrier.is_broken().await.unwrap());
@@ -48,7 +49,7 @@ async fn a_dead_participant_breaks_the_round_when_its_lease_ends() {
     dead.link.crash();
     let ended = soon("a broken round", waiting).await;
 
-    assert!(matches!(ended, Ok(Err(Error::BarrierBroken { .. }))), "{ended:?}");
+    assert_matches!(ended, Ok(Err(Error::BarrierBroken { .. })));
     // The lease begins on the server, and the timer of the living participant follows it.
     assert_eq!(began.elapsed(), LEASE + ms(3));
 }

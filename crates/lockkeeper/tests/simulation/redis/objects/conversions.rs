@@ -1,5 +1,7 @@
 //! Upgrades and downgrades of a read-write lock that are lost, cancelled or overtaken.
 
+use std::assert_matches;
+
 use lockkeeper::simulation::{Matcher, ModelOptions};
 use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, Scope, Unlocked};
 use tokio::time::sleep;
@@ -39,10 +41,7 @@ async fn a_hold_that_is_converted_back_survives_the_revocation_of_its_predecesso
     // The hold is watched for more than three seconds, which outlasts those releases.
     for _ in 0..300 {
         let second = other.try_write().await;
-        assert!(
-            matches!(second, Err(Error::Busy { .. })),
-            "{second:?} beside {writer:?}"
-        );
+        assert_matches!(second, Err(Error::Busy { .. }), "{second:?} beside {writer:?}");
         sleep(ms(10)).await;
     }
 
@@ -86,7 +85,7 @@ async fn an_unanswered_conversion_leaves_nothing(conversion: Conversion) {
         Downgrade => lock.write().await.unwrap().downgrade().await.unwrap_err(),
     };
 
-    assert!(matches!(error, Error::Unreachable { .. }), "{error:?}");
+    assert_matches!(error, Error::Unreachable { .. });
 
     unanswered.release();
     assert_nothing_left_of(&redis, "a").await;

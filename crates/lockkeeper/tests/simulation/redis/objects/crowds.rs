@@ -3,6 +3,7 @@
 //! Each waiting process has a *ticket*, its place in the object's queue. It is woken by the signals of releases, and
 //! needs its timers only if signals are lost. So a gap of [`SIGNAL_TIMEOUT`] between two grants shows a missed turn.
 
+use std::assert_matches;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -307,7 +308,7 @@ async fn a_keeper_returns_its_ticket_before_it_has_closed(subject: Subject) {
     leaving.close().await;
     leaving.link.crash();
 
-    assert!(matches!(soon("the error", waiter).await.unwrap(), Err(Error::Closed)));
+    assert_matches!(soon("the error", waiter).await.unwrap(), Err(Error::Closed));
     assert!(crowd.measure(ms(500)).await.gap < SIGNAL_TIMEOUT);
 }
 

@@ -1,5 +1,7 @@
 //! The election, when requests, replies and messages are lost.
 
+use std::assert_matches;
+
 use lockkeeper::simulation::Matcher;
 use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, Unlocked};
 use tokio::time::{Instant, sleep};
@@ -100,7 +102,7 @@ async fn an_observation_outlives_an_outage_and_reports_it() {
     let refusing = client.link.on(Matcher::any()).refuse_connections();
     redis.server().drop_subscribers();
     let error = soon("the outage", observation.changed()).await.unwrap_err();
-    assert!(matches!(error, Error::Unreachable { .. }), "{error:?}");
+    assert_matches!(error, Error::Unreachable { .. });
 
     let leadership = redis.client().election("outage").campaign().await.unwrap();
     refusing.remove();
@@ -122,7 +124,7 @@ async fn a_cut_leader_stops_before_the_next_one_leads() {
 
     client.link.partition();
     let reason = soon("the loss", leadership.lost()).await;
-    assert!(matches!(reason, LossReason::RenewalFailed(_)), "{reason:?}");
+    assert_matches!(reason, LossReason::RenewalFailed(_));
     // Drift and margin take 167 ms.
     assert_eq!(began.elapsed(), lease - ms(167));
     assert_eq!(leadership.state(), HoldState::Lost(reason.clone()));

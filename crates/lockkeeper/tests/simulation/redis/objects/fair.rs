@@ -4,6 +4,7 @@
 //!
 //! A dead waiter leaves only its queue entry, so the tests simulate one by writing that entry.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -205,7 +206,7 @@ async fn giving_up_in_a_slow_moment_leaves_no_ghost() {
 
     let slow = far.link.on(releases("f")).times(1).delay_replies(secs(3));
     let (ended, took) = timed(far.fair_mutex("f").max_wait(ms(500)).lock()).await;
-    assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");
+    assert_matches!(ended, Err(Error::TimedOut { .. }));
     assert_eq!(took, ms(500));
 
     slow.fired().await;
@@ -282,7 +283,7 @@ async fn every_waiter_reports_an_error_that_the_polling_one_gets() {
     let (results, took) = timed(join_all(callers)).await;
 
     for result in results {
-        assert!(matches!(result, Ok(Err(Error::WrongKind { .. }))), "{result:?}");
+        assert_matches!(result, Ok(Err(Error::WrongKind { .. })));
     }
     assert!(took <= POLL + ROUND_TRIP, "{took:?}");
 }

@@ -1,5 +1,7 @@
 //! Latch messages that are late, lost or sent by Redisson.
 
+use std::assert_matches;
+
 use lockkeeper::simulation::{CallKind, Matcher};
 use lockkeeper::{CountDownLatch, Error, LatchEnd, Refusal};
 use tokio::task::JoinHandle;
@@ -116,12 +118,12 @@ async fn a_last_check_without_time_left_is_no_outage() {
     redis.server().publish(CHANNEL, SET_OR_REMOVED);
 
     let ended = soon("the end", waiting).await.unwrap();
-    assert!(matches!(ended, Err(Error::TimedOut { .. })), "{ended:?}");
+    assert_matches!(ended, Err(Error::TimedOut { .. }));
     assert_eq!(held.times_fired(), 1);
     assert_eq!(began.elapsed(), timeout);
 
     // A longer silence is reported as unreachable.
     let (ended, took) = timed(latch.max_wait(ms(600)).wait()).await;
-    assert!(matches!(ended, Err(Error::Unreachable { .. })), "{ended:?}");
+    assert_matches!(ended, Err(Error::Unreachable { .. }));
     assert_eq!(took, ms(600));
 }

@@ -1,5 +1,6 @@
 //! The renewal and the expiry of readers and writers.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Lease, LossReason, Scope, Unlocked};
@@ -67,7 +68,7 @@ async fn a_flush_while_held_is_reported() {
         let reader = lock.read().await.unwrap();
         for _ in 0..30 {
             sleep(LEASE / 10).await;
-            assert!(matches!(other.try_write().await, Err(Error::Busy { .. })));
+            assert_matches!(other.try_write().await, Err(Error::Busy { .. }));
             assert_eq!(reader.state(), HoldState::Held);
         }
         assert_eq!(reader.unlock().await.unwrap(), Unlocked::Freed);

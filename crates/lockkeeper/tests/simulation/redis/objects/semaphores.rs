@@ -1,5 +1,6 @@
 //! Semaphores and latches with network faults and dying holders.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -114,7 +115,7 @@ async fn a_zero_wait_succeeds_on_a_slow_network() {
     assert_eq!(latch_end.unwrap(), LatchEnd::Open);
 
     let busy = redis.client().semaphore("leased").max_wait(zero).acquire().await;
-    assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
+    assert_matches!(busy, Err(Error::Busy { .. }));
     assert_eq!(slow.times_fired(), 4, "one request for each call");
     assert_eq!(permit.unlock().await.unwrap(), Unlocked::Freed);
 }
@@ -212,10 +213,7 @@ async fn permits_of_dead_holders_return_within_a_lease() {
     assert_eq!(began.elapsed(), lease + ms(1) + ROUND_TRIP * 2);
     for permit in &permits {
         let state = permit.state();
-        assert!(
-            matches!(state, HoldState::Lost(LossReason::RenewalFailed(_))),
-            "{state:?}"
-        );
+        assert_matches!(state, HoldState::Lost(LossReason::RenewalFailed(_)));
     }
 
     // Late releases from the former holders change nothing.
@@ -278,7 +276,7 @@ async fn a_timeout_says_if_the_permits_were_never_set() {
     let set = set.permit(keeper.semaphore("unset")).max_wait(secs(2));
 
     for error in [semaphore.acquire().await.unwrap_err(), set.lock().await.unwrap_err()] {
-        assert!(matches!(error, Error::TimedOut { .. }), "{error:?}");
+        assert_matches!(error, Error::TimedOut { .. });
         assert!(error.to_string().contains("has no permits"), "{error}");
     }
 

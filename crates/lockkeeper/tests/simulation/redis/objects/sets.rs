@@ -4,6 +4,7 @@
 //! The locks of a set are its *members*. While the caller waits for one, it keeps the earlier ones only for its *hold
 //! time*, at first 50 to 100 ms. It *refreshes* a kept member whose fixed lease or `max_hold` is running down.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -32,7 +33,7 @@ async fn a_frozen_server_ends_the_wait_on_time_and_blocks_no_other_member() {
 
     frozen.network.freeze(0);
     let (ended, took) = timed(both.clone().max_wait(secs(1)).lock()).await;
-    assert!(matches!(ended, Err(Error::Unreachable { .. })), "{ended:?}");
+    assert_matches!(ended, Err(Error::Unreachable { .. }));
     assert_eq!(took, secs(1));
     healthy.assert_nothing_left().await;
 
@@ -230,7 +231,7 @@ async fn of_two_callers_that_only_try_one_succeeds() {
     });
 
     let results = join_all(tries).await;
-    assert!(matches!(results[..], [Err(Error::Busy { .. }), Ok(_)]), "{results:?}");
+    assert_matches!(results[..], [Err(Error::Busy { .. }), Ok(_)], "{results:?}");
 }
 
 #[test(paused, model = LAYOUTS)]
@@ -242,7 +243,7 @@ async fn a_multi_mutex_on_a_quorum_has_the_layout_of_its_names(layout: Layout) {
 
     for name in ["a", "b"] {
         let busy = other.mutex(name).try_lock().await;
-        assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
+        assert_matches!(busy, Err(Error::Busy { .. }));
     }
 }
 
@@ -282,10 +283,10 @@ async fn a_wait_for_any_name_reports_a_frozen_server_and_outlasts_it() {
     let waiting = spawn(async move { long_waiter.lock().await });
 
     let (ended, took) = timed(ids.clone().max_wait(secs(1)).lock()).await;
-    assert!(matches!(ended, Err(Error::Unreachable { .. })), "{ended:?}");
+    assert_matches!(ended, Err(Error::Unreachable { .. }));
     assert_eq!(took, secs(1));
     let tried = ids.try_lock().await;
-    assert!(matches!(tried, Err(Error::Unreachable { .. })), "{tried:?}");
+    assert_matches!(tried, Err(Error::Unreachable { .. }));
 
     redis.network.thaw(0);
     let guard = soon("the free name", waiting).await.unwrap().unwrap();
@@ -321,7 +322,7 @@ async fn a_busy_member_does_not_hide_an_unreachable_one(wait: Duration) {
     let _refusing = dead.network.on(Matcher::any()).refuse_connections();
 
     let result = a_and_b(&busy, &dead).max_wait(wait).lock().await;
-    assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
+    assert_matches!(result, Err(Error::Unreachable { .. }));
 }
 
 /// The wait ends at 100 ms. "a" has been reported as busy by then, and the reply for "b" is still on its way.
@@ -333,10 +334,7 @@ async fn a_wait_that_ends_during_the_first_attempts_has_timed_out() {
     let _late = slow.network.on(acquires("b")).delay_replies(ms(200));
 
     let result = a_and_b(&busy, &slow).max_wait(ms(100)).lock().await;
-    assert!(
-        matches!(&result, Err(Error::TimedOut { name, .. }) if name == "a"),
-        "{result:?}"
-    );
+    assert_matches!(&result, Err(Error::TimedOut { name, .. }) if name == "a");
 }
 
 /// The first request for "b" is never sent, so it has no effect. Its retry is sent, but its round trip takes 200 ms.

@@ -1,5 +1,7 @@
 //! By default, locks go on while a replica is missing, and cost little while none is.
 
+use std::assert_matches;
+
 use futures_util::future::join_all;
 use lockkeeper::HoldState;
 use lockkeeper::simulation::{CallKind, Matcher, ModelServer};
@@ -18,7 +20,7 @@ async fn grants_share_one_wait_and_a_busy_reply_needs_none() {
         let (guards, took) = timed(join_all(mutexes.iter().map(async |mutex| mutex.lock().await.unwrap()))).await;
         // The first reply starts a round. Those that miss it share the next.
         let rounds = first.link.count(&waits());
-        assert!(matches!(rounds, 1 | 2), "{rounds}");
+        assert_matches!(rounds, 1 | 2);
         assert!(took <= ROUND_TRIP * 3, "{took:?}");
 
         let second = client(&redis, replicas);

@@ -4,6 +4,8 @@ mod excusing;
 mod failovers;
 mod strict;
 
+use std::assert_matches;
+
 use lockkeeper::simulation::{CallKind, Matcher, ModelOptions};
 use lockkeeper::{Error, Keeper, Layout};
 
@@ -35,5 +37,5 @@ fn waits() -> Matcher {
 
 #[track_caller]
 fn assert_unconfirmed(error: &Error) {
-    assert!(matches!(error, Error::Unconfirmed { .. }), "{error:?}");
+    assert_matches!(error, Error::Unconfirmed { .. });
 }

@@ -1,5 +1,6 @@
 //! With `replicas=N`, a missing replica is an outage like any other.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -116,11 +117,11 @@ async fn a_busy_reply_stays_busy_beside_doomed_grants() {
 
     let polling = caller.mutex("held").polling(Polling::every(ms(200)).attempts(4));
     let (result, took) = timed(polling.lock()).await;
-    assert!(matches!(result, Err(Error::AttemptsExhausted { .. })), "{result:?}");
+    assert_matches!(result, Err(Error::AttemptsExhausted { .. }));
     assert!(took <= secs(1), "{took:?}");
 
     let TryUpgradeError { guard, error, .. } = reader.try_upgrade().await.unwrap_err();
-    assert!(matches!(error, Error::Busy { .. }), "{error:?}");
+    assert_matches!(error, Error::Busy { .. });
     assert_eq!(guard.state(), HoldState::Held);
 }
 

@@ -1,5 +1,6 @@
 //! Closing the keeper while calls are in flight.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -30,7 +31,7 @@ async fn a_direct_attempt_reports_that_the_keeper_closed() {
     sleep(ms(100)).await;
     slow.release();
 
-    assert!(matches!(direct.await.unwrap(), Err(Error::Closed)));
+    assert_matches!(direct.await.unwrap(), Err(Error::Closed));
     assert_eq!(closing.await.unwrap(), CloseReport::default());
     assert_eq!(client.traffic("seat").acquires, 1);
     assert_eq!(redis.server().inspect("seat").waiting.len(), 0);
@@ -54,7 +55,7 @@ async fn an_operation_that_waits_for_a_slot_reports_that_the_keeper_closed() {
     let errors: Vec<_> = results.into_iter().filter_map(Result::err).collect();
     assert!(!errors.is_empty());
     for error in &errors {
-        assert!(matches!(error, Error::Closed), "{error:?}");
+        assert_matches!(error, Error::Closed);
     }
     let left = redis.client().keeper.latch("l").count().await.unwrap();
     assert_eq!(left as usize, errors.len());
@@ -79,7 +80,7 @@ async fn closing_waits_for_attempts_on_their_way() {
     assert!(!report.unwrap().timed_out);
     assert_eq!(took, CLOSE_POLL);
     assert!(!redis.server().exists("seat"));
-    assert!(matches!(direct.await.unwrap(), Err(Error::Closed)));
+    assert_matches!(direct.await.unwrap(), Err(Error::Closed));
 }
 
 /// A waiter held no lock, so `close` must not count it as freed. That is so at each stage of its wait.
@@ -96,7 +97,7 @@ async fn a_waiter_that_is_closed_is_not_reported_as_freed() {
         assert!(waited < ms(7) || redis.server().inspect("seat").waiting.len() == 1);
 
         assert_eq!(client.close().await, CloseReport::default(), "{waited:?}");
-        assert!(matches!(waiting.await.unwrap(), Err(Error::Closed)));
+        assert_matches!(waiting.await.unwrap(), Err(Error::Closed));
         assert_eq!(redis.server().inspect("seat").waiting.len(), 0, "{waited:?}");
     }
 }
@@ -189,7 +190,7 @@ async fn closing_ends_calls_that_the_server_leaves_unanswered() {
     assert_eq!(took, Duration::ZERO);
 
     let (asked, took) = asking.await.unwrap();
-    assert!(matches!(asked, Err(Error::Closed)));
+    assert_matches!(asked, Err(Error::Closed));
     assert_eq!(took, Duration::ZERO);
 }
 
@@ -228,7 +229,7 @@ async fn a_closed_acquire_does_not_deny_the_permit_that_it_took() {
 
     let error = result.unwrap_err();
     assert_eq!(observer.available_permits().await.unwrap(), 0);
-    assert!(matches!(error, Error::Closed), "{error:?}");
+    assert_matches!(error, Error::Closed);
     assert_eq!(error.effect(), Effect::Possible);
 }
 
@@ -247,6 +248,6 @@ async fn a_closed_participant_does_not_deny_the_barrier_that_it_opened() {
     let (result, _) = tokio::join!(own.wait(), closing);
 
     let error = result.unwrap_err();
-    assert!(matches!(error, Error::Closed), "{error:?}");
+    assert_matches!(error, Error::Closed);
     assert_eq!(error.effect(), Effect::Possible);
 }

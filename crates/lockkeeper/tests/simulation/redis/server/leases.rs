@@ -1,5 +1,6 @@
 //! Unusual durations as leases.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::{Error, InvalidInput, Layout, Lease, Unlocked};
@@ -12,15 +13,13 @@ const DAY: Duration = secs(24 * 60 * 60);
 #[track_caller]
 fn assert_no_lease<T>(outcome: Result<T, Error>, duration: Duration) {
     let outcome = outcome.map(drop);
-    assert!(
-        matches!(
-            outcome,
-            Err(Error::Invalid {
-                what: InvalidInput::Lease,
-                ..
-            })
-        ),
-        "{duration:?}: {outcome:?}"
+    assert_matches!(
+        outcome,
+        Err(Error::Invalid {
+            what: InvalidInput::Lease,
+            ..
+        }),
+        "{duration:?}"
     );
 }
 
@@ -65,7 +64,7 @@ async fn durations_that_are_no_lease_are_rejected_before_anything_is_sent(layout
 
     assert_eq!(client.traffic("lease"), Traffic::NONE.acquires(1));
     assert_eq!(redis.server().ttl("lease"), Some(secs(20) - ms(1)));
-    assert!(matches!(other.mutex("lease").try_lock().await, Err(Error::Busy { .. })));
+    assert_matches!(other.mutex("lease").try_lock().await, Err(Error::Busy { .. }));
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 

@@ -11,6 +11,7 @@ mod signals;
 mod unknown_outcomes;
 mod unlimited_waits;
 
+use std::assert_matches;
 use std::fmt::Debug;
 use std::time::Duration;
 
@@ -30,6 +31,6 @@ async fn time_until_unreachable<T: Debug>(call: impl Future<Output = Result<T, E
 /// Asserts that a wait times out. Returns how long it took.
 async fn time_until_timeout<T: Debug>(call: impl Future<Output = Result<T, Error>>) -> Duration {
     let (outcome, took) = timed(call).await;
-    assert!(matches!(outcome, Err(Error::TimedOut { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(Error::TimedOut { .. }));
     took
 }

@@ -2,6 +2,7 @@
 //!
 //! Every call fails on time with the right error, and the keeper works again afterwards.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::simulation::{Matcher, Network};
@@ -165,7 +166,7 @@ async fn each_outcome_has_an_error_of_its_own(layout: Layout) {
 
     // With the server, a held lock is reported as busy, or as a timeout.
     let busy = mutex.try_lock().await;
-    assert!(matches!(busy, Err(Error::Busy { time_left: Some(_), .. })), "{busy:?}");
+    assert_matches!(busy, Err(Error::Busy { time_left: Some(_), .. }));
     assert_eq!(time_until_timeout(mutex.lock()).await, wait);
 
     // Three holds for what follows. An operator removes the third.
@@ -221,7 +222,7 @@ async fn a_server_that_pauses_for_a_lease_costs_the_hold_and_reports_it(layout: 
     assert_eq!(guard.state(), HoldState::Doubtful);
 
     let reason = guard.lost().await;
-    assert!(matches!(reason, LossReason::RenewalFailed(_)), "{reason:?}");
+    assert_matches!(reason, LossReason::RenewalFailed(_));
     assert_eq!(Instant::now(), deadline);
     assert!(client.link.count(&renewals("paused")) > 0);
 

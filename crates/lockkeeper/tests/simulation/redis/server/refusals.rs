@@ -1,5 +1,6 @@
 //! Tests error replies from the server. The client reports a lasting error at once, and retries after a transient one.
 
+use std::assert_matches;
 use std::fmt::Debug;
 
 use lockkeeper::simulation::Matcher;
@@ -20,10 +21,7 @@ const TRANSIENT: [Refusal; 4] = [
 #[track_caller]
 fn assert_refused<T: Debug>(outcome: Result<T, Error>, expected: Refusal) {
     let error = outcome.unwrap_err();
-    assert!(
-        matches!(error, Error::Refused { refusal, effect: Effect::None, .. } if refusal == expected),
-        "{error:?}"
-    );
+    assert_matches!(error, Error::Refused { refusal, effect: Effect::None, .. } if refusal == expected);
     assert!(!error.is_busy(), "{error:?}");
     assert!(!error.is_unreachable(), "{error:?}");
 }

@@ -3,6 +3,7 @@
 //! A short silence is only a timeout, because a healthy server may be that slow. A longer one is an outage. If the
 //! server has not answered at all during the wait, a silence of 250 ms is enough for that.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::simulation::Matcher;
@@ -92,20 +93,17 @@ async fn a_waiter_behind_another_caller_reports_what_that_meets() {
         .on(Matcher::requests())
         .refuse(lockkeeper::Refusal::NotReady);
     let error = error_of_second_caller("refused").await;
-    assert!(matches!(error, Error::Refused { .. }), "{error:?}");
+    assert_matches!(error, Error::Refused { .. });
 
     // The server is frozen. The first caller's request has not failed yet, so the second reports only a slow server.
     refusing.remove();
     redis.network.freeze(0);
     let error = error_of_second_caller("frozen").await;
-    assert!(
-        matches!(
-            error,
-            Error::TimedOut {
-                cause: TimeoutCause::SlowServer,
-                ..
-            }
-        ),
-        "{error:?}"
+    assert_matches!(
+        error,
+        Error::TimedOut {
+            cause: TimeoutCause::SlowServer,
+            ..
+        }
     );
 }

@@ -3,6 +3,8 @@
 //! An acquire carries a *use-by* time, the end of its timeout, after which the server does not run it. Until then, the
 //! client keeps releasing an owner id whose request is unanswered. That is the *revocation* of the id.
 
+use std::assert_matches;
+
 use lockkeeper::simulation::Matcher;
 use lockkeeper::{Effect, Error, HoldState, Layout, Lease, LossReason, Refusal, Unlocked};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -222,7 +224,7 @@ async fn a_refusal_after_a_lost_reply_admits_that_permits_may_be_taken(outage_se
     });
 
     let error = result.unwrap_err();
-    assert!(matches!(error, Error::Refused { .. }), "{error:?}");
+    assert_matches!(error, Error::Refused { .. });
     assert_eq!(redis.server().text("a").as_deref(), Some("0"), "the permit is taken");
     assert_eq!(error.effect(), Effect::Possible);
 }

@@ -1,5 +1,6 @@
 //! Connecting: keepers that start before their servers, credentials that change, and URLs that do not fit the server.
 
+use std::assert_matches;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
@@ -124,7 +125,7 @@ async fn wait_for_process_record(masters: &[&RedisServer]) {
 
 /// Asserts that `guard` excludes `peer`, and that `peer` gets the lock after the release. Returns its guard.
 async fn assert_excluded_until_unlock(peer: &lockkeeper::Mutex, guard: MutexGuard) -> MutexGuard {
-    assert!(matches!(peer.try_lock().await, Err(Error::Busy { .. })));
+    assert_matches!(peer.try_lock().await, Err(Error::Busy { .. }));
 
     let (next, unlocked) = tokio::join!(peer.lock(), guard.unlock());
     assert!(next.is_ok(), "{next:?}");
@@ -195,7 +196,7 @@ fn the_blocking_keeper() {
 
     // The user may not use this name. The error does not reveal the user's name.
     let error = keeper.mutex("foreign").blocking_lock().unwrap_err();
-    assert!(matches!(error, Error::Refused { refusal, .. } if refusal == Refusal::Permission));
+    assert_matches!(error, Error::Refused { refusal, .. } if refusal == Refusal::Permission);
     assert!(!error.to_string().contains("shop"), "{error}");
 }
 
@@ -308,7 +309,7 @@ async fn a_client_of_the_driver_gives_address_password_and_database() {
     // The second argument takes URL parameters. This server has no replica that could confirm.
     let careful = Keeper::builder().connect_client(&client, "replicas=1").await.unwrap();
     let error = careful.mutex("other").try_lock().await.unwrap_err();
-    assert!(matches!(error, Error::Unconfirmed { wanted: 1, .. }), "{error:?}");
+    assert_matches!(error, Error::Unconfirmed { wanted: 1, .. });
 }
 
 #[test(wire)]

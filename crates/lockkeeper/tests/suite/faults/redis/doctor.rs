@@ -1,5 +1,6 @@
 //! The doctor's trials and findings on Redis, and the ACL rules that the doctor and the guide recommend.
 
+use std::assert_matches;
 use std::time::{Duration, SystemTime};
 
 use lockkeeper::doctor::{Diagnosis, Severity, Verdict};
@@ -198,7 +199,7 @@ async fn observers_and_repeated_jobs_need_the_guides_row_for_inspecting(may_insp
     // The loop runs the job if it may inspect, and otherwise ends with an error.
     tokio::select! {
         ended = repeating => {
-            assert!(matches!(ended, Err(Error::Refused { refusal: Refusal::Permission, .. })), "{ended:?}");
+            assert_matches!(ended, Err(Error::Refused { refusal: Refusal::Permission, .. }));
             assert!(!may_inspect, "{ended:?}");
         }
         Some(()) = starts.recv() => assert!(may_inspect),

@@ -1,5 +1,7 @@
 //! What all kinds of handle have in common. One Redis server is the only store that offers them all.
 
+use std::assert_matches;
+
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use lockkeeper::{Error, Keeper};
@@ -74,7 +76,7 @@ async fn each_handle_fails_after_close() {
 
         for call in [from_before, prepare(&keeper)] {
             let result = soon(handle, call).await;
-            assert!(matches!(result, Err(Error::Closed)), "{handle}: {result:?}");
+            assert_matches!(result, Err(Error::Closed), "{handle}");
         }
     }
 }

@@ -3,6 +3,7 @@
 //!
 //! The conformance cases run on these stand-ins too. The tests here need several names at once, or expect a refusal.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -40,10 +41,7 @@ fn names() -> Vec<String> {
 async fn assert_held(other: &Keeper, layout: Layout, names: &[String], restriction: Restriction) {
     for name in names {
         let second = other.mutex(name).layout(layout).try_lock().await;
-        assert!(
-            matches!(second, Err(Error::Busy { .. })),
-            "{restriction:?}, {name}: {second:?}"
-        );
+        assert_matches!(second, Err(Error::Busy { .. }), "{restriction:?}, {name}");
     }
 }
 
@@ -117,7 +115,7 @@ async fn a_multi_mutex_excludes_the_callers_of_each_name() {
 
             // One busy name leaves all others free.
             let busy = other.mutex(&names[1]).try_lock().await.unwrap();
-            assert!(matches!(multi.try_lock().await, Err(Error::Busy { name, .. }) if name == names[1]));
+            assert_matches!(multi.try_lock().await, Err(Error::Busy { name, .. }) if name == names[1]);
             let keys = redis.keys().await;
             let locked: Vec<_> = names.iter().filter(|name| keys.contains(name)).collect();
             assert_eq!(locked, [&names[1]]);
@@ -155,7 +153,7 @@ async fn locks_and_operators_need_none_of_the_withheld_commands() {
 fn assert_refused<T>(result: Result<T, Error>, cause: &str) {
     let error = result.map(drop).unwrap_err();
     let text = error.to_string();
-    assert!(matches!(error, Error::Refused { .. }), "{text}");
+    assert_matches!(error, Error::Refused { .. }, "{text}");
     assert!(text.contains(cause), "{text}");
     for wrong_cause in ["too old", "older", "TLS", "secret"] {
         assert!(!text.contains(wrong_cause), "{text}");
@@ -214,7 +212,7 @@ async fn confirmation_by_replicas_is_asked_of_a_server_that_checks_slots() {
     let redis = ManagedRedis::start(Restriction::ChecksSlots).await;
     let keeper = Keeper::connect(&format!("{}?replicas=1", redis.url())).await.unwrap();
     let error = keeper.mutex("a").try_lock().await.unwrap_err();
-    assert!(matches!(error, Error::Unconfirmed { wanted: 1, .. }), "{error:?}");
+    assert_matches!(error, Error::Unconfirmed { wanted: 1, .. });
 }
 
 #[test(timed)]

@@ -1,5 +1,6 @@
 //! Optimistic updates.
 
+use std::assert_matches;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
@@ -156,10 +157,7 @@ async fn an_update_without_changes_is_checked_only_if_it_reads_several_keys() {
         .await;
 
     assert_eq!(of_one_key.unwrap(), 1);
-    assert!(
-        matches!(of_two_keys, Err(Error::AttemptsExhausted { attempts: 2, .. })),
-        "{of_two_keys:?}"
-    );
+    assert_matches!(of_two_keys, Err(Error::AttemptsExhausted { attempts: 2, .. }));
     assert_eq!(undisturbed.unwrap(), 3);
 }
 
@@ -191,10 +189,7 @@ async fn a_conflict_every_time_is_reported_and_nothing_is_written() {
         })
         .await;
 
-    assert!(
-        matches!(outcome, Err(Error::AttemptsExhausted { attempts: 4, .. })),
-        "{outcome:?}"
-    );
+    assert_matches!(outcome, Err(Error::AttemptsExhausted { attempts: 4, .. }));
     assert_eq!(redis.ask::<u64>(&["GET", "a"]).await, 4);
     assert!(!redis.ask::<bool>(&["EXISTS", "b"]).await);
 }
@@ -323,7 +318,7 @@ async fn close_ends_the_updates_that_have_not_sent_their_changes() {
     redis.keeper.close().await;
 
     for sale in join_all(sales).await {
-        assert!(matches!(sale, Err(Error::Closed)), "{sale:?}");
+        assert_matches!(sale, Err(Error::Closed));
     }
     assert!(redis.server.keys().await.is_empty());
 }
@@ -358,16 +353,13 @@ async fn a_full_server_refuses_the_whole() {
         changes.set("a", "1");
     };
     let outcome = redis.updates.update(&["a"], decide).await;
-    assert!(
-        matches!(
-            &outcome,
-            Err(Error::Refused {
-                refusal: Refusal::OutOfMemory,
-                effect: Effect::None,
-                ..
-            })
-        ),
-        "{outcome:?}"
+    assert_matches!(
+        &outcome,
+        Err(Error::Refused {
+            refusal: Refusal::OutOfMemory,
+            effect: Effect::None,
+            ..
+        })
     );
     assert!(redis.ask::<bool>(&["EXISTS", "gone"]).await);
 }
@@ -421,14 +413,11 @@ async fn a_kept_connection_that_was_cut_is_replaced() {
     // If no new one can be opened, the update fails before it writes anything.
     redis.server.kill();
     let outcome = redis.updates.update(&["a"], write).await;
-    assert!(
-        matches!(
-            &outcome,
-            Err(Error::Unreachable {
-                effect: Effect::None,
-                ..
-            })
-        ),
-        "{outcome:?}"
+    assert_matches!(
+        &outcome,
+        Err(Error::Unreachable {
+            effect: Effect::None,
+            ..
+        })
     );
 }

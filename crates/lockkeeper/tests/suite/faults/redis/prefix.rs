@@ -1,5 +1,6 @@
 //! The URL's `prefix`: the server sees it before each name, and the caller never does.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::doctor::Verdict;
@@ -53,7 +54,7 @@ async fn prefixes_keep_names_apart(topology: Topology) {
 
     for (keeper, wanted) in [(&shop, "b"), (&bare, "shop:b")] {
         let error = keeper.mutex(wanted).try_lock().await.unwrap_err();
-        assert!(matches!(&error, Error::Busy { name, .. } if name == wanted), "{error}");
+        assert_matches!(&error, Error::Busy { name, .. } if name == wanted);
     }
     several.unlock().await.unwrap();
 

@@ -1,5 +1,6 @@
 //! Tests that the commands of a call do not grow with data that is no part of its job.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -61,7 +62,7 @@ async fn an_update_of_too_many_keys_is_refused_and_writes_nothing() {
     let keys = Vec::from_iter((0..=100_000).map(|number| format!("key:{number}")));
 
     let reading = updates.update(&keys[..=5_000], |_, _| unreachable!()).await;
-    assert!(matches!(&reading, Err::<(), _>(Error::Invalid { detail, .. }) if detail.contains("at most 5000")));
+    assert_matches!(&reading, Err::<(), _>(Error::Invalid { detail, .. }) if detail.contains("at most 5000"));
     assert_eq!(server.calls("watch").await, 0);
 
     let writing = updates.update(&keys[..1], |_, changes| {
@@ -69,7 +70,7 @@ async fn an_update_of_too_many_keys_is_refused_and_writes_nothing() {
             changes.set(key.as_str(), "1");
         }
     });
-    assert!(matches!(writing.await, Err(Error::Invalid { detail, .. }) if detail.contains("at most 100000")));
+    assert_matches!(writing.await, Err(Error::Invalid { detail, .. }) if detail.contains("at most 100000"));
     assert_eq!(server.calls("set").await, 0);
 
     let values = updates.update(&keys[..5_000], |values, _| values.len()).await;

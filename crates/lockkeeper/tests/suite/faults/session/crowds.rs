@@ -1,6 +1,7 @@
 //! Tests the load that hundreds of callers of one keeper put on the servers, and their effect on the keeper's
 //! heartbeat.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::Duration;
@@ -155,7 +156,7 @@ async fn permits_do_not_each_read_all_others(store: Store) {
     }
 
     let one_more = semaphore.try_acquire().await;
-    assert!(matches!(one_more, Err(lockkeeper::Error::Busy { .. })));
+    assert_matches!(one_more, Err(lockkeeper::Error::Busy { .. }));
     assert_cheap(&namespace);
 }
 

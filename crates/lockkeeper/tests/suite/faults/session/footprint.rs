@@ -1,5 +1,6 @@
 //! Tests how much a keeper stores on the servers, and what remains after the keeper has gone.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -52,15 +53,12 @@ fn long_names(group: usize) -> impl Iterator<Item = String> {
 
 #[track_caller]
 fn assert_session_full(error: &Error) {
-    assert!(
-        matches!(
-            error,
-            Error::Refused {
-                refusal: Refusal::SessionFull,
-                ..
-            }
-        ),
-        "{error:?}"
+    assert_matches!(
+        error,
+        Error::Refused {
+            refusal: Refusal::SessionFull,
+            ..
+        }
     );
     assert!(error.to_string().contains("more keepers"), "{error}");
 }

@@ -1,5 +1,6 @@
 //! What holders and waiters see when members of an ensemble of three fail.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, MutexGuard};
@@ -177,7 +178,7 @@ async fn a_lost_majority_is_an_outage_and_forgets_no_grant(store: Store) {
     let first = holder.mutex("a").lease(Lease::renewed(2 * LONG_TIMEOUT));
     let first = first.lock().await.unwrap();
     let assert_outage = |result: Result<MutexGuard, Error>| {
-        assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
+        assert_matches!(result, Err(Error::Unreachable { .. }));
     };
 
     // The survivor at first still takes itself for a part of a majority.

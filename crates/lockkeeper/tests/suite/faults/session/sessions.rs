@@ -1,5 +1,6 @@
 //! Holders and waiters whose server falls silent.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::poll_immediate;
@@ -22,7 +23,7 @@ async fn a_silent_holder_keeps_each_lock_for_its_own_lease(store: SessionStore) 
     let next = other.mutex("short").max_wait(lease + Duration::from_secs(2));
     let _next = next.lock().await.unwrap();
 
-    assert!(matches!(short.state(), HoldState::Lost(_)), "two holders");
+    assert_matches!(short.state(), HoldState::Lost(_), "two holders");
     assert_eq!(long.state(), HoldState::Held);
     assert!(other.inspect("long").await.unwrap().is_held(), "two holders");
 }
@@ -47,7 +48,7 @@ async fn a_silent_server_is_no_busy_lock(store: SessionStore) {
     namespace.relay.hold();
 
     let result = waiter.await.unwrap();
-    assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
+    assert_matches!(result, Err(Error::Unreachable { .. }));
 }
 
 /// The driver must report the broken watch, or the entry would stay for as long as the session.

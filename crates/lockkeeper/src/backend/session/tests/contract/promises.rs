@@ -1,6 +1,7 @@
 //! What the comments in [`store`](crate::backend::session::store) promise. The [walk](super::walk) checks the
 //! conditions of commits, and the order and the revisions of snapshots.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::slice::from_ref;
 use std::sync::Arc;
@@ -301,7 +302,7 @@ async fn a_watch_reports_only_what_happened(one: &Arc<dyn Session>, other: &dyn 
         // The removal of the waiter's own entry is never reported as that of the entry ahead.
         let last = add(&**one, &name, "last", Role::Mutex).await;
         let (_, event) = queue.watch_and_remove(&[&own, &last], &last).await;
-        assert!(matches!(event, WatchEvent::Changed));
+        assert_matches!(event, WatchEvent::Changed);
     }
 }
 
@@ -330,7 +331,7 @@ impl WatchedQueue<'_> {
                 self.watcher.read(self.name).await.unwrap();
             }
         }
-        assert!(matches!(early, None | Some(Ok(WatchEvent::Changed))), "{early:?}");
+        assert_matches!(early, None | Some(Ok(WatchEvent::Changed)));
 
         remove(self.remover, removed).await;
         let event = match early {
@@ -475,7 +476,7 @@ async fn a_session_takes_its_entries_along(subject: &Subject, other: &dyn Sessio
 
     // The mark and the lasting record outlive the session, and the ephemeral record does not.
     let marks = other.read(&name("mark")).await.unwrap().entries;
-    assert!(matches!(&marks[..], [mark] if (mark.role, mark.position) == (Role::Mark, 7) && !mark.has_expired()));
+    assert_matches!(&marks[..], [mark] if (mark.role, mark.position) == (Role::Mark, 7) && !mark.has_expired());
     assert!(other.read(&name("lasting")).await.unwrap().record.is_some());
     assert_eq!(other.read(&name("ephemeral")).await.unwrap().record, None);
 

@@ -6,6 +6,7 @@ mod multi;
 mod removal;
 mod signals;
 
+use std::assert_matches;
 use std::collections::HashSet;
 use std::time::Duration;
 
@@ -87,7 +88,7 @@ async fn every_name_is_locked_on_its_own_shard() {
             (first.redisson_fenced_mutex(&name), second.redisson_fenced_mutex(&name)),
         ] {
             let guard = soon("the lock", mutex.lock()).await.unwrap();
-            assert!(matches!(rival.try_lock().await, Err(Error::Busy { .. })));
+            assert_matches!(rival.try_lock().await, Err(Error::Busy { .. }));
 
             assert_eq!(first.inspect(&name).await.unwrap().holders[0].owner, guard.owner());
             let shard = cluster.first_master_of(cluster.slot(&name).await);
@@ -153,7 +154,7 @@ async fn read_write_locks_live_on_the_shard_of_their_name() {
 
             // The second reader prevents an upgrade.
             let (reader, error) = reader.try_upgrade().await.unwrap_err().into_parts();
-            assert!(matches!(error, Error::Busy { .. }), "{error:?}");
+            assert_matches!(error, Error::Busy { .. });
 
             // A writer begins to wait.
             let writing = tokio::spawn({
@@ -169,10 +170,7 @@ async fn read_write_locks_live_on_the_shard_of_their_name() {
             beside.unlock().await.unwrap();
             let writer = soon("the upgrade", reader.try_upgrade()).await.unwrap();
             let reader = writer.downgrade().await.unwrap();
-            assert!(
-                matches!(other.try_read().await, Err(Error::Busy { .. })),
-                "a writer waits"
-            );
+            assert_matches!(other.try_read().await, Err(Error::Busy { .. }), "a writer waits");
 
             assert_eq!(reader.unlock().await.unwrap(), Unlocked::Freed);
             let writer = soon("the writer who waited", writing).await.unwrap().unwrap();
@@ -211,10 +209,7 @@ async fn semaphores_and_latches_live_on_the_shards_of_their_names() {
     // The exception: this latch's name has a hash tag.
     let split = first.latch("{orders}:42");
     let refused = split.try_set_count(1).await;
-    assert!(
-        matches!(&refused, Err(Error::Refused { refusal, .. }) if *refusal == Refusal::CrossSlot),
-        "{refused:?}"
-    );
+    assert_matches!(&refused, Err(Error::Refused { refusal, .. }) if *refusal == Refusal::CrossSlot);
     assert_eq!(split.count().await.unwrap(), 0, "nothing was set");
 }
 
@@ -366,14 +361,12 @@ async fn one_seed_node_is_enough_and_none_is_an_error() {
         "redis+cluster://127.0.0.1:1/3",
     ] {
         let connected = Keeper::connect(bad).await;
-        assert!(
-            matches!(
-                connected,
-                Err(Error::Invalid {
-                    what: InvalidInput::Configuration,
-                    ..
-                })
-            ),
+        assert_matches!(
+            connected,
+            Err(Error::Invalid {
+                what: InvalidInput::Configuration,
+                ..
+            }),
             "{bad}"
         );
     }
@@ -381,7 +374,7 @@ async fn one_seed_node_is_enough_and_none_is_an_error() {
     // A server without cluster mode is rejected.
     let alone = RedisServer::start();
     let url = format!("redis+cluster://{}", alone.address());
-    assert!(matches!(Keeper::connect(&url).await, Err(Error::Refused { .. })));
+    assert_matches!(Keeper::connect(&url).await, Err(Error::Refused { .. }));
 }
 
 /// The next regular renewal is 20 minutes away, so only an early one can find the loss in time.

@@ -1,5 +1,6 @@
 //! The multi mutex and the barrier on a real cluster.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, Unlocked};
@@ -49,7 +50,7 @@ async fn names_of_all_shards_are_taken_together_renewed_and_freed() {
     assert_eq!(held(&cluster, &names).await, [true; 3]);
     for (name, owner) in all.names().zip(all.owners()) {
         let single = second.redisson_fenced_mutex(name).try_lock().await;
-        assert!(matches!(single, Err(Error::Busy { .. })), "{single:?}");
+        assert_matches!(single, Err(Error::Busy { .. }));
         assert_eq!(first.inspect(name).await.unwrap().holders[0].owner, owner);
         assert_eq!(first.inspect(name).await.unwrap().token, all.token_of(name));
     }
@@ -83,10 +84,7 @@ async fn one_busy_name_on_any_shard_leaves_the_others_free() {
         only_this[index] = true;
 
         let failed = first.multi_lock(&names).try_lock().await.unwrap_err();
-        assert!(
-            matches!(&failed, Error::Busy { name: busy, .. } if busy == name),
-            "{failed:?}"
-        );
+        assert_matches!(&failed, Error::Busy { name: busy, .. } if busy == name);
         assert_eq!(held(&cluster, &names).await, only_this, "given back before the answer");
 
         // A waiter soon releases the other names, and a message from the busy name's shard wakes it.
@@ -114,10 +112,7 @@ async fn another_kind_on_any_shard_is_reported_by_its_name() {
     for (index, name) in names.iter().enumerate() {
         let _: i64 = cluster.master(index).query(cmd("LPUSH").arg(name).arg("x")).await;
         let rejected = keeper.multi_lock(&names).lock().await.unwrap_err();
-        assert!(
-            matches!(&rejected, Error::WrongKind { name: wrong, .. } if wrong == name),
-            "{rejected:?}"
-        );
+        assert_matches!(&rejected, Error::WrongKind { name: wrong, .. } if wrong == name);
 
         let mut only_this = [false; 3];
         only_this[index] = true;
@@ -230,7 +225,7 @@ async fn barriers_live_on_the_shards_of_their_names() {
             wait_for_participants(&second, &name, 1).await;
             second.barrier(&name, 2).reset().await.unwrap();
             let broken = soon("the broken round", waiting).await.unwrap();
-            assert!(matches!(broken, Err(Error::BarrierBroken { .. })), "{broken:?}");
+            assert_matches!(broken, Err(Error::BarrierBroken { .. }));
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Tests that need a real clock: the keeper's thread, a dead connection, and expiry on the server.
 
+use std::assert_matches;
 use std::collections::HashMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -30,7 +31,7 @@ async fn blocking_code_does_not_starve_renewal() {
     assert!(!matches!(guard.state(), HoldState::Lost(_)));
     assert!(guard.remaining() > Duration::ZERO);
     assert_eq!(redis.holder("blocked").await.as_deref(), Some(guard.owner()));
-    assert!(matches!(other.try_lock().await, Err(Error::Busy { .. })));
+    assert_matches!(other.try_lock().await, Err(Error::Busy { .. }));
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 

@@ -1,5 +1,6 @@
 //! Tests how Redis stores the mark of a job, including other data under its key, and replicas that must confirm it.
 
+use std::assert_matches;
 use std::time::{Duration, SystemTime};
 
 use lockkeeper::{Error, Job, Keeper, Layout, ObjectKind};
@@ -87,15 +88,12 @@ async fn other_data_in_place_of_the_mark_is_reported_and_stays() {
     let () = redis.ask(cmd("SET").arg(MARK).arg("tomorrow")).await;
 
     let error = runs(&hourly(&redis.direct().await, "job")).await.unwrap_err();
-    assert!(
-        matches!(
-            error,
-            Error::WrongKind {
-                wanted: ObjectKind::Job,
-                ..
-            }
-        ),
-        "{error:?}"
+    assert_matches!(
+        error,
+        Error::WrongKind {
+            wanted: ObjectKind::Job,
+            ..
+        }
     );
     assert!(error.to_string().contains("lockkeeper_mark:"), "{error}");
     assert_eq!(redis.ask::<String>(cmd("GET").arg(MARK)).await, "tomorrow");

@@ -1,5 +1,6 @@
 //! The multi mutex over a bad network and next to Redisson's locks.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::{Error, Keeper, Layout, MultiLock, Unlocked};
@@ -45,7 +46,7 @@ async fn a_zero_wait_takes_free_names_on_a_slow_network() {
     let error = soon("an attempt", several(&keeper).max_wait(Duration::ZERO).lock())
         .await
         .unwrap_err();
-    assert!(matches!(error, Error::Busy { .. }), "{error:?}");
+    assert_matches!(error, Error::Busy { .. });
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 

@@ -1,5 +1,6 @@
 //! The read-write lock with lost replies, late subscriptions and data of the application.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::{Error, Keeper, Layout, Unlocked};
@@ -91,7 +92,7 @@ async fn a_lost_reply_of_a_conversion_costs_nothing() {
     lost.fired().await;
 
     let tried = redis.direct().await.rwlock("lost").try_write().await;
-    assert!(matches!(tried, Err(Error::Busy { .. })), "{tried:?}");
+    assert_matches!(tried, Err(Error::Busy { .. }));
     assert_eq!(reader.unlock().await.unwrap(), Unlocked::Freed);
     wait_until_free(&redis, "lost").await;
 }
@@ -106,6 +107,6 @@ async fn a_forced_unlock_spares_an_expiring_hash_of_the_application() {
     let _: i64 = redis.server().query(cmd("EXPIRE").arg("session").arg(3600)).await;
 
     let rejected = redis.behind_proxy().await.force_unlock("session").await.unwrap_err();
-    assert!(matches!(rejected, Error::WrongKind { .. }), "{rejected}");
+    assert_matches!(rejected, Error::WrongKind { .. });
     assert!(redis.server().keys().await.iter().any(|key| key == "session"));
 }

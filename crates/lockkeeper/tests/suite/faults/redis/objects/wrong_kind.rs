@@ -1,5 +1,7 @@
 //! Tests using one name for two kinds of object. The call fails with `Error::WrongKind` and changes nothing.
 
+use std::assert_matches;
+
 use lockkeeper::{Error, Layout, ObjectKind, Unlocked};
 use lockkeeper_testkit::wait_until;
 use redis::cmd;
@@ -123,13 +125,10 @@ async fn a_key_that_turns_into_another_kind_ends_the_wait(layout: Layout) {
     let _: () = replaced.query_async(&mut connection).await.unwrap();
 
     let ended = soon("the end of the wait", waiting).await.unwrap();
-    assert!(matches!(ended, Err(Error::WrongKind { .. })), "{ended:?}");
+    assert_matches!(ended, Err(Error::WrongKind { .. }));
 
     let unlocked = guard.unlock().await;
-    assert!(
-        matches!(unlocked, Err(Error::ReleaseUnconfirmed { .. })),
-        "{unlocked:?}"
-    );
+    assert_matches!(unlocked, Err(Error::ReleaseUnconfirmed { .. }));
     let list: Vec<String> = redis.ask(cmd("LRANGE").arg("K").arg("0").arg("-1")).await;
     assert_eq!(list, ["a"]);
 }
@@ -150,7 +149,7 @@ async fn the_other_layout_is_rejected_and_kept(layout: Layout) {
         twin.try_lock().await,
         soon("a rejection", twin.clone().max_wait(HOUR).lock()).await,
     ] {
-        assert!(matches!(rejected, Err(Error::WrongKind { .. })), "{rejected:?}");
+        assert_matches!(rejected, Err(Error::WrongKind { .. }));
     }
 
     assert_eq!(redis.holder("shared").await.as_deref(), Some(guard.owner()));

@@ -1,5 +1,6 @@
 //! Barriers whose participant processes are killed or frozen.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::{Barrier, Error, Layout, Lease};
@@ -39,7 +40,7 @@ async fn a_killed_participant_breaks_the_round_within_its_lease() {
     assert_eq!(first.answer().await, "broken");
     assert_eq!(third.answer().await, "broken");
     let late = soon("an answer", barrier.wait()).await;
-    assert!(matches!(late, Err(Error::BarrierBroken { .. })), "{late:?}");
+    assert_matches!(late, Err(Error::BarrierBroken { .. }));
 
     // After a reset, the two surviving processes and two local callers complete a round.
     barrier.reset().await.unwrap();

@@ -1,5 +1,7 @@
 //! Tests how a majority grants a lock, finds it busy or releases it, and what each node stores afterwards.
 
+use std::assert_matches;
+
 use lockkeeper::{Error, NodeOutcome, Unlocked};
 use lockkeeper_testkit::wait_until;
 use redis::cmd;
@@ -21,7 +23,7 @@ async fn one_holder_on_all_nodes_and_nothing_left_afterwards(redis: ProxiedRedis
     }
 
     let busy = redis.mutex(&second, "a").try_lock().await;
-    assert!(matches!(busy, Err(Error::Busy { time_left: Some(_), .. })));
+    assert_matches!(busy, Err(Error::Busy { time_left: Some(_), .. }));
 
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     redis.wait_for_copies("a", 0).await;

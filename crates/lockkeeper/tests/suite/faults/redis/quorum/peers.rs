@@ -1,5 +1,6 @@
 //! The plain layout is compatible with classic Redlock: `SET NX PX` and compare-and-delete on each node.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -79,7 +80,7 @@ async fn each_keeps_the_other_out(nodes: usize) {
 
     assert!(peer.try_lock("a").await);
     let busy = redis.mutex(&keeper, "a").try_lock().await;
-    assert!(matches!(busy, Err(Error::Busy { time_left: Some(_), .. })), "{busy:?}");
+    assert_matches!(busy, Err(Error::Busy { time_left: Some(_), .. }));
     assert_eq!(keeper.inspect("a").await.unwrap().holders[0].owner, peer.value);
 
     assert_eq!(peer.unlock("a").await, nodes);

@@ -1,5 +1,7 @@
 //! Nodes that restart without data. The uptime rule keeps them from granting a lock that may still be held.
 
+use std::assert_matches;
+
 use lockkeeper::{Error, HoldState, Keeper, Lease, NodeOutcome, Refusal};
 use lockkeeper_testkit::{RedisServer, wait_until};
 
@@ -88,10 +90,7 @@ async fn a_renewed_hold_outlives_a_rolling_restart() {
 
     // The connection to the last node may still be the broken one.
     let unlocked = guard.unlock().await;
-    assert!(
-        matches!(unlocked, Ok(_) | Err(Error::ReleaseUnconfirmed { .. })),
-        "{unlocked:?}"
-    );
+    assert_matches!(unlocked, Ok(_) | Err(Error::ReleaseUnconfirmed { .. }));
     soon("the rival", rival).await.unwrap().unlock().await.unwrap();
 }
 

@@ -1,5 +1,7 @@
 //! What a quorum checks before it acquires: its nodes, their logins and the kind of object.
 
+use std::assert_matches;
+
 use lockkeeper::{Effect, Error, Keeper, NodeOutcome, Unlocked};
 use lockkeeper_testkit::wait_until;
 use redis::cmd;
@@ -9,7 +11,7 @@ use crate::fixture::{ProxiedRedis, SOON, assert_unreachable, soon};
 
 fn assert_unsupported<T: std::fmt::Debug>(outcome: Result<T, Error>) {
     let error = outcome.unwrap_err();
-    assert!(matches!(error, Error::Unsupported { .. }), "{error:?}");
+    assert_matches!(error, Error::Unsupported { .. });
     assert!(error.to_string().contains("or one server"), "{error}");
 }
 
@@ -21,16 +23,16 @@ async fn unsupported_objects_are_rejected_before_anything_is_sent() {
 
     for mutex in [keeper.fair_mutex("a"), keeper.redisson_fenced_mutex("a")] {
         let error = mutex.lock().await.unwrap_err();
-        assert!(matches!(error, Error::Unsupported { .. }), "{error:?}");
+        assert_matches!(error, Error::Unsupported { .. });
         assert_eq!(error.effect(), Effect::None);
-        assert!(matches!(mutex.try_lock().await, Err(Error::Unsupported { .. })));
+        assert_matches!(mutex.try_lock().await, Err(Error::Unsupported { .. }));
     }
     let error = keeper.fair_mutex("a").lock().await.unwrap_err().to_string();
     assert!(error.contains("would have to be the same"), "{error}");
 
     let latch = keeper.latch("a");
-    assert!(matches!(latch.try_set_count(3).await, Err(Error::Unsupported { .. })));
-    assert!(matches!(latch.count().await, Err(Error::Unsupported { .. })));
+    assert_matches!(latch.try_set_count(3).await, Err(Error::Unsupported { .. }));
+    assert_matches!(latch.count().await, Err(Error::Unsupported { .. }));
 
     assert_unsupported(keeper.semaphore("a").try_acquire().await);
     assert_unsupported(keeper.counting_semaphore("a").try_acquire().await);

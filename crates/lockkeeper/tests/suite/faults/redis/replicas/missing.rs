@@ -1,5 +1,6 @@
 //! A replica is missing, and the master stays.
 
+use std::assert_matches;
 use std::time::{Duration, Instant};
 
 use lockkeeper::{Error, HoldState};
@@ -125,7 +126,7 @@ async fn nothing_is_granted_without_the_replica_and_most_sentinels(absence: Abse
     callers.assert_unserved_for(BEYOND_THE_PAUSE).await;
     callers.stop().await;
     let error = callers.keeper().mutex("tried").try_lock().await.unwrap_err();
-    assert!(matches!(error, Error::Unconfirmed { .. }), "{error:?}");
+    assert_matches!(error, Error::Unconfirmed { .. });
     assert!(error.to_string().contains("replicas=0"), "{error}");
 
     for sentinel in silent {

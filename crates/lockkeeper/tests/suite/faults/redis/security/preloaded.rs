@@ -1,5 +1,6 @@
 //! A user who may neither send nor load scripts.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -139,15 +140,12 @@ async fn a_missing_script_error_names_the_remedy() {
 async fn loading_without_permission_is_reported() {
     let server = server();
     let error = load_scripts(&app_url(&server)).await.remove(0).result.unwrap_err();
-    assert!(
-        matches!(
-            &error,
-            Error::Refused {
-                refusal: Refusal::Permission,
-                ..
-            }
-        ),
-        "{error:?}"
+    assert_matches!(
+        &error,
+        Error::Refused {
+            refusal: Refusal::Permission,
+            ..
+        }
     );
 }
 

@@ -1,6 +1,7 @@
 //! TLS on a real cluster. Every node is reached only over TLS, under the name that it announces.
 
 use lockkeeper_testkit::{Certificates, Need, RedisCluster, RedisFeature, ServerBuilder, needs, wait_until};
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Keeper, Lease, Unlocked};
@@ -141,10 +142,7 @@ async fn nodes_are_verified_by_announced_or_configured_names() {
 
     let url = url_of(&cluster, &tls, "127.0.0.1");
     let error = Keeper::connect(&url).await.unwrap_err();
-    assert!(
-        matches!(&error, Error::Tls { fault, .. } if fault.to_string() == "wrong name"),
-        "{error:?}"
-    );
+    assert_matches!(&error, Error::Tls { fault, .. } if fault.to_string() == "wrong name");
 }
 
 #[test(stores, multi_thread)]
@@ -159,10 +157,7 @@ async fn an_untrusted_cluster_connection_fails_without_plain_text_fallback() {
         (format!("{url}?tls-ca={ca}"), "client certificate"),
     ] {
         let error = Keeper::connect(&url).await.unwrap_err();
-        assert!(
-            matches!(&error, Error::Tls { fault: found, .. } if found.to_string() == fault),
-            "{url}: {error:?}"
-        );
+        assert_matches!(&error, Error::Tls { fault: found, .. } if found.to_string() == fault, "{url}");
     }
 
     // The URL asks for TLS on the plain ports, and then for plain text on the TLS ports.

@@ -1,6 +1,7 @@
 //! TLS to several independent masters.
 
 use lockkeeper_testkit::{Authority, Certificates, Need, RedisServer, needs, wait_until};
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::{Error, HoldState, Keeper, Lease, NodeOutcome, Unlocked};
@@ -35,7 +36,7 @@ async fn a_quorum_acquires_subscribes_and_renews_over_tls() {
 
     let lease = Lease::renewed(HOUR);
     let guard = first.mutex("name").lease(lease).lock().await.unwrap();
-    assert!(matches!(second.mutex("name").try_lock().await, Err(Error::Busy { .. })));
+    assert_matches!(second.mutex("name").try_lock().await, Err(Error::Busy { .. }));
 
     let waiting = spawn({
         let mutex = second.mutex("name").max_wait(LONG_TIMEOUT);
@@ -70,9 +71,6 @@ async fn untrusted_masters_are_reported_one_by_one() {
     };
     assert_eq!(nodes.len(), 3);
     for node in nodes {
-        assert!(
-            matches!(&node.outcome, NodeOutcome::Unreachable(why) if why.contains("certificate")),
-            "{node:?}"
-        );
+        assert_matches!(&node.outcome, NodeOutcome::Unreachable(why) if why.contains("certificate"), "{node:?}");
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! A client cannot prevent the damage. It reports lost holds, and tokens still rise.
 
+use std::assert_matches;
+
 use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason, MutexGuard};
 use lockkeeper_testkit::{Need, RedisServer, ReplicatedGroup, needs, wait_until};
 use redis::cmd;
@@ -49,7 +51,7 @@ async fn a_clock_that_is_put_back_costs_no_hold_and_lowers_no_token() {
     server.set_clock(-2 * HOUR_MS);
     clock.wait_for_renewal(|| guard.remaining()).await;
     assert_eq!(guard.state(), HoldState::Held);
-    assert!(matches!(second.mutex("a").try_lock().await, Err(Error::Busy { .. })));
+    assert_matches!(second.mutex("a").try_lock().await, Err(Error::Busy { .. }));
 
     let token = guard.token();
     guard.unlock().await.unwrap();
@@ -107,7 +109,7 @@ async fn a_new_master_with_another_clock_is_no_silent_loss() {
                 other => Err(other),
             })
             .await;
-            assert!(matches!(other.mutex("a").try_lock().await, Err(Error::Busy { .. })));
+            assert_matches!(other.mutex("a").try_lock().await, Err(Error::Busy { .. }));
             guard.unlock().await.unwrap();
         }
 

@@ -1,5 +1,7 @@
 //! Grants and renewals that replicas must confirm (`replicas=N`).
 
+use std::assert_matches;
+
 use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, LossReason};
 use lockkeeper_testkit::{ReplicatedGroup, wait_until};
 use redis::cmd;
@@ -73,7 +75,7 @@ async fn too_few_confirmations_undo_the_grant() {
     let error = soon("a refusal", also_strict.mutex("name").try_lock())
         .await
         .unwrap_err();
-    assert!(matches!(error, Error::Busy { .. }), "{error:?}");
+    assert_matches!(error, Error::Busy { .. });
     guard.unlock().await.unwrap();
 
     // A release needs no confirmation.
@@ -135,7 +137,7 @@ async fn a_replica_that_did_not_confirm_may_be_promoted() {
         .query::<()>(cmd("REPLICAOF").arg("NO").arg("ONE"))
         .await;
     let other = Keeper::connect(&group.nodes()[2].url()).await.unwrap();
-    assert!(matches!(other.mutex("name").try_lock().await, Err(Error::Busy { .. })));
+    assert_matches!(other.mutex("name").try_lock().await, Err(Error::Busy { .. }));
 }
 
 /// An unconfirmed renewal is retried and counts only once it is confirmed. Otherwise the hold is lost at its deadline,
@@ -167,7 +169,7 @@ async fn a_renewal_without_confirmation_does_not_count() {
     // This time the replica stays away.
     group.cut_link(2);
     let error = soon("a refusal", guard.extend(ms(6000))).await.unwrap_err();
-    assert!(matches!(error, Error::Lost { .. }), "it retries until then: {error:?}");
+    assert_matches!(error, Error::Lost { .. }, "it retries until then");
 
     let reason = soon("the loss", guard.lost()).await;
     let LossReason::RenewalFailed(error) = reason else {

@@ -1,5 +1,7 @@
 //! Finding the master through a majority of the sentinels.
 
+use std::assert_matches;
+
 use lockkeeper::{Error, HoldState, Keeper, Lease};
 use lockkeeper_testkit::replicated::MASTER_NAME;
 use lockkeeper_testkit::{Proxy, RedisServer, ReplicatedGroup, delayed, wait_until};
@@ -33,10 +35,7 @@ async fn the_master_is_found_by_url_and_by_builder() {
     let by_builder = builder.connect(&url.replace(":inside@", "")).await.unwrap();
 
     let guard = by_url.mutex("found").lock().await.unwrap();
-    assert!(matches!(
-        by_builder.mutex("found").try_lock().await,
-        Err(Error::Busy { .. })
-    ));
+    assert_matches!(by_builder.mutex("found").try_lock().await, Err(Error::Busy { .. }));
 
     let mut connection = group.nodes()[0].connection_for_db(2).await;
     let found: bool = cmd("EXISTS").arg("found").query_async(&mut connection).await.unwrap();
@@ -56,7 +55,7 @@ async fn the_master_is_found_by_url_and_by_builder() {
         ),
     ] {
         let error = soon("a refusal", Keeper::connect(&wrong)).await.unwrap_err();
-        assert!(matches!(error, Error::Refused { .. }), "{error:?}");
+        assert_matches!(error, Error::Refused { .. });
         let shown = format!("{error} {error:?}");
         assert!(!shown.contains("canary") && !shown.contains("outside"), "{shown}");
         let is_from_sentinel = !wrong.ends_with(":outside");
@@ -136,7 +135,7 @@ async fn a_minority_leads_nobody_to_a_master() {
         Keeper::connect(&group.url()).await.map_err(|error| error.to_string())
     })
     .await;
-    assert!(matches!(found.mutex("known").try_lock().await, Err(Error::Busy { .. })));
+    assert_matches!(found.mutex("known").try_lock().await, Err(Error::Busy { .. }));
     assert_eq!(guard.state(), HoldState::Held);
 }
 

@@ -1,5 +1,6 @@
 //! Holds, waiters and grants across a failover.
 
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::time::Instant;
 
@@ -67,7 +68,7 @@ async fn after_a_kill_holds_are_confirmed_or_reported_lost() {
     let promoted = group.wait_for_master_other_than(0).await;
     let other = keeper(&group).await;
     for name in ["renewed", "fixed"] {
-        assert!(matches!(other.mutex(name).try_lock().await, Err(Error::Busy { .. })));
+        assert_matches!(other.mutex(name).try_lock().await, Err(Error::Busy { .. }));
     }
     let taken = soon("the lost lock", other.mutex("gone").lock()).await.unwrap();
     assert!(taken.token() > gone.token(), "tokens rise over a failover");
@@ -163,7 +164,7 @@ async fn an_old_master_that_comes_back_grants_nothing() {
         );
 
         for keeper in [&first, &second, &third] {
-            assert!(matches!(keeper.mutex("mine").try_lock().await, Err(Error::Busy { .. })));
+            assert_matches!(keeper.mutex("mine").try_lock().await, Err(Error::Busy { .. }));
             let name = format!("new:{checks}");
             let new = soon("a new lock", keeper.mutex(&name).lock()).await.unwrap();
             assert!(has(&group, promoted, &name).await);
@@ -323,5 +324,5 @@ async fn a_master_without_its_replicas_stops_granting() {
     // The server measures the lag in whole seconds, once a second.
     assert_in_time!(cut.elapsed() < ms(5_000), "{:?}", cut.elapsed());
     let error = keeper.mutex("late").try_lock().await.unwrap_err();
-    assert!(matches!(error, Error::Refused { .. }), "{error:?}");
+    assert_matches!(error, Error::Refused { .. });
 }

@@ -1,5 +1,7 @@
 //! The permissions that a master and its sentinels need in addition to those of the objects.
 
+use std::assert_matches;
+
 use lockkeeper::{Error, Keeper, Lease, Refusal};
 use lockkeeper_testkit::{RedisFeature, RedisServer, ReplicatedGroup};
 use redis::cmd;
@@ -65,5 +67,5 @@ async fn each_permission_for_a_replicated_group_is_needed() {
     set_user(master, &format!("{MUTEX} {}", of_master.join(" "))).await;
     set_user(sentinel, "+subscribe &+switch-master").await;
     let error = soon("a refusal", use_mutex(&group)).await.unwrap_err();
-    assert!(matches!(error, Error::Refused { .. }), "{error:?}");
+    assert_matches!(error, Error::Refused { .. });
 }

@@ -1,5 +1,6 @@
 //! Unusual input from users and other programs: durations, names and numbers.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -147,7 +148,7 @@ async fn a_record_that_holds_no_token_is_reported_and_left_alone(layout: Layout)
     // A record of another type is no token either.
     for key in [CLOCK_KEY, peer] {
         let _: () = redis.ask(cmd("RPUSH").arg(key).arg("1")).await;
-        assert!(matches!(mutex.try_lock().await, Err(Error::Refused { .. })));
+        assert_matches!(mutex.try_lock().await, Err(Error::Refused { .. }));
         assert_eq!(written().await, [key]);
         let _: () = redis.ask(cmd("DEL").arg(key)).await;
     }
@@ -223,7 +224,7 @@ async fn assert_name_works(
         .await
         .unwrap_or_else(|error| panic!("{name:?}: {error}"));
     assert_eq!(redis.holder(name).await.as_deref(), Some(guard.owner()), "{name:?}");
-    assert!(matches!(second.try_lock().await, Err(Error::Busy { .. })));
+    assert_matches!(second.try_lock().await, Err(Error::Busy { .. }));
     assert!(other.inspect(name).await.unwrap().is_held());
 
     let waiting = spawn(async move { second.lock().await });

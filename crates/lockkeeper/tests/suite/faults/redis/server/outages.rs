@@ -2,6 +2,7 @@
 //!
 //! Calls fail on time, holds are lost at their deadline, and the keeper reconnects and works again afterwards.
 
+use std::assert_matches;
 use std::time::{Duration, Instant};
 
 use lockkeeper::Layout::{Plain, Redisson};
@@ -103,10 +104,7 @@ async fn waits_end_on_time((layout, fault): (Layout, Fault)) {
 
     let waited = soon("the wait that was under way", waiting).await.unwrap().map(|_| ());
     let generous_slack = Duration::from_millis(1500);
-    assert!(
-        matches!(waited, Err(Error::Unreachable { .. } | Error::TimedOut { .. })),
-        "{waited:?}"
-    );
+    assert_matches!(waited, Err(Error::Unreachable { .. } | Error::TimedOut { .. }));
     assert_in_time!(
         started.elapsed() < wait_timeout + generous_slack,
         "{waited:?} after {:?}",
@@ -277,7 +275,7 @@ async fn a_server_that_pauses_for_a_lease_costs_the_hold_and_reports_it((layout,
     wait_until("doubt", SOON, async || guard.state() != HoldState::Held).await;
     assert_eq!(guard.state(), HoldState::Doubtful, "time is still left");
     let reason = soon("the loss", guard.lost()).await;
-    assert!(matches!(reason, LossReason::RenewalFailed(_)), "{reason:?}");
+    assert_matches!(reason, LossReason::RenewalFailed(_));
     assert_in_time!(started.elapsed() < ms(1_400), "{:?}", started.elapsed());
 
     // Another process gets the lock only once the server runs again.

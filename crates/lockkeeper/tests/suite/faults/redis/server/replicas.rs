@@ -1,5 +1,6 @@
 //! One address that leads now to the master and now to a replica, as a load balancer's does.
 
+use std::assert_matches;
 use std::fmt::Debug;
 
 use futures_util::FutureExt;
@@ -37,15 +38,12 @@ async fn keeper_on_replica(redis: &ProxiedRedis) -> (Keeper, RedisServer) {
 
 fn assert_refused<T: Debug>(result: Result<T, Error>) {
     let error = result.unwrap_err();
-    assert!(
-        matches!(
-            error,
-            Error::Refused {
-                refusal: Refusal::ReadOnly,
-                ..
-            }
-        ),
-        "{error:?}"
+    assert_matches!(
+        error,
+        Error::Refused {
+            refusal: Refusal::ReadOnly,
+            ..
+        }
     );
     assert!(error.is_retryable());
     assert_eq!(error.effect(), Effect::None);

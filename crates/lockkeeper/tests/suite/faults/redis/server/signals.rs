@@ -1,5 +1,6 @@
 //! Subscriptions that are many, late, lost or refused.
 
+use std::assert_matches;
 use std::time::{Duration, Instant};
 
 use lockkeeper::{Error, Keeper, Layout, Lease};
@@ -25,7 +26,7 @@ async fn a_failed_subscription_does_not_poison_the_name() {
         redis.mutex(&waiter, "poison").max_wait(wait_timeout).lock(),
     )
     .await;
-    assert!(matches!(error, Error::TimedOut { .. }), "{error:?}");
+    assert_matches!(error, Error::TimedOut { .. });
     stuck.fired().await;
 
     // Later waits of the same keeper subscribe anew, and are all served.

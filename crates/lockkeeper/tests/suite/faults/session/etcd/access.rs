@@ -1,5 +1,6 @@
 //! Users, permissions and TLS.
 
+use std::assert_matches;
 use std::io::Write;
 use std::sync::{Arc, Mutex};
 
@@ -33,16 +34,13 @@ pub(super) async fn with_user(prefixes: &[&str]) -> Ensemble {
 
 #[track_caller]
 pub(super) fn assert_denied(error: &Error, advice: &str) {
-    assert!(
-        matches!(
-            error,
-            Error::Refused {
-                refusal: Refusal::Permission,
-                effect: Effect::None,
-                ..
-            }
-        ),
-        "{error:?}"
+    assert_matches!(
+        error,
+        Error::Refused {
+            refusal: Refusal::Permission,
+            effect: Effect::None,
+            ..
+        }
     );
     assert!(error.to_string().contains(advice), "{error}");
     assert!(!error.to_string().contains("hunter"), "{error}");
@@ -248,10 +246,7 @@ async fn tls_checks_both_certificates() {
         (url(&authority, "other.test", Some(&client)), "wrong name"),
     ] {
         let error = Keeper::connect(&url).await.unwrap_err();
-        assert!(
-            matches!(error, Error::Tls { fault, .. } if fault.to_string() == expected),
-            "{url}: {error}"
-        );
+        assert_matches!(error, Error::Tls { fault, .. } if fault.to_string() == expected, "{url}");
     }
 
     // In TLS 1.3 this rejection follows the handshake, so the client sees a broken connection.

@@ -3,6 +3,7 @@
 //! Such calls form a *group*, and timing decides which ones do. So a test repeats a round of calls in `wait_until`. The
 //! assertions must hold in every round, and the closure's result says whether the round had the group that is needed.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -85,7 +86,7 @@ async fn locks_and_unlocks_share_transactions_and_a_busy_name_costs_no_resend() 
         let lock_requests = keeper.round_trips() - before;
 
         let busy = results.remove(ODD);
-        assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
+        assert_matches!(busy, Err(Error::Busy { .. }));
         let guards = unwrap_all(results);
         // No request was sent twice. The busy attempt may have been a request of its own.
         assert!(lock_requests <= transactions_of(&guards) + 1);
@@ -156,7 +157,7 @@ async fn a_full_server_refuses_a_group_and_still_releases_its_names() {
         let mutex = keeper.mutex(name);
         let (unlocked, locked) = tokio::join!(guard.unlock(), mutex.try_lock());
         assert_eq!(unlocked.unwrap(), Unlocked::Freed);
-        assert!(matches!(locked, Err(Error::Refused { .. })), "{locked:?}");
+        assert_matches!(locked, Err(Error::Refused { .. }));
     };
     join_all(guards.into_iter().zip(new_names()).map(exchange)).await;
 

@@ -1,5 +1,6 @@
 //! Tests what the keeper stores in etcd, and how many requests that takes.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -35,7 +36,7 @@ async fn try_lock_is_one_transaction() {
     let transactions = async || metric(&server, &["grpc_server_started_total", "\"Txn\""]).await;
     let before = transactions().await;
     let first = holder.mutex("first").try_lock().await.unwrap();
-    assert!(matches!(other.mutex("first").try_lock().await, Err(Error::Busy { .. })));
+    assert_matches!(other.mutex("first").try_lock().await, Err(Error::Busy { .. }));
     let second = other.mutex("second").try_lock().await.unwrap();
 
     assert_eq!(transactions().await - before, 3);
@@ -191,7 +192,7 @@ async fn unrelated_data_is_neither_waited_for_nor_removed() {
         mutex.try_lock().await.map(drop),
         keeper.force_unlock("config").await.map(drop),
     ] {
-        assert!(matches!(result, Err(Error::WrongKind { .. })), "{result:?}");
+        assert_matches!(result, Err(Error::WrongKind { .. }));
     }
 
     assert!(scanned(&keeper, "*").await.is_empty());
@@ -235,7 +236,7 @@ async fn locks_with_a_longer_path_are_neither_waited_for_nor_removed() {
             team.try_lock().await.map(drop),
             outer.force_unlock("team").await.map(drop),
         ] {
-            assert!(matches!(result, Err(Error::WrongKind { .. })), "{result:?}");
+            assert_matches!(result, Err(Error::WrongKind { .. }));
         }
         assert_eq!(outer.inspect("team").await.unwrap().holders, []);
         guard.unlock().await.unwrap();
@@ -261,15 +262,12 @@ async fn a_full_server_says_what_to_do_and_still_releases() {
     assert!(!filled.status.success());
 
     let error = keeper.mutex("more").lock().await.unwrap_err();
-    assert!(
-        matches!(
-            error,
-            Error::Refused {
-                refusal: Refusal::OutOfMemory,
-                ..
-            }
-        ),
-        "{error}"
+    assert_matches!(
+        error,
+        Error::Refused {
+            refusal: Refusal::OutOfMemory,
+            ..
+        }
     );
     assert!(error.to_string().contains("alarm disarm"), "{error}");
 

@@ -1,6 +1,7 @@
 //! Tests failures of etcd's members. A keeper leaves a member that has gone silent, and moves its entries to a new etcd
 //! lease after a leader election.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
@@ -218,7 +219,7 @@ async fn the_grpc_proxy_is_refused_and_skipped() {
     let error = Keeper::connect(&with_parameters(&url(&[proxy]), LASTING))
         .await
         .unwrap_err();
-    assert!(matches!(error, Error::Refused { .. }), "{error:?}");
+    assert_matches!(error, Error::Refused { .. });
     assert!(error.to_string().contains("gRPC proxy"), "{error}");
 
     let [keeper] = keepers(&url(&[proxy, server.address(0)])).await;

@@ -1,5 +1,7 @@
 //! Tests that another application's data below a name is not downloaded.
 
+use std::assert_matches;
+
 use lockkeeper::ObjectKind;
 use lockkeeper_testkit::Relay;
 
@@ -20,8 +22,8 @@ async fn calls_stop_at_the_first_unrelated_keys() {
     let relay = Relay::start(server.address(0));
     let [keeper] = keepers(&format!("etcd://{}{root}", relay.address())).await;
     let mutex = keeper.mutex("data");
-    assert!(matches!(mutex.try_lock().await, Err(Error::WrongKind { .. })));
-    assert!(matches!(mutex.lock().await, Err(Error::WrongKind { .. })));
+    assert_matches!(mutex.try_lock().await, Err(Error::WrongKind { .. }));
+    assert_matches!(mutex.lock().await, Err(Error::WrongKind { .. }));
     let found = keeper.inspect("data").await.unwrap();
     assert_eq!(found.kind, Some(ObjectKind::Other("string")));
 

@@ -1,5 +1,6 @@
 //! Logging in: TLS, passwords, the unix socket, and servers that refuse.
 
+use std::assert_matches;
 use std::fs::read_to_string;
 use std::process::Command;
 use std::sync::{Arc, Mutex};
@@ -11,10 +12,7 @@ use super::{assert_refused, is_busy, lock, namespace, quiet, try_connect};
 
 #[track_caller]
 fn assert_tls_fault(result: Result<Keeper, Error>, expected: &str) {
-    assert!(
-        matches!(result, Err(Error::Tls { fault, .. }) if fault.to_string() == expected),
-        "{result:?}"
-    );
+    assert_matches!(result, Err(Error::Tls { fault, .. }) if fault.to_string() == expected);
 }
 
 /// The server accepts only TLS, and its certificate has the name `localhost` but no address.

@@ -1,6 +1,8 @@
 //! Tests session expiry. PostgreSQL expires nothing by itself, so each keeper extends its own sessions and removes the
 //! expired sessions of other keepers.
 
+use std::assert_matches;
+
 use futures_util::future::join_all;
 use lockkeeper::{Error, HoldState};
 use lockkeeper_testkit::{wait_until, with_parameters};
@@ -167,6 +169,6 @@ async fn holds_are_lost_with_their_rows_and_locking_goes_on() {
 
         timeout(LONG_TIMEOUT, guard.lost()).await.unwrap();
         assert!(lock(&keeper, "a").await.token() > guard.token());
-        assert!(matches!(guard.unlock().await, Err(Error::Lost { .. })));
+        assert_matches!(guard.unlock().await, Err(Error::Lost { .. }));
     }
 }

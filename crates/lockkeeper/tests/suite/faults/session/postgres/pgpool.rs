@@ -1,5 +1,6 @@
 //! Pgpool-II reports both an outage and a failed login as an internal error, with the SQLSTATE `XX000`.
 
+use std::assert_matches;
 use std::future::pending;
 
 use lockkeeper::{Error, Refusal};
@@ -72,7 +73,7 @@ async fn a_job_that_finishes_during_a_restart_does_not_run_again() {
     };
     tokio::join!(run, restart_after_rejections(&server, &pooler, || result.initialized()));
 
-    assert!(matches!(result.get(), Some(Ok(Some(())))), "{result:?}");
+    assert_matches!(result.get(), Some(Ok(Some(()))), "{result:?}");
     assert!(!runs(&job).await.unwrap());
 }
 

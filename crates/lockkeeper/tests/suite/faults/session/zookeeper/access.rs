@@ -1,5 +1,7 @@
 //! ACLs, quotas and TLS.
 
+use std::assert_matches;
+
 use lockkeeper::{Credentials, Effect, Error, Keeper, Refusal};
 use lockkeeper_testkit::{Authority, Ensemble, Store};
 use zookeeper_client::{Acl, Acls, AuthId, CreateMode, Error as DriverError, Permission};
@@ -16,15 +18,12 @@ fn url_with(namespace: &RelayedNamespace, login: &str) -> String {
 
 #[track_caller]
 fn assert_forbidden(error: &Error) {
-    assert!(
-        matches!(
-            error,
-            Error::Refused {
-                refusal: Refusal::Permission,
-                ..
-            }
-        ),
-        "{error:?}"
+    assert_matches!(
+        error,
+        Error::Refused {
+            refusal: Refusal::Permission,
+            ..
+        }
     );
     assert_eq!(error.effect(), Effect::None);
     assert!(!format!("{error} {error:?}").contains("sesame"));
@@ -46,7 +45,7 @@ async fn a_new_root_belongs_to_the_user_who_created_it() {
 
     let builder = Keeper::builder().credentials(async |_| Ok(Credentials::password("sesame")));
     let other = builder.connect(&url_with(&namespace, "shop@")).await.unwrap();
-    assert!(matches!(other.mutex("a").try_lock().await, Err(Error::Busy { .. })));
+    assert_matches!(other.mutex("a").try_lock().await, Err(Error::Busy { .. }));
 }
 
 #[test(stores)]
@@ -147,10 +146,7 @@ async fn an_ancestors_acl_that_would_lock_the_keeper_out_causes_a_warning() {
         keeper.mutex("a").lock().await.unwrap().unlock().await.unwrap();
 
         let lines = warnings.lines();
-        assert!(
-            matches!(&lines[..], [line] if line.contains("open to everybody")),
-            "{lines:?}"
-        );
+        assert_matches!(&lines[..], [line] if line.contains("open to everybody"), "{lines:?}");
     }
 }
 
@@ -214,10 +210,7 @@ async fn tls_checks_both_certificates() {
         (url(&authority), "client certificate"),
     ] {
         let error = Keeper::connect(&url).await.unwrap_err();
-        assert!(
-            matches!(error, Error::Tls { fault, .. } if fault.to_string() == expected),
-            "{error:?}"
-        );
+        assert_matches!(error, Error::Tls { fault, .. } if fault.to_string() == expected);
     }
 
     // The authority is missing, the expected name is wrong, the URL is for plain text, or the server is.

@@ -1,5 +1,7 @@
 //! Nodes, containers and watches.
 
+use std::assert_matches;
+
 use lockkeeper::Error;
 use lockkeeper_testkit::{Store, wait_until};
 use zookeeper_client::{Acls, Client, CreateMode};
@@ -30,10 +32,7 @@ async fn tokens_rise_although_a_deleted_container_restarts_its_numbers() {
     for _ in 0..3 {
         let guard = keeper.mutex("a").try_lock().await.unwrap();
         let children = client.list_children(&namespace.path("a")).await.unwrap();
-        assert!(
-            matches!(&children[..], [only] if only.ends_with("-lock-0000000000")),
-            "{children:?}"
-        );
+        assert_matches!(&children[..], [only] if only.ends_with("-lock-0000000000"), "{children:?}");
 
         assert!(last < Some(guard.token()));
         last = Some(guard.token());
@@ -55,7 +54,7 @@ async fn the_next_number_under_a_new_container_does_not_grant_the_lock() {
     wait_for_no_nodes(&namespace, &client).await;
 
     let _guard = other.mutex("a").try_lock().await.unwrap();
-    assert!(matches!(keeper.mutex("a").try_lock().await, Err(Error::Busy { .. })));
+    assert_matches!(keeper.mutex("a").try_lock().await, Err(Error::Busy { .. }));
 }
 
 #[test(wire)]
@@ -78,7 +77,7 @@ async fn odd_names_are_separate_locks() {
     let mut guards = Vec::new();
     for name in names {
         guards.push(keeper.mutex(name).try_lock().await.unwrap());
-        assert!(matches!(other.mutex(name).try_lock().await, Err(Error::Busy { .. })));
+        assert_matches!(other.mutex(name).try_lock().await, Err(Error::Busy { .. }));
     }
 
     let mut scan = other.scan("*").unwrap();

@@ -1,5 +1,6 @@
 //! The timeout of a session, and its move to another connection.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::{HoldState, Keeper, Lease};
@@ -37,7 +38,7 @@ async fn a_session_survives_its_connection_and_is_replaced_once_it_expires() {
     // Both are silent, so the session expires.
     relays[1].hold();
     let successor = waiter.await.unwrap();
-    assert!(matches!(guard.state(), HoldState::Lost(_)), "two holders");
+    assert_matches!(guard.state(), HoldState::Lost(_), "two holders");
 
     relays[0].release();
     assert!(spawn_waiter(&keeper, "b").await.unwrap().token() > successor.token());
