@@ -21,10 +21,11 @@ forwarded, so that a service can reload. A standby ignores them. SIGHUP stops lo
 closed.
 
 In a Kubernetes pod, --url kubernetes:// stores the election in the Lease object called NAME, and needs no other \
-server. NAME may then have only lower-case letters, digits, dashes and dots. For a command that is meant to end, such \
-as a migration in an init container, add --once. Each pod then runs COMMAND once, one pod at a time. But if COMMAND is \
-stopped, a database still finishes its last statement, and the next pod does not wait for that. So keep your migration \
-tool's own lock.";
+server. Outside a pod, --url 'kubernetes://?context=dev' uses the context dev of your kubeconfig. On Kubernetes, NAME \
+may have only lower-case letters, digits, dashes and dots. For a command that is meant to end, such as a migration in \
+an init container, add --once. Each pod then runs COMMAND once, one pod at a time. But if COMMAND is stopped, a \
+database still finishes its last statement, and the next pod does not wait for that. So keep your migration tool's own \
+lock.";
 
 /// `lockkeeper elect`.
 #[derive(Debug, Args)]

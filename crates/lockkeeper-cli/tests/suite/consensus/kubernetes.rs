@@ -1,7 +1,7 @@
 //! The CLI on a real Kubernetes API server.
 
-use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::{env, fs};
 
 use lockkeeper_testkit::{KubernetesCluster, Process};
 use serde_json::{Value, json};
@@ -90,6 +90,8 @@ async fn an_operator_uses_a_context_that_kubectl_has_written() {
         assert!(kubectl.output().unwrap().status.success(), "{arguments:?}");
     }
 
+    // kubectl skips a listed file that is missing.
+    let kubeconfig = PathBuf::from(env::join_paths([folder.path().join("absent"), kubeconfig]).unwrap());
     let url = format!("kubernetes://?context={CONTEXT}");
     for (line, part) in [
         ("elect --once janitor -- echo leading", "leading"),
@@ -114,7 +116,7 @@ fn an_unreadable_kubeconfig_is_named_and_not_quoted() {
     let malformed = folder.path().join("malformed");
     fs::write(&malformed, "users:\n- name: a\n  user: {token: hunter2\n").unwrap();
 
-    for (kubeconfig, cause) in [(malformed, "is malformed"), (folder.path().join("absent"), "absent")] {
+    for (kubeconfig, cause) in [(malformed, "malformed: line"), (folder.path().join("absent"), "absent")] {
         let (code, output) = run_with_kubeconfig(&kubeconfig, "kubernetes://?context=a", "show janitor");
         assert_eq!(code, Some(exit::USAGE), "{output}");
         assert_contains(&output, cause);

@@ -184,7 +184,7 @@ impl KubernetesConfig {
     /// Returns the token for one request.
     pub(super) async fn current_token(&self) -> Result<Option<String>, StepError> {
         match self.token_source() {
-            Some(source) => source.token().await.map(Some).map_err(StepError::not_sent),
+            Some(source) => source.token().await.map(Some),
             None => Ok(self.options.current_login(&self.address()).await?.password),
         }
     }

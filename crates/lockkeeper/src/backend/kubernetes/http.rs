@@ -26,7 +26,7 @@ use super::transport::{ApiReply, ApiRequest, ApiTraffic, ApiTransport};
 use crate::base::task;
 use crate::base::timeouts::{CONNECT_INTERVAL, MAX_REQUEST_TIMEOUT, MIN_POLL_PAUSE};
 use crate::connect::{ConnectPace, ConnectUrgency, HostAddress, HostSearch, IdleConnections, Reusable};
-use crate::engine::{Cause, StepError};
+use crate::engine::{Cause, StepError, no_reply};
 use crate::error::Effect;
 
 /// The most requests of one class ([`ApiTraffic`]) that may wait for a reply at once. Each needs its own connection.
@@ -83,7 +83,7 @@ impl ApiTransport for HttpTransport {
     fn log_in(&self) -> BoxFuture<'_, Result<(), StepError>> {
         Box::pin(async {
             match self.config.token_source() {
-                Some(source) => source.token().await.map(drop).map_err(StepError::not_sent),
+                Some(source) => source.token().await.map(drop),
                 None => Ok(()),
             }
         })
@@ -102,7 +102,7 @@ impl HttpTransport {
 
     fn timed_out(&self, timeout: Duration) -> Cause {
         match self.config.token_source().and_then(TokenSource::running_program) {
-            Some(program) => Cause::no_reply("token", program, timeout),
+            Some(program) => Cause::Unreachable(no_reply(&format!("token from {program}"), timeout)),
             None => Cause::no_reply("reply", self.config.address(), timeout),
         }
     }

@@ -1,8 +1,9 @@
 //! Reads one context of the user's kubeconfig, with the crate `kube`.
 //!
-//! `kube` finds and merges the files, and runs a [login program](super::login). It sends no request.
+//! `kube` parses and merges the files, and runs a [login program](super::login). It sends no request.
 
-use std::path::PathBuf;
+use std::env;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use base64::Engine;
@@ -29,7 +30,23 @@ const MAX_LISTED_CONTEXTS: usize = 10;
 
 /// Reads the files that `KUBECONFIG` lists, or else `~/.kube/config`.
 pub(super) fn read_context(name: &str, tls: TlsSettings) -> Result<ApiServer, Error> {
-    context_in(Kubeconfig::read().map_err(unreadable)?, name, tls)
+    let files: Vec<_> = match env::var_os("KUBECONFIG").filter(|list| !list.is_empty()) {
+        Some(list) => env::split_paths(&list).collect(),
+        None => vec![env::home_dir().unwrap_or_default().join(".kube/config")],
+    };
+    if !files.iter().any(|file| file.exists()) {
+        return Err(invalid(format!(
+            "there is no kubeconfig at {files:?}; name yours in KUBECONFIG"
+        )));
+    }
+
+    // Like kubectl, and unlike `Kubeconfig::read`, skip a listed file that does not exist.
+    let mut merged = Kubeconfig::default();
+    for file in files.iter().filter(|file| file.exists()) {
+        let read = Kubeconfig::read_from(file).and_then(|next| merged.merge(next));
+        merged = read.map_err(|error| unreadable(file, error))?;
+    }
+    context_in(merged, name, tls)
 }
 
 /// Finds the server of a context. `tls` has the URL's settings, which win over those of the context.
@@ -61,7 +78,7 @@ pub(super) fn context_in(mut kubeconfig: Kubeconfig, name: &str, tls: TlsSetting
     // Like kubectl, send no login in plain text.
     if is_encrypted {
         server.tls = Some(complete_tls(tls, &cluster, &config.auth_info).map_err(|problem| unusable(&problem))?);
-        add_token(&mut server, config);
+        add_token(&mut server, config).map_err(|problem| unusable(&problem))?;
     }
     Ok(server)
 }
@@ -71,11 +88,21 @@ fn cluster_of<'a>(kubeconfig: &'a Kubeconfig, name: &str) -> Result<&'a Cluster,
     let Some(context) = named.and_then(|named| named.context.as_ref()) else {
         let listed = kubeconfig.contexts.iter().take(MAX_LISTED_CONTEXTS);
         let listed: Vec<_> = listed.map(|context| &context.name).collect();
+        let escaping = if name.contains(' ') { "; write + as %2B" } else { "" };
         return Err(invalid(format!(
-            "the kubeconfig has no context {name:?}; choose one from `kubectl config get-contexts`, which begins with \
-             {listed:?}"
+            "the kubeconfig has no context {name:?}, but for example {listed:?}; see `kubectl config \
+             get-contexts`{escaping}"
         )));
     };
+
+    // `kube` would connect without a login.
+    let is_missing =
+        |user: &&String| !user.is_empty() && kubeconfig.auth_infos.iter().all(|known| known.name != **user);
+    if let Some(user) = context.user.as_ref().filter(is_missing) {
+        return Err(invalid(format!(
+            "the kubeconfig lacks the user {user:?} of the context {name:?}"
+        )));
+    }
 
     let wanted = &context.cluster;
     let named = kubeconfig.clusters.iter().find(|cluster| cluster.name == *wanted);
@@ -146,28 +173,27 @@ fn pem(field: &'static str, data: Option<&str>, file: Option<&str>) -> Result<Op
 }
 
 /// Gives the server the token of the context's user. The order of the sources is kubectl's.
-fn add_token(server: &mut ApiServer, config: Config) {
+fn add_token(server: &mut ApiServer, config: Config) -> Result<(), String> {
     let user = &config.auth_info;
     if let Some(file) = &user.token_file {
-        server.token_source = Some(TokenSource::File(TokenFile::named(PathBuf::from(file))));
+        server.token_source = Some(TokenSource::File(TokenFile::named(PathBuf::from(file))?));
     } else if let Some(token) = &user.token {
         server.fixed_token = Some(token.expose_secret().to_owned());
     } else if user.exec.is_some() || user.auth_provider.is_some() {
         server.token_source = Some(TokenSource::Program(LoginProgram::new(config)));
     }
+    Ok(())
 }
 
-fn unreadable(error: KubeconfigError) -> Error {
+fn unreadable(file: &Path, error: KubeconfigError) -> Error {
     let problem = match error {
         // The parser's message quotes the file, which has tokens and keys.
         KubeconfigError::Parse(error) => match error.location() {
             Some(location) => format!("line {} is malformed; see `kubectl config view`", location.line()),
             None => "it is malformed; see `kubectl config view`".to_owned(),
         },
-        KubeconfigError::ReadConfig(error, file) => format!("{}: {error}", file.display()),
+        KubeconfigError::ReadConfig(error, _) => error.to_string(),
         other => other.to_string(),
     };
-    invalid(format!(
-        "cannot read the kubeconfig, which is KUBECONFIG or else ~/.kube/config: {problem}"
-    ))
+    invalid(format!("cannot read the kubeconfig {}: {problem}", file.display()))
 }

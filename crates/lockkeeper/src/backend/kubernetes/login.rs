@@ -3,7 +3,7 @@
 //! The program runs for the first request, and again whenever the server rejects its token. It often takes longer than
 //! a request may. So it runs on a thread of its own, outlasts the request that started it, and serves all that wait.
 
-use std::io::{self, IsTerminal};
+use std::io::{self, ErrorKind, IsTerminal};
 use std::sync::Mutex;
 use std::time::Duration;
 use std::{fmt, thread};
@@ -18,15 +18,27 @@ use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use self::LoginFailure::{Failed, Unusable};
 use super::layers::headers_of;
 use super::transport::quotable;
 use crate::base::lock;
+use crate::engine::{Cause, StepError};
+use crate::error::{InputError, InvalidInput};
 
 /// How long one run may take. That includes a person's login in a browser.
 const LOGIN_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// One run of the program. An error is the end of a sentence about it.
-type LoginRun = Shared<BoxFuture<'static, Result<String, String>>>;
+/// One run of the program.
+type LoginRun = Shared<BoxFuture<'static, Result<String, LoginFailure>>>;
+
+/// Why a run has given no token. Each text is the end of a sentence about the program.
+#[derive(Clone)]
+enum LoginFailure {
+    /// Another run may succeed.
+    Failed(String),
+    /// The user must correct the setup.
+    Unusable(String),
+}
 
 pub(super) struct LoginProgram {
     config: Box<Config>,
@@ -49,13 +61,19 @@ impl LoginProgram {
     }
 
     /// Returns the latest token. If there is none, it waits for a run of the program.
-    pub(super) async fn token(&self) -> Result<String, String> {
+    pub(super) async fn token(&self) -> Result<String, StepError> {
         let run = {
             let mut latest = lock(&self.latest);
             latest.take_if(|run| matches!(run.peek(), Some(Err(_))));
             latest.get_or_insert_with(|| start(Config::clone(&self.config))).clone()
         };
-        run.await.map_err(|problem| format!("{self} {problem}"))
+        run.await.map_err(|failure| match failure {
+            Failed(problem) => StepError::not_sent(format!("{self} {problem}")),
+            Unusable(problem) => {
+                let error = InputError(InvalidInput::Configuration, format!("{self} {problem}"));
+                StepError::none(Cause::Invalid(error))
+            }
+        })
     }
 
     /// Forgets a token that the server has rejected, unless another request has replaced it already.
@@ -97,29 +115,33 @@ fn start(config: Config) -> LoginRun {
 
     let result = timeout(LOGIN_TIMEOUT, result);
     let login = async move {
-        started.map_err(|error| format!("could not be started: {error}"))?;
+        started.map_err(|error| Failed(format!("could not be started: {error}")))?;
         match result.await {
             Ok(Ok(token)) => token,
             // `kube` panics on such a token.
-            Ok(Err(_)) => Err("returned a token with a character that HTTP does not allow".to_owned()),
-            Err(_) => Err(format!("has not finished within {LOGIN_TIMEOUT:?}")),
+            Ok(Err(_)) => Err(Unusable(
+                "returned a token with a character that HTTP does not allow".to_owned(),
+            )),
+            Err(_) => Err(Failed(format!(
+                "has not finished within {LOGIN_TIMEOUT:?}; it can ask questions only on a terminal"
+            ))),
         }
     };
     login.boxed().shared()
 }
 
 /// Blocks until the program has ended.
-fn run(config: &Config) -> Result<String, String> {
-    let no_token = || "returned no token; if it returns a client certificate, use `kubectl proxy`".to_owned();
+fn run(config: &Config) -> Result<String, LoginFailure> {
+    let no_token = || Unusable("returned no token; if it returns a client certificate, use `kubectl proxy`".to_owned());
     let layer = config.auth_layer().map_err(|error| match error {
         kube::Error::Auth(error) => describe(&error),
-        other => format!("failed: {other}"),
+        other => Failed(format!("failed: {other}")),
     })?;
     let layer = layer.ok_or_else(no_token)?;
 
     // If the token expires within a minute, the layer runs the program once more, for which it needs a runtime.
     let runtime = Builder::new_current_thread().build();
-    let runtime = runtime.map_err(|error| format!("could not be started: {error}"))?;
+    let runtime = runtime.map_err(|error| Failed(format!("could not be started: {error}")))?;
     let headers = runtime.block_on(headers_of(&layer));
     let headers = headers.map_err(|error| error.downcast_ref().map_or_else(no_token, describe))?;
 
@@ -129,14 +151,18 @@ fn run(config: &Config) -> Result<String, String> {
 }
 
 /// Some of `kube`'s own messages quote the program's standard output, which may have a token.
-fn describe(error: &AuthError) -> String {
+fn describe(error: &AuthError) -> LoginFailure {
     match error {
-        AuthError::AuthExecStart(error) => format!("could not be started: {error}; is it installed, and in PATH?"),
+        AuthError::AuthExecStart(error)
+            if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) =>
+        {
+            Unusable(format!("cannot be run: {error}; is it installed?"))
+        }
         AuthError::AuthExecRun { out, .. } => match quotable(&String::from_utf8_lossy(&out.stderr)) {
-            message if message.is_empty() => format!("failed with {}", out.status),
-            message => format!("failed with {}: {message}", out.status),
+            message if message.is_empty() => Failed(format!("failed with {}", out.status)),
+            message => Failed(format!("failed with {}: {message}", out.status)),
         },
-        AuthError::AuthExecParse(_) => "printed something other than an ExecCredential".to_owned(),
-        other => format!("failed: {other}"),
+        AuthError::AuthExecParse(_) => Failed("printed something other than an ExecCredential".to_owned()),
+        other => Failed(format!("failed: {other}")),
     }
 }

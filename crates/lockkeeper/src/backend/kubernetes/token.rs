@@ -8,6 +8,7 @@ use std::sync::Mutex;
 use super::login::LoginProgram;
 use crate::base::file::read_small_file;
 use crate::base::lock;
+use crate::engine::StepError;
 
 const POD_ADVICE: &str = "the pod needs automountServiceAccountToken: true";
 
@@ -20,9 +21,9 @@ pub(super) enum TokenSource {
 }
 
 impl TokenSource {
-    pub(super) async fn token(&self) -> Result<String, String> {
+    pub(super) async fn token(&self) -> Result<String, StepError> {
         match self {
-            Self::File(file) => file.read(),
+            Self::File(file) => file.read().map_err(StepError::not_sent),
             #[cfg(feature = "kubeconfig")]
             Self::Program(program) => program.token().await,
         }
@@ -67,14 +68,16 @@ impl TokenFile {
         }
     }
 
-    /// The file that a kubeconfig names.
+    /// The file that a kubeconfig names. Fails if it cannot be read now.
     #[cfg(feature = "kubeconfig")]
-    pub(super) fn named(path: PathBuf) -> Self {
-        Self {
+    pub(super) fn named(path: PathBuf) -> Result<Self, String> {
+        let file = Self {
             path,
             advice: "correct tokenFile in the kubeconfig",
             last_token: Mutex::default(),
-        }
+        };
+        file.read()?;
+        Ok(file)
     }
 
     /// Falls back on the last token, so that a process without a free descriptor can renew on its open connection.

@@ -1,6 +1,7 @@
 //! The contexts of a kubeconfig. The CLI's tests cover how its files are found.
 
 use std::path::Path;
+use std::time::Duration;
 use std::{assert_matches, fs};
 
 use base64::Engine;
@@ -12,10 +13,13 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::backend::kubernetes::config::KubernetesConfig;
+use crate::backend::kubernetes::http::HttpTransport;
 use crate::backend::kubernetes::kubeconfig::context_in;
+use crate::backend::kubernetes::transport::{ApiRequest, ApiTraffic, ApiTransport};
 use crate::connect::TlsSettings;
 use crate::connect::url::ServerUrl;
-use crate::{Error, Keeper, Refusal};
+use crate::engine::Cause;
+use crate::{Effect, Error, Keeper, Refusal};
 
 const URL: &str = "kubernetes://?context=ours";
 
@@ -30,6 +34,7 @@ fn parse(url: &str, cluster: &Value, user: &Value) -> Result<KubernetesConfig, E
             { "name": "production", "context": { "cluster": "production", "user": "production" } },
             { "name": "ours", "context": { "cluster": "ours", "user": "ours", "namespace": "shop" } },
             { "name": "broken", "context": { "cluster": "absent" } },
+            { "name": "ghost", "context": { "cluster": "ours", "user": "absent" } },
         ],
         "clusters": [
             { "name": "production", "cluster": { "server": "https://production.invalid" } },
@@ -137,9 +142,17 @@ fn an_unusable_context_gets_advice_without_its_secrets() {
     let api = json!({ "server": "https://api" });
     let token = json!({ "token": "hunter2" });
     for (context, cluster, user, advice) in [
-        ("", &api, &token, r#"["production", "ours", "broken"]"#),
+        ("", &api, &token, r#"["production", "ours", "broken", "ghost"]"#),
         ("Ours", &api, &token, r#"no context "Ours""#),
         ("broken", &api, &token, r#"lacks the cluster "absent""#),
+        ("ghost", &api, &token, r#"lacks the user "absent""#),
+        ("a+b", &api, &token, "%2B"),
+        (
+            "ours",
+            &api,
+            &json!({ "tokenFile": "/nonexistent" }),
+            "correct tokenFile",
+        ),
         ("ours", &json!({}), &token, "url is missing"),
         ("ours", &json!({ "server": "api:6443" }), &token, "https://"),
         (
@@ -179,6 +192,7 @@ fn an_unusable_context_gets_advice_without_its_secrets() {
 async fn a_token_file_may_end_in_a_newline_and_is_read_again() {
     let folder = TempDir::new().unwrap();
     let file = folder.path().join("token");
+    fs::write(&file, "").unwrap();
     let config = parse_user(&json!({ "tokenFile": file }));
 
     for (text, token) in [("first\n", "first"), ("rotated\r\n", "rotated")] {
@@ -206,13 +220,24 @@ async fn a_crowd_shares_one_login_which_outlasts_its_first_request() {
 async fn a_failed_login_names_its_cause_without_the_programs_output() {
     let certificate = r#"echo '{"status": {"clientCertificateData": "a", "clientKeyData": "hunter2"}}'"#;
     let script = |script| user_with_script(script, Path::new("hunter2"));
-    for (user, cause) in [
-        (json!({ "exec": { "command": "lockkeeper-absent" } }), "is it installed"),
-        (script("echo hunter2; echo log in first >&2; exit 3"), "3: log in first"),
-        (script("echo hunter2"), "ExecCredential"),
-        (script(certificate), "client certificate"),
+    // The last column says whether a retry may help.
+    for (user, cause, is_transient) in [
+        (
+            json!({ "exec": { "command": "lockkeeper-absent" } }),
+            "is it installed",
+            false,
+        ),
+        (
+            script("echo hunter2; echo log in first >&2; exit 3"),
+            "3: log in first",
+            true,
+        ),
+        (script("echo hunter2"), "ExecCredential", true),
+        (script(certificate), "client certificate", false),
     ] {
-        let message = format!("{:?}", parse_user(&user).current_token().await.unwrap_err());
+        let error = parse_user(&user).current_token().await.unwrap_err();
+        let message = format!("{error:?}");
+        assert_eq!(error.is_transient(), is_transient, "{message}");
         assert!(message.contains("login program"), "{message}");
         assert!(message.contains(cause), "{message}");
         assert!(!message.contains("hunter2"), "{message}");
@@ -261,6 +286,21 @@ async fn a_login_that_stays_rejected_is_reported() {
         })
     );
     assert_eq!(printer.runs(), 2);
+}
+
+#[test(timed)]
+async fn a_timeout_during_a_login_does_not_blame_the_server() {
+    let printer = TokenPrinter::new("late");
+    let transport = HttpTransport::new(parse_user(&printer.user("sleep 1")));
+    let request = ApiRequest::Put("/".to_owned(), String::new());
+
+    let reply = transport
+        .send(request, ApiTraffic::Leader, Duration::from_millis(1))
+        .await;
+
+    let error = reply.err().unwrap();
+    assert_matches!(&error.cause, Cause::Unreachable(detail) if detail.contains("no token from the kubeconfig's login"));
+    assert_eq!(error.effect, Effect::None);
 }
 
 /// Connecting has four seconds by default.
