@@ -71,7 +71,7 @@ pub(crate) mod seeded {
         }
     }
 
-    pub(super) fn is_seeded() -> bool {
+    pub(crate) fn is_seeded() -> bool {
         IS_SEEDED.get()
     }
 

@@ -18,6 +18,12 @@ pub(super) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>
         return Ok(vec![SocketAddr::new(address, port)]);
     }
 
+    // The list of running lookups is shared by all threads, so one simulation would see those of another.
+    #[cfg(feature = "__simulation")]
+    if super::simulated::network().is_some() {
+        return ask_resolver(host, port).await;
+    }
+
     // The system's lookup cannot be cancelled. A task keeps it listed for the callers that time out after this one.
     let running = RunningLookup::of(host);
     let host = host.to_owned();
@@ -33,6 +39,10 @@ pub(crate) async fn ask_resolver(host: &str, port: u16) -> io::Result<Vec<Socket
     #[cfg(test)]
     if let Some(addresses) = super::tests::look_up(host).await {
         return Ok(addresses);
+    }
+    #[cfg(feature = "__simulation")]
+    if let Some(network) = super::simulated::network() {
+        return Ok(network.resolve(host));
     }
     Ok(tokio::net::lookup_host((host, port)).await?.collect())
 }

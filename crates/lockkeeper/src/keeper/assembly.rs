@@ -46,6 +46,11 @@ impl KeeperBuilder {
         if ManualClock::of(&*clock).is_some() {
             return Err(invalid("a server cannot follow a ManualClock; use the embedded engine"));
         }
+
+        #[cfg(feature = "__simulation")]
+        if crate::connect::simulated::network().is_some() {
+            return Ok((Executor::shared(tokio::runtime::Handle::current()), clock));
+        }
         Ok((Executor::thread()?, clock))
     }
 

@@ -11,7 +11,7 @@ use crate::service::hold::Hold;
 pub struct ValidHold {
     pub(super) name: String,
     /// The ids under which the hold is stored: its owner id, or one for each permit.
-    pub(super) ids: Vec<String>,
+    pub ids: Vec<String>,
     /// The time until its deadline, on the holder's clock.
     pub remaining: Duration,
 }

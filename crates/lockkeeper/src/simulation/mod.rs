@@ -4,6 +4,9 @@
 //! keeper runs the library's real services, but its requests cross a [`Network`] that can inject faults. They arrive at
 //! an in-memory *model* of the server, such as the [`RedisModel`].
 //!
+//! The simulation of Redis's deployments uses only [`use_network`], which keeps the real back end and replaces its
+//! sockets.
+//!
 //! All tasks run on the caller's runtime, which must be a current-thread runtime with tokio's clock paused. That clock
 //! is the *virtual time*: it jumps to the next timer whenever all tasks are idle.
 
@@ -30,6 +33,7 @@ pub use self::redis::{ModelOptions, ModelServer, RedisDefect, RedisModel};
 #[cfg(feature = "etcd")]
 pub use self::session::{Flavour, SessionBackup, SessionDefect, SessionModel, SessionOptions};
 pub use crate::base::random::seeded::{Seeded, seed};
+pub use crate::connect::simulated::{ByteNetwork, ByteStream, use_network};
 
 /// Creates the error for a lost hold. A test outside this crate cannot do that, because the variant is not exhaustive.
 #[must_use]

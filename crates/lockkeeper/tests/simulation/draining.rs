@@ -18,12 +18,11 @@ use tokio::time::{sleep, timeout};
 
 use crate::fixture::fleet::{Fleet, STORES, Store};
 use crate::fixture::{
-    WallClock, Warnings, duration_of, hourly, locking, ms, runs, secs, soon, spawn, succeeding, timed, utc,
-    within_an_hour,
+    WallClock, Warnings, duration_of, hourly, in_virtual_time, locking, ms, runs, secs, soon, spawn, succeeding, timed,
+    utc, within_an_hour,
 };
 use crate::jobs::mark_writes;
 use crate::winding_down::{assert_just_after, stop_slowly};
-use crate::world::in_virtual_time;
 
 /// Longer than a lease, so the work finishes only if the drain renews it.
 const WORK: Duration = secs(40);

@@ -6,12 +6,11 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use tokio::sync::watch::Sender;
-
 use super::config::RedisConfig;
 use super::endpoint::{Endpoint, Master};
 use super::restart::Restarts;
 use crate::base::lock;
+use crate::base::watch::Sender;
 
 /// The host name of one engine.
 pub(super) struct HostName {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Once};
 
 use futures_util::future::BoxFuture;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
 use super::config::RedisConfig;
 use super::confirmation::{Verdict, Warnings};
@@ -20,6 +20,7 @@ use super::sentinel::Sentinels;
 use super::uptime::Uptime;
 use crate::base::clock::{Clock, Moment};
 use crate::base::timeouts::ReplyPace;
+use crate::base::watch;
 use crate::engine::StepError;
 use crate::error::Refusal;
 

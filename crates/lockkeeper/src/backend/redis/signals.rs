@@ -130,9 +130,10 @@ impl Subscriber {
         };
 
         tokio::select! {
-            _ = self.serve(&connection, &pushes, broken_before) => {}
+            biased;
             () = pushes.broken.notified() => {}
             () = connection.endpoint.retired.wait() => {}
+            _ = self.serve(&connection, &pushes, broken_before) => {}
         }
 
         for channel in self.wanted.values() {
@@ -178,7 +179,8 @@ impl Subscriber {
 
             let retry = self.refused.values().map(|refused| refused.retry_at).min();
             tokio::select! {
-                change = self.changes.recv() => self.apply(change?),
+                // The timers come first, so that a stream of changes cannot starve them.
+                biased;
                 () = sleep_until(next_heartbeat), if !self.wanted.is_empty() => {
                     next_heartbeat = Instant::now() + PING_INTERVAL;
                     // Another connection may have found that the server was demoted. It may also have been closed for
@@ -193,6 +195,7 @@ impl Subscriber {
                 () = sleep_until(retry.unwrap_or(next_heartbeat)), if retry.is_some() => {
                     self.dirty.extend(self.refused.keys().cloned());
                 }
+                change = self.changes.recv() => self.apply(change?),
             }
         }
     }

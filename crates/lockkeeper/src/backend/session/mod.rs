@@ -48,7 +48,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::{FutureExt, TryFutureExt};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, OnceCell, Semaphore, SetOnce, mpsc, oneshot, watch};
+use tokio::sync::{Notify, OnceCell, Semaphore, SetOnce, mpsc, oneshot};
 use tokio::time::{self, sleep};
 
 use self::barrier::RoundPhase;
@@ -71,6 +71,7 @@ use crate::base::process::ProcessId;
 use crate::base::random::HashMap;
 use crate::base::task;
 use crate::base::timeouts::MIN_POLL_PAUSE;
+use crate::base::watch;
 use crate::engine::object::ServerQueue;
 use crate::engine::{
     Acquire, Acquired, Answer, Channel, Cursor, Engine, Freshness, JOB, Layout, Listing, PEEK_BATCH, Peeks,
@@ -100,8 +101,7 @@ pub(crate) struct SessionEngine {
     /// Counts the lost sessions. `Engine::failovers` returns this count, because a lost session can end holds just as a
     /// failover on Redis can. The services then check which holds still exist.
     lost_sessions: watch::Sender<u64>,
-    /// Wakes the contenders when a session is lost. They do not subscribe to `lost_sessions`, because a `watch` channel
-    /// wakes its receivers in a random order, which the simulation's seed could not replay.
+    /// Wakes the contenders when a session is lost.
     session_lost: Notify,
     /// Is set when the keeper closes. No session is opened after that.
     closed: SetOnce<()>,

@@ -24,12 +24,13 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
-use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::base::lock;
 use crate::base::timeouts::{Backoff, CONNECT_INTERVAL, NO_REPLY_AFTER};
+use crate::base::watch;
 use crate::engine::StepError;
 
 /// A server counts as overloaded for this many times as long as its slow handshake took.

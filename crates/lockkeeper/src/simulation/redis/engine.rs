@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::replica::ModelConnection;
@@ -27,6 +27,7 @@ use crate::base::lock;
 use crate::base::name::Name;
 use crate::base::pattern::Pattern;
 use crate::base::process::ProcessId;
+use crate::base::watch;
 use crate::engine::{
     Answer, Cursor, Engine, Freshness, Listing, Occupied, PEEK_BATCH, Peeks, ProcessFuture, ProcessRequest, Release,
     Released, Reply, SignalTable, Step, StepError, StepFuture, StepOrigin, Subscription, Target, Topic, UseBy,

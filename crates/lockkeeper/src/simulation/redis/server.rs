@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
 use super::RedisDefect;
 use super::replica::Replica;
@@ -16,6 +16,7 @@ use crate::backend::recipes::store::keyspace::Keyspace;
 use crate::backend::recipes::store::{Now, Store};
 use crate::base::clock::Moment;
 use crate::base::process::{Process, ProcessId};
+use crate::base::watch;
 use crate::base::{Locked, lock};
 use crate::engine::{KnownProcess, ProcessList, ProcessRequest, SignalTable, Subscription};
 use crate::simulation::network::{Link, Network};
@@ -184,7 +185,8 @@ impl ModelServer {
 
     /// Registers a keeper, and returns the channel on which it learns of failovers.
     pub(super) fn add_client(&self, id: ProcessId, link: &Link, disconnections: Arc<Notify>) -> watch::Receiver<u64> {
-        let (failovers, count) = watch::channel(0);
+        let failovers = watch::Sender::new(0);
+        let count = failovers.subscribe();
         self.state().clients.push(Client {
             id,
             link: link.clone(),

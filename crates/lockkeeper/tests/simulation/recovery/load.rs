@@ -10,8 +10,9 @@ use lockkeeper::{Error, Keeper, Lease, Polling, Refusal};
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::fixture::in_virtual_time;
 use crate::fixture::{ms, secs};
-use crate::world::{Guard, Object, Servers, Store, Turn, Wait, in_virtual_time};
+use crate::world::{Guard, Object, Servers, Store, Turn, Wait};
 
 const WARM_UP: Duration = secs(1);
 const DISTURBANCE_LENGTH: Duration = secs(3);

@@ -43,7 +43,6 @@ use lockkeeper::Error;
 use lockkeeper_testkit::repetitions;
 
 pub(crate) use self::guard::Guard;
-pub(crate) use self::run::in_virtual_time;
 use self::run::{Trace, run, run_with};
 use self::scenario::Scenario;
 pub(crate) use self::scenario::{Object, Store};

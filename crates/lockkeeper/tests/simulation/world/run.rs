@@ -1,19 +1,16 @@
 //! Plays one scenario from one seed, on a runtime of its own.
 
-use std::cell::Cell;
-use std::panic;
 use std::rc::Rc;
-use std::sync::Once;
 use std::time::Duration;
 
 use lockkeeper::simulation;
-use tokio::task::LocalSet;
 use tokio::time::sleep;
 
 use super::checker::{Finding, Violation};
 use super::scenario::{Object, Scenario, ms};
 use super::state::World;
 use super::{barrier, holds, latch, leftovers};
+use crate::fixture::{in_virtual_time, panics};
 
 #[derive(Debug)]
 pub(crate) struct Outcome {
@@ -40,23 +37,6 @@ impl Outcome {
 pub(crate) enum Trace {
     Off,
     On,
-}
-
-thread_local! {
-    static PANICS: Cell<u64> = const { Cell::new(0) };
-}
-
-/// Counts this thread's panics. Tokio catches those of background tasks, so no caller would notice them.
-fn panics() -> u64 {
-    static HOOK: Once = Once::new();
-    HOOK.call_once(|| {
-        let previous = panic::take_hook();
-        panic::set_hook(Box::new(move |info| {
-            PANICS.set(PANICS.get() + 1);
-            previous(info);
-        }));
-    });
-    PANICS.get()
 }
 
 /// Runs the usual callers of the scenario's object. The seed also decides what `scenario` draws.
@@ -107,13 +87,6 @@ pub(crate) fn run_with(
             trace: trace_of(&world),
         }
     })
-}
-
-/// Runs a future on a new runtime with paused time, on which it may spawn local tasks.
-pub(crate) fn in_virtual_time<F: Future>(future: F) -> F::Output {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    let runtime = builder.enable_time().start_paused(true).build().unwrap();
-    LocalSet::new().block_on(&runtime, future)
 }
 
 async fn meddle(world: &World) {

@@ -5,13 +5,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The folders below `src` that the simulation runs.
-const SIMULATED: [&str; 11] = [
+const SIMULATED: [&str; 13] = [
     "backend/embedded",
     "backend/kubernetes",
     "backend/quorum",
     "backend/recipes",
+    "backend/redis",
     "backend/session",
     "base",
+    "connect",
     "engine",
     "keeper",
     "object",

@@ -32,6 +32,7 @@ pub(super) async fn relay(shards: Weak<Shards>, channel: Arc<Channel>) {
             // Each change of this wakes the waiters, so that they retry.
             channel.set_live(source.is_live());
             let has_moved = tokio::select! {
+                biased;
                 () = source.changed(seen) => false,
                 _ = map_changes.changed() => current_master().is_none_or(|current| !Arc::ptr_eq(&current, &master)),
             };

@@ -169,6 +169,7 @@ impl Sentinels {
             loop {
                 attempts.push(attempt());
                 tokio::select! {
+                    biased;
                     Some(result) = attempts.next() => return result,
                     () = self.next_attempt_due() => {}
                 }
