@@ -1,0 +1,99 @@
+//! Compares two replies apart from their addresses, ids and counters. The model may leave fields out.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
+use redis::Value;
+
+/// An age in milliseconds up to this one belongs to a healthy peer, which is heard once a second.
+const RECENT_MS: u64 = 2_500;
+
+/// What the model's reply says, and the real one does not.
+pub(super) fn unmatched(model: &Value, real: &Value) -> Vec<String> {
+    let [model, real] = [model, real].map(|reply| facts("reply", reply));
+    let show = |fact: &String| {
+        let (place, _) = fact.split_once(" is ").unwrap();
+        let instead: Vec<_> = real.iter().filter(|other| other.starts_with(place)).collect();
+        format!("the model says {fact:?}, and the server {instead:?}")
+    };
+    model.difference(&real).map(show).collect()
+}
+
+/// Sentences of the form "PLACE is VALUE".
+fn facts(place: &str, reply: &Value) -> BTreeSet<String> {
+    let only = |value: String| BTreeSet::from([format!("{place} is {value}")]);
+    match reply {
+        Value::ServerError(error) => only(format!("the error {}", error.code())),
+        Value::Int(number) if place == "reply" => only(number.to_string()),
+        Value::Int(_) => only("an integer".to_owned()),
+        Value::SimpleString(text) => only(text.split(' ').next().unwrap().to_owned()),
+        Value::BulkString(bytes) => only(blur(place, str::from_utf8(bytes).unwrap())),
+        Value::VerbatimString { text, .. } => text.lines().flat_map(facts_of_line).collect(),
+        Value::Array(items) => {
+            // The order of a list of entries is arbitrary.
+            let is_entry = |item: &Value| matches!(item, Value::Map(_) | Value::Array(_));
+            let of_items = items.iter().enumerate().flat_map(|(index, item)| match is_entry(item) {
+                true => facts(&format!("{place}/entry"), item),
+                false => facts(&format!("{place}/{index}"), item),
+            });
+            of_items.chain(only(format!("a list of {}", items.len()))).collect()
+        }
+        Value::Map(fields) => {
+            let of_field = |(name, value): &(Value, Value)| {
+                let name: String = redis::from_redis_value_ref(name).unwrap();
+                facts(&format!("{place}/{name}"), value)
+            };
+            fields.iter().flat_map(of_field).collect()
+        }
+        other => only(format!("{other:?}")),
+    }
+}
+
+/// A line of `INFO` or of `CLUSTER NODES`.
+fn facts_of_line(line: &str) -> Vec<String> {
+    let fact = |(name, value)| format!("{name} is {}", blur(name, value));
+    match line.split_once(':') {
+        _ if line.contains('@') => vec![fact(("node", line))],
+        Some((_, fields)) if fields.contains('=') => {
+            let fields = fields.split(',').filter_map(|field| field.split_once('='));
+            fields.map(fact).collect()
+        }
+        field => field.map(fact).into_iter().collect(),
+    }
+}
+
+fn blur(place: &str, value: &str) -> String {
+    let is_recent = |unit_ms| value.parse::<u64>().unwrap() * unit_ms <= RECENT_MS;
+    let age = |unit_ms| if is_recent(unit_ms) { "recent" } else { "long ago" }.to_owned();
+
+    match place.rsplit('/').next().unwrap() {
+        "server" | "version" => "a name".to_owned(),
+        "lag" => age(1_000),
+        "last-ping-sent" | "last-ok-ping-reply" | "master-link-down-time" => age(1),
+        "connected_slaves" | "num-slaves" => value.to_owned(),
+        _ if value.contains('@') => blur_node(value),
+        _ => blur_word(value).to_owned(),
+    }
+}
+
+/// Keeps the flags, whether a ping is unanswered, the state of the link, and how many ranges of slots the node has.
+fn blur_node(line: &str) -> String {
+    let words: Vec<_> = line.split_whitespace().collect();
+    let [id, _address, flags, master, ping_sent, _pong, _epoch, link, ranges @ ..] = &words[..] else {
+        panic!("no node: {line}");
+    };
+    let ping = if *ping_sent == "0" { "answered" } else { "unanswered" };
+    let [id, master] = [id, master].map(|word| blur_word(word));
+    format!("{id} {flags} of {master}, {ping}, {link}, {} ranges", ranges.len())
+}
+
+fn blur_word(word: &str) -> &str {
+    let is_id = word.len() == 40 && word.chars().all(|digit| digit.is_ascii_hexdigit());
+    match word {
+        _ if is_id && word.chars().all(|digit| digit == '0') => "no id",
+        _ if is_id => "an id",
+        _ if word.parse::<i64>().is_ok() => "a number",
+        _ if word.parse::<Ipv4Addr>().is_ok() => "an address",
+        _ => word,
+    }
+}

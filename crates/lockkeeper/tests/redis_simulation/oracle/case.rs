@@ -1,0 +1,227 @@
+//! The facts about one hold that the oracle's predicates ask for, all from the model's history.
+
+use std::time::Duration;
+
+use lockkeeper_redis_model::{DataKept, Fault, FaultRecord, History, NodeId, Promotion, Reply, Request, Run, Write};
+
+use crate::fixture::story::is_handshake;
+use crate::search::calls::Hold;
+use crate::search::scenario::Scenario;
+
+/// How often a keeper looks its host name up.
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(super) struct Case<'a> {
+    pub(super) scenario: &'a Scenario,
+    pub(super) history: &'a History,
+    pub(super) hold: &'a Hold,
+}
+
+/// A hold whose lock a server did not have, and the rival to which that server has granted it.
+pub(super) struct Overlap<'a> {
+    pub(super) victim: &'a Case<'a>,
+    pub(super) rival: &'a Case<'a>,
+    pub(super) from: Duration,
+    pub(super) until: Duration,
+}
+
+/// The two holders of an [`Overlap`] on different masters, of which one was promoted later than the other.
+pub(super) struct Split<'a> {
+    pub(super) on_old: &'a Case<'a>,
+    pub(super) on_new: &'a Case<'a>,
+    pub(super) old_master: NodeId,
+    pub(super) new_master: NodeId,
+    pub(super) promoted: Duration,
+}
+
+impl<'a> Case<'a> {
+    pub(super) const fn new(scenario: &'a Scenario, history: &'a History, hold: &'a Hold) -> Self {
+        Self {
+            scenario,
+            history,
+            hold,
+        }
+    }
+
+    /// The grant, which may be another process's hand-off, and the holder's later writes of the hold.
+    pub(super) fn writes(&self) -> impl Iterator<Item = &'a Write> + use<'a> {
+        let hold = self.hold;
+        let writes = self.history.writes.iter().take_while(|write| write.time <= hold.until);
+        let mut writes = writes.filter(|write| write.stores(&hold.id));
+        let grant = writes.next();
+        grant
+            .into_iter()
+            .chain(writes.filter(|write| write.process == hold.process))
+    }
+
+    /// The master that has last written the hold before this time.
+    pub(super) fn master_at(&self, time: Duration) -> NodeId {
+        let last = self.writes().take_while(|write| write.time <= time).last();
+        last.expect("a server has granted the hold").node
+    }
+
+    /// When a server first had the hold.
+    pub(super) fn stored(&self) -> Duration {
+        self.writes().next().expect("a server has granted the hold").time
+    }
+
+    /// Whether a server has had the hold's name, or could have been promoted to have it.
+    pub(super) fn concerns(&self, server: NodeId) -> bool {
+        let deployment = &self.scenario.deployment;
+        let is_in_shard = |node| deployment.shard_of(node) == deployment.shard_of(server);
+        let mut scripts = (self.history.requests.iter()).filter(|request| self.is_served_for_name(request));
+        deployment.servers().contains(&server) && scripts.any(|request| is_in_shard(request.node))
+    }
+
+    fn is_served_for_name(&self, request: &Request) -> bool {
+        request.script_key() == Some(self.hold.name.as_bytes()) && !matches!(request.reply, Reply::Error(_))
+    }
+
+    /// The restarts that have lost data of the hold's name, from its grant until `end`.
+    pub(super) fn lossy_restarts(&self, end: Duration) -> impl Iterator<Item = &'a Run> {
+        let during = self.stored()..=end;
+        let lossy = self.history.runs.iter().filter(|run| run.data != DataKept::All);
+        lossy.filter(move |run| during.contains(&run.started) && self.concerns(run.node))
+    }
+
+    /// The promotions in the shard of the hold's name, until `end`.
+    pub(super) fn promotions(&self, end: Duration) -> impl Iterator<Item = &'a Promotion> {
+        let promotions = self.history.promotions.iter();
+        promotions.filter(move |promotion| promotion.time <= end && self.concerns(promotion.node))
+    }
+
+    /// The requests of the holder's process.
+    pub(super) fn requests(&self) -> impl Iterator<Item = &'a Request> + use<'a> {
+        let process = self.hold.process;
+        (self.history.requests.iter()).filter(move |request| request.process == process)
+    }
+
+    /// The requests of the holder's process that a node has answered.
+    pub(super) fn requests_to(&self, node: NodeId) -> impl Iterator<Item = &'a Request> + use<'a> {
+        self.requests().filter(move |request| request.node == node)
+    }
+
+    /// When the holder's process has connected to a server.
+    pub(super) fn handshakes(&self, server: NodeId) -> impl Iterator<Item = Duration> + use<'a> {
+        let handshakes = self.requests_to(server).filter(|request| is_handshake(request));
+        handshakes.map(|request| request.time)
+    }
+
+    /// When the holder's process first reached any node.
+    pub(super) fn first_contact(&self) -> Duration {
+        self.requests().next().expect("it has a lock").time
+    }
+
+    /// The faults that have stood between the holder's process and a node, at some moment from `start` to `end`.
+    pub(super) fn obstacles(
+        &self,
+        node: NodeId,
+        start: Duration,
+        end: Duration,
+    ) -> impl Iterator<Item = &'a FaultRecord> {
+        let faults = self
+            .history
+            .faults
+            .iter()
+            .filter(move |record| record.overlaps(start, end));
+        let allows_checks = |fault: &Fault| match fault {
+            Fault::Refuses(_, command) => *command != "EVALSHA",
+            fault => matches!(fault, Fault::OutOfMemory(_)),
+        };
+        faults
+            .filter(move |record| record.fault.stands_between(self.hold.process, node) && !allows_checks(&record.fault))
+    }
+
+    /// Whether a server has refused this command to the holder's process, from `start` to `end`.
+    pub(super) fn was_refused(&self, command: &str, start: Duration, end: Duration) -> bool {
+        let is_denial = |reply: &Reply| matches!(reply, Reply::Error(error) if error.starts_with("NOPERM"));
+        let mut requests = self.requests().filter(|request| (start..=end).contains(&request.time));
+        requests.any(|request| request.is(command) && is_denial(&request.reply))
+    }
+
+    /// Whether the crash before this run has left the old connections open.
+    pub(super) fn was_silent(&self, run: &Run) -> bool {
+        self.history.faults.iter().any(|record| match record.fault {
+            Fault::Down(node, restart) => {
+                let is_near = record.overlaps(self.stored(), run.started);
+                node == run.node && restart.is_silent && is_near
+            }
+            _ => false,
+        })
+    }
+
+    /// Each change of what the holder's resolver lists, from `start` to `end`, beginning with its answer at `start`.
+    pub(super) fn answers(&self, start: Duration, end: Duration) -> Vec<(Duration, &'a [NodeId])> {
+        let history = self.history;
+        let of_name = history.name_records.iter().map(|(since, _)| *since);
+        let of_faults = (history.faults.iter())
+            .flat_map(|record| [Some(record.began), record.ended])
+            .flatten();
+
+        let mut times: Vec<_> = of_name
+            .chain(of_faults)
+            .filter(|time| (start..=end).contains(time))
+            .collect();
+        times.push(start);
+        times.sort_unstable();
+        let answer = |time| (time, history.answer_of_resolver(self.hold.process, time));
+        let mut answers: Vec<_> = times.into_iter().map(answer).collect();
+        answers.dedup_by_key(|(_, answer)| *answer);
+        answers
+    }
+
+    /// When the holder's resolver has first listed this server for long enough that a lookup must see it, since `start`.
+    pub(super) fn first_shown(&self, server: NodeId, start: Duration) -> Duration {
+        let mut answers = self.answers(start, Duration::MAX);
+        answers.dedup_by_key(|(_, answer)| answer.contains(&server));
+        let ends = answers.iter().skip(1).map(|(time, _)| *time).chain([Duration::MAX]);
+        let mut spans = answers.iter().zip(ends);
+        let shown = spans.find(|((since, answer), end)| answer.contains(&server) && *since + LOOKUP_INTERVAL < *end);
+        shown.map_or(Duration::MAX, |((since, _), _)| *since)
+    }
+}
+
+impl<'a> Overlap<'a> {
+    pub(super) fn of(victim: &'a Case<'a>, rival: &'a Case<'a>) -> Self {
+        Self {
+            victim,
+            rival,
+            from: victim.hold.from.max(rival.hold.from),
+            until: victim.hold.until.min(rival.hold.until),
+        }
+    }
+
+    /// The server that has granted the lock to the rival.
+    pub(super) fn granting_server(&self) -> NodeId {
+        self.rival.master_at(self.rival.hold.from)
+    }
+
+    /// The restarts in which that server has lost data since the victim's grant.
+    pub(super) fn restarts_of_granting_server(&self) -> impl Iterator<Item = &'a Run> {
+        let server = self.granting_server();
+        (self.victim.lossy_restarts(self.rival.hold.from)).filter(move |run| run.node == server)
+    }
+
+    /// `None` if one master has granted both holds.
+    pub(super) fn split(&self) -> Option<Split<'a>> {
+        let side = |case: &'a Case<'a>| {
+            let master = case.master_at(self.from);
+            let promotion = case
+                .promotions(self.from)
+                .filter(|promotion| promotion.node == master)
+                .last();
+            (promotion.map(|promotion| promotion.time), master, case)
+        };
+        let mut sides = [side(self.victim), side(self.rival)];
+        sides.sort_by_key(|(promoted, ..)| *promoted);
+
+        let [(_, old_master, on_old), (promoted, new_master, on_new)] = sides;
+        (old_master != new_master).then_some(Split {
+            on_old,
+            on_new,
+            old_master,
+            new_master,
+            promoted: promoted?,
+        })
+    }
+}

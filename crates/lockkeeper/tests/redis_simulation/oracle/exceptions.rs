@@ -1,0 +1,304 @@
+//! The histories in which the documents allow two holders. Each is one predicate, as narrow as its sentence.
+//!
+//! The sentences are in the guide's chapter `failover.md`, unless a comment names another page.
+
+use std::time::Duration;
+
+use lockkeeper_redis_model::{Condition, Fault, NodeId, Promotion, Reply, Run, Spell, Write, slot_of};
+
+use super::case::{Case, Overlap, Split};
+use crate::fixture::story::is_handshake;
+use crate::fixture::{Setup, ms, secs};
+use crate::search::scenario::Confirmation;
+
+/// How long a keeper that has reached a server takes to check its holds there.
+pub(super) const TIME_TO_CHECK: Duration = secs(1);
+
+/// For how long after a fault a keeper may still wait with its next attempt to connect.
+pub(super) const CONNECT_INTERVAL: Duration = secs(5);
+
+/// For how long after a server is ready a new process can overlap: the pause, and the two seconds in which a cluster's
+/// master refuses keys.
+const NEW_PROCESS_AFTER_RESTART: Duration = secs(4);
+
+/// "A keeper follows about six seconds after its resolver does", and then checks its holds.
+pub(super) const TIME_TO_FOLLOW: Duration = secs(7);
+
+/// The pause after a move covers a resolver that lags by less.
+const COVERED_LAG: Duration = secs(1);
+
+/// A keeper works without confirmation for this long after a refusal.
+const REFUSAL_LAPSES_AFTER: Duration = secs(31);
+
+/// The voters excuse no replica that has been missing for less.
+const SHORTEST_EXCUSED_ABSENCE: Duration = secs(2);
+
+/// For how long the voters' last contact with a master, and a keeper's poll of them, may still count.
+const VOUCHING_LASTS: Duration = secs(4);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Exception {
+    /// "A failover happens, and a keeper does not wait for replicas."
+    FailoverWithoutConfirmation,
+    /// "A failover happens while a replica is excused, or has just returned."
+    FailoverToExcusedReplica,
+    /// "A node restarts without its latest writes, and is still the master or is promoted. The others then drop those
+    /// writes too."
+    FailoverAfterLossyRestart,
+    /// "A shard fails over during a move."
+    FailoverDuringSlotMove,
+    /// After a restart, "holders can still overlap if the old one is cut off".
+    HolderCutOffFromRestart,
+    /// `rare-cases.md`: "If the old connections are not closed, an idle holder learns of its loss only at its next
+    /// renewal."
+    IdleHolderOnSilentConnection,
+    /// After a restart, holders can overlap "if the new one's process starts in those seconds".
+    NewProcessAfterRestart,
+    /// `rare-cases.md`: there is no pause "if `INFO` is refused", and a keeper "needs the `run_id` of both masters".
+    ServerDoesNotTell,
+    /// `rare-cases.md`: "Keepers whose resolvers lag by more than a few seconds can still overlap."
+    LaggingResolver,
+    /// After a move of the host name, "a new process does not pause".
+    NewProcessAfterMove,
+    /// "An old master keeps its clients, until they follow the host name", which they cannot while they are cut off.
+    HolderCutOffFromNewMaster,
+    /// `rare-cases.md`: a keeper does not follow "to a server that takes over the old master's IP address".
+    ProxyKeepsItsAddress,
+    /// `fencing.md`: "Any loss of data breaks" the order of tokens, and so does "an old master that still grants".
+    TokenAfterLoss,
+}
+
+type Predicate = fn(&Overlap<'_>) -> bool;
+
+const FOR_OVERLAPS: [(Exception, Predicate); 8] = [
+    (Exception::HolderCutOffFromRestart, holder_is_cut_off_from_restart),
+    (
+        Exception::IdleHolderOnSilentConnection,
+        idle_holder_has_silent_connections,
+    ),
+    (Exception::NewProcessAfterRestart, process_is_new_after_restart),
+    (Exception::ServerDoesNotTell, server_does_not_tell),
+    (Exception::LaggingResolver, resolver_lags),
+    (Exception::NewProcessAfterMove, process_is_new_after_move),
+    (Exception::HolderCutOffFromNewMaster, holder_is_cut_off_from_new_master),
+    (Exception::ProxyKeepsItsAddress, proxy_keeps_its_address),
+];
+
+pub(super) fn for_overlap(overlap: &Overlap<'_>) -> Option<Exception> {
+    let applying = FOR_OVERLAPS.iter().find(|(_, applies)| applies(overlap));
+    for_failover(overlap.victim, overlap.from).or(applying.map(|(exception, _)| *exception))
+}
+
+/// Why a failover before `end` may have lost a hold.
+pub(super) fn for_failover(case: &Case<'_>, end: Duration) -> Option<Exception> {
+    let has_survived = |promotion: &Promotion| {
+        let mut writes = case.writes().filter(|write| write.node == promotion.node);
+        writes.any(|write| (promotion.time..end).contains(&write.time))
+    };
+    case.promotions(end)
+        .filter(|promotion| !has_survived(promotion))
+        .find_map(|promotion| {
+            let has_spread_loss = |run: &Run| run.node == promotion.node || run.node == case.master_at(run.started);
+            if is_unconfirmed(case, promotion, end) {
+                Some(Exception::FailoverWithoutConfirmation)
+            } else if was_excused(case, promotion) {
+                Some(Exception::FailoverToExcusedReplica)
+            } else if case.lossy_restarts(promotion.time).any(has_spread_loss) {
+                Some(Exception::FailoverAfterLossyRestart)
+            } else {
+                follows_slot_move(case, promotion).then_some(Exception::FailoverDuringSlotMove)
+            }
+        })
+}
+
+/// Tokens come from the servers' clocks, which agree. So only a grant that is older than an earlier one may be lower.
+pub(super) fn for_token(first: &Case<'_>, second: &Case<'_>) -> Option<Exception> {
+    let [one, other] = [first, second].map(|case| case.master_at(case.hold.from));
+    let has_lost_data = second.lossy_restarts(second.hold.from).next().is_some()
+        || first.lossy_restarts(second.hold.from).next().is_some();
+    let is_older = second.stored() <= first.hold.from;
+    (is_older && (one != other || has_lost_data)).then_some(Exception::TokenAfterLoss)
+}
+
+// Failovers.
+
+fn is_unconfirmed(case: &Case<'_>, promotion: &Promotion, end: Duration) -> bool {
+    let since = case.stored().saturating_sub(REFUSAL_LAPSES_AFTER);
+    let does_not_wait = case.scenario.confirmation == Confirmation::Off || case.was_refused("WAIT", since, end);
+    does_not_wait && case.writes().any(|write| write.node != promotion.node)
+}
+
+/// Whether a master has written the hold while its keeper had good reason to do without the promoted replica.
+fn was_excused(case: &Case<'_>, promotion: &Promotion) -> bool {
+    let has_voters = case.scenario.setup.has_voters();
+    // Without voters, the old master's later writes are a matter of following the host name.
+    let last_write = promotion.time + if has_voters { VOUCHING_LASTS } else { Duration::ZERO };
+    let absences = case.history.spells_of(promotion.node, Condition::Missing);
+
+    let mut absences = absences.filter(|absence| absence.began < promotion.time);
+    case.scenario.confirmation == Confirmation::Default
+        && absences.any(|absence| {
+            let is_during = |time| (absence.began.saturating_sub(ms(5))..=last_write).contains(&time);
+            let mut writes = case
+                .writes()
+                .filter(|write| write.node != promotion.node && is_during(write.time));
+            writes.any(|write| {
+                let is_excusable = !has_voters
+                    || (has_polled(case, write) && voters_could_excuse(case, absence, write.node, promotion));
+                is_excusable && !has_confirmed_since(case, absence, write.node, write.time)
+            })
+        })
+}
+
+/// Whether the keeper has asked a voter before it could count a write, or a cluster's master has known no replica.
+fn has_polled(case: &Case<'_>, write: &Write) -> bool {
+    let is_grant = write.time <= case.hold.from;
+    let counted = if is_grant {
+        case.hold.from
+    } else {
+        write.time + VOUCHING_LASTS
+    };
+    let window = write.time.saturating_sub(VOUCHING_LASTS)..=counted;
+    let mut requests = case.requests().filter(|request| window.contains(&request.time));
+    requests.any(|request| {
+        let knows_none = request.is("CLUSTER REPLICAS") && request.reply == Reply::Array(Vec::new());
+        request.is("SENTINEL MASTER") || request.is("CLUSTER NODES") || (knows_none && request.node == write.node)
+    })
+}
+
+/// "A replica is excused once the voters have heard from the master since it went missing."
+fn voters_could_excuse(case: &Case<'_>, absence: &Spell, master: NodeId, promotion: &Promotion) -> bool {
+    let end = absence.ended.min(promotion.time);
+    let mut full_copies = case.history.spells_of(absence.node, Condition::Synchronizing);
+    if full_copies.any(|copy| (absence.began..=end).contains(&copy.began)) {
+        return true;
+    }
+
+    let contact_from = absence.began + SHORTEST_EXCUSED_ABSENCE / 2;
+    let mut isolations = case.history.spells_of(master, Condition::Isolated);
+    let was_never_heard = isolations.any(|spell| spell.began <= contact_from && spell.ended >= end);
+    end - absence.began >= SHORTEST_EXCUSED_ABSENCE && !was_never_heard
+}
+
+/// "A replica is required again once it confirms within 200 ms."
+fn has_confirmed_since(case: &Case<'_>, absence: &Spell, master: NodeId, before: Duration) -> bool {
+    let by_all = Reply::Integer(case.scenario.deployment.replicas.try_into().unwrap());
+    let mut waits = case.requests_to(master).filter(|request| request.is("WAIT"));
+    waits.any(|wait| absence.ended < wait.time && wait.time < before && wait.reply == by_all)
+}
+
+/// "Let no shard fail over until its replicas have" a slot: the promoted one was not in step at the end of its move.
+fn follows_slot_move(case: &Case<'_>, promotion: &Promotion) -> bool {
+    let slot = slot_of(case.hold.name.as_bytes());
+    let mut moves = case.history.slot_moves.iter().filter(|moved| moved.slot == slot);
+    moves.any(|moved| {
+        let settled = moved.ended + TIME_TO_CHECK;
+        let mut absences = case.history.spells_of(promotion.node, Condition::Missing);
+        let has_missed_it = absences.any(|absence| absence.began <= settled && absence.ended >= promotion.time);
+        moved.began <= promotion.time && (has_missed_it || promotion.time <= settled)
+    })
+}
+
+// Restarts.
+
+fn holder_is_cut_off_from_restart(overlap: &Overlap<'_>) -> bool {
+    overlap.restarts_of_granting_server().any(|run| {
+        let since = run.started.saturating_sub(CONNECT_INTERVAL);
+        let mut obstacles = overlap.victim.obstacles(run.node, since, overlap.until);
+        let is_cut_off = obstacles.any(|record| !matches!(record.fault, Fault::Down(..)) || record.began > run.started);
+
+        let mut answers = overlap.victim.answers(run.started, overlap.until).into_iter();
+        let is_misled =
+            overlap.victim.scenario.setup == Setup::HostName && answers.any(|(_, answer)| answer != [run.node]);
+
+        let could_check = |time| {
+            let checked = time + TIME_TO_CHECK;
+            checked < overlap.until && overlap.victim.obstacles(run.node, time, checked).next().is_none()
+        };
+        let mut handshakes = overlap.victim.handshakes(run.node);
+        (is_cut_off || is_misled) && !handshakes.any(|time| time >= run.loaded && could_check(time))
+    })
+}
+
+fn idle_holder_has_silent_connections(overlap: &Overlap<'_>) -> bool {
+    overlap.restarts_of_granting_server().any(|run| {
+        let mut handshakes = overlap.victim.handshakes(run.node);
+        let has_found_restart = handshakes.any(|time| run.started <= time && time + TIME_TO_CHECK < overlap.until);
+        overlap.victim.was_silent(run) && !has_found_restart
+    })
+}
+
+fn process_is_new_after_restart(overlap: &Overlap<'_>) -> bool {
+    overlap.restarts_of_granting_server().any(|run| {
+        let is_new = overlap.rival.handshakes(run.node).all(|time| time >= run.started);
+        is_new && overlap.until <= run.loaded + NEW_PROCESS_AFTER_RESTART
+    })
+}
+
+fn server_does_not_tell(overlap: &Overlap<'_>) -> bool {
+    let moves = split_behind(Setup::HostName, overlap).map(|split| split.promoted);
+    let restarts = overlap.restarts_of_granting_server().map(|run| run.started);
+    let was_not_told = |case: &Case<'_>, change| {
+        let before = case
+            .requests()
+            .filter(|request| is_handshake(request) && request.time < change);
+        case.was_refused("INFO", before.last().map_or(change, |last| last.time), overlap.until)
+    };
+    (restarts.chain(moves)).any(|change| was_not_told(overlap.victim, change) || was_not_told(overlap.rival, change))
+}
+
+// Two masters behind one name or address.
+
+pub(super) fn split_behind<'a>(setup: Setup, overlap: &Overlap<'a>) -> Option<Split<'a>> {
+    overlap.split().filter(|_| overlap.victim.scenario.setup == setup)
+}
+
+/// Only while the name itself leads to the new master, and until the lagging keeper has had the time to follow.
+fn resolver_lags(overlap: &Overlap<'_>) -> bool {
+    split_behind(Setup::HostName, overlap).is_some_and(|split| {
+        let [late, early] = [split.on_old, split.on_new].map(|case| case.first_shown(split.new_master, split.promoted));
+        let recently = overlap.until.saturating_sub(TIME_TO_FOLLOW).max(split.promoted);
+        let has_moved_back = name_has_moved_back(&split, recently);
+        late > early.saturating_add(COVERED_LAG)
+            && overlap.until <= late.saturating_add(TIME_TO_FOLLOW)
+            && !has_moved_back
+    })
+}
+
+/// Whether the name itself had led to the new master, and no longer did at this time.
+pub(super) fn name_has_moved_back(split: &Split<'_>, time: Duration) -> bool {
+    let history = split.on_old.history;
+    let mut earlier = history
+        .name_records
+        .iter()
+        .filter(|(since, _)| (split.promoted..time).contains(since));
+    earlier.any(|(_, record)| record.contains(&split.new_master))
+        && !history.name_record(time).contains(&split.new_master)
+}
+
+/// Only for as long as the other keeper may need to follow.
+fn process_is_new_after_move(overlap: &Overlap<'_>) -> bool {
+    split_behind(Setup::HostName, overlap).is_some_and(|split| {
+        let mut starts = [split.on_old, split.on_new].map(Case::first_contact).into_iter();
+        starts.any(|start| split.promoted <= start && overlap.until <= start + TIME_TO_FOLLOW)
+    })
+}
+
+/// Only if the keeper has never reached the new master.
+fn holder_is_cut_off_from_new_master(overlap: &Overlap<'_>) -> bool {
+    split_behind(Setup::HostName, overlap).is_some_and(|split| {
+        let mut handshakes = split.on_old.handshakes(split.new_master);
+        let has_reached_it = handshakes.any(|time| split.promoted <= time && time + TIME_TO_CHECK < overlap.until);
+        let since = overlap.until.saturating_sub(TIME_TO_FOLLOW + CONNECT_INTERVAL);
+        !has_reached_it
+            && split
+                .on_old
+                .obstacles(split.new_master, since, overlap.until)
+                .next()
+                .is_some()
+    })
+}
+
+fn proxy_keeps_its_address(overlap: &Overlap<'_>) -> bool {
+    split_behind(Setup::Proxy, overlap).is_some()
+}

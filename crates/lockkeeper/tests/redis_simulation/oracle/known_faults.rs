@@ -1,0 +1,182 @@
+//! Faults of the Redis back end that have no fix yet. All but the last two can give two holders with default settings.
+//!
+//! The documents excuse none of them. The oracle only recognizes them, so that the search can go on to find others.
+//! A test expects the search to find each. Delete a fault here together with its fix.
+
+use std::time::Duration;
+
+use lockkeeper_redis_model::{Condition, History, NodeId, ProcessId, Reply, Write};
+
+use super::case::{Case, Overlap, Split};
+use super::exceptions::{CONNECT_INTERVAL, TIME_TO_FOLLOW, name_has_moved_back, split_behind};
+use crate::fixture::{Setup, secs};
+use crate::search::scenario::{Confirmation, Scenario};
+
+/// How long a keeper takes a `WAIT` that has fallen short for the present.
+const SHORTFALL_LASTS: Duration = secs(2);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum KnownFault {
+    /// After a move of the name, a running keeper opens a connection before its third lookup, and skips the pause.
+    SkipsThePause,
+    /// A keeper has moved, its resolver turns stale, and it returns to the old master.
+    ReturnsToOldMaster,
+    /// The name alternates between both masters, and the keeper never follows.
+    NameAlternates,
+    /// The name moves back. Old keepers stay on the new master, while others use the old one.
+    NameMovesBack,
+    /// The name lists both masters.
+    NameListsBoth,
+    /// One connection of a keeper has reached the promoted master, and it goes on using its others to the old one.
+    UsesBothMasters,
+    /// A holder's call finds a restart behind silent connections, but its keeper does not check its holds.
+    UncheckedAfterRestart,
+    /// A cluster's node restarts empty at a new address, and gets no pause.
+    NewAddressWithoutPause,
+    /// Two short absences of a replica count as one long one, so that a master which is cut off grants.
+    JoinedShortfalls,
+    /// A cluster's node that restarts tells the voters that it has just heard from a master which is cut off. They then
+    /// vouch for that master.
+    GossipAfterRestart,
+    /// The sentinel that has led a failover is cut off with the new master, before the others have heard of it. They
+    /// vouch for the old master until they meet it again.
+    UnseenFailover,
+    /// A quorum's node has refused `INFO` in a handshake, and does not count for as long as that connection lives.
+    RefusalOutlivesItsCause,
+    /// A cluster's keeper keeps connections that it no longer uses: those for an `ASK`, or to a seed that has moved.
+    UnusedConnectionsStay,
+}
+
+pub(super) fn for_overlap(overlap: &Overlap<'_>) -> Option<KnownFault> {
+    if let Some(split) = split_behind(Setup::HostName, overlap) {
+        return behind_host_name(&split, overlap);
+    }
+
+    let after_restart = overlap
+        .restarts_of_granting_server()
+        .find_map(|run| match run.has_moved {
+            true => Some(KnownFault::NewAddressWithoutPause),
+            false => overlap
+                .victim
+                .was_silent(run)
+                .then_some(KnownFault::UncheckedAfterRestart),
+        });
+    after_restart.or_else(|| for_failover(overlap.victim, overlap.from))
+}
+
+fn behind_host_name(split: &Split<'_>, overlap: &Overlap<'_>) -> Option<KnownFault> {
+    // Earlier answers would not explain why the keeper has still not followed.
+    let recently = overlap
+        .until
+        .saturating_sub(TIME_TO_FOLLOW + CONNECT_INTERVAL)
+        .max(split.promoted);
+    let answers = split.on_old.answers(recently, overlap.until);
+    let lists_both = |answer: &[_]| answer.contains(&split.old_master) && answer.contains(&split.new_master);
+
+    let lists_new = |(_, answer): &(_, &[_])| answer.contains(&split.new_master);
+    let all_answers = split.on_old.answers(split.promoted, overlap.until);
+    let mut later_answers = all_answers.iter().skip_while(|answer| !lists_new(answer));
+    let has_turned_back = later_answers.any(|answer| !lists_new(answer)) && !answers.iter().all(lists_new);
+
+    let reached_new = |case: &Case<'_>| case.handshakes(split.new_master).find(|time| *time >= split.promoted);
+    let is_back = |since| (split.on_old.handshakes(split.old_master)).any(|time| since < time && time <= overlap.from);
+    let is_early = |since| overlap.from < since + TIME_TO_FOLLOW;
+
+    if answers.iter().any(|(_, answer)| lists_both(answer)) {
+        Some(KnownFault::NameListsBoth)
+    } else if reached_new(split.on_old).is_some_and(is_back) {
+        Some(KnownFault::ReturnsToOldMaster)
+    } else if has_led_back_steadily(split, overlap) {
+        Some(KnownFault::NameMovesBack)
+    } else if has_turned_back {
+        Some(KnownFault::NameAlternates)
+    } else if reached_new(split.on_new).is_some_and(is_early) {
+        Some(KnownFault::SkipsThePause)
+    } else {
+        (reached_new(split.on_old).is_some_and(|time| time < overlap.from)).then_some(KnownFault::UsesBothMasters)
+    }
+}
+
+/// Whether the name has led only back to the old master for longer than a keeper takes to follow it.
+fn has_led_back_steadily(split: &Split<'_>, overlap: &Overlap<'_>) -> bool {
+    let records = &split.on_old.history.name_records;
+    let ends = records.iter().skip(1).map(|(since, _)| *since).chain([Duration::MAX]);
+    records.iter().zip(ends).any(|((since, _), end)| {
+        let is_steady = *since + TIME_TO_FOLLOW <= end.min(overlap.until) && overlap.from < end;
+        is_steady && name_has_moved_back(split, *since)
+    })
+}
+
+/// Why a failover before `end` may have lost a hold.
+pub(super) fn for_failover(case: &Case<'_>, end: Duration) -> Option<KnownFault> {
+    if has_joined_shortfalls(case, end) {
+        Some(KnownFault::JoinedShortfalls)
+    } else if follows_gossip(case, end) {
+        Some(KnownFault::GossipAfterRestart)
+    } else {
+        follows_unseen_failover(case).then_some(KnownFault::UnseenFailover)
+    }
+}
+
+/// Whether the holder was cut off from a promoted replica and from a sentinel, when the old master granted.
+fn follows_unseen_failover(case: &Case<'_>) -> bool {
+    let granted = case.stored();
+    let is_cut_off = |node| case.obstacles(node, granted, granted).next().is_some();
+    let latest = case.promotions(granted).last();
+    latest.is_some_and(|promotion| promotion.node != case.master_at(granted) && is_cut_off(promotion.node))
+        && case.scenario.deployment.sentinels().any(is_cut_off)
+}
+
+/// Whether a node has restarted between the isolation of the hold's master and the grant.
+fn follows_gossip(case: &Case<'_>, end: Duration) -> bool {
+    let granted = case.stored();
+    let mut isolations = case.history.spells_of(case.master_at(granted), Condition::Isolated);
+    let has_restart = |since| {
+        case.history
+            .runs
+            .iter()
+            .any(|run| (since..granted).contains(&run.loaded))
+    };
+    case.scenario.setup == Setup::Cluster
+        && case.promotions(end).next().is_some()
+        && isolations.any(|isolation| granted < isolation.ended && has_restart(isolation.began))
+}
+
+/// Whether the holder's keeper has seen a `WAIT` fall short just before the promoted replica's last absence began.
+fn has_joined_shortfalls(case: &Case<'_>, end: Duration) -> bool {
+    case.promotions(end).any(|promotion| {
+        let absences = case.history.spells_of(promotion.node, Condition::Missing);
+        let Some(last) = absences.filter(|absence| absence.began <= promotion.time).last() else {
+            return false;
+        };
+
+        let just_before = last.began.saturating_sub(SHORTFALL_LASTS)..last.began + SHORTFALL_LASTS / 2;
+        let waits = case
+            .requests_to(case.master_at(case.hold.from))
+            .filter(|request| request.is("WAIT"));
+        let mut short = waits.filter(|wait| wait.reply == Reply::Integer(0));
+        let is_written_soon = |write: &Write| (last.began..last.began + 2 * SHORTFALL_LASTS).contains(&write.time);
+        case.scenario.confirmation == Confirmation::Default
+            && case.writes().any(is_written_soon)
+            && short.any(|wait| just_before.contains(&wait.time) && wait.time <= last.began)
+    })
+}
+
+/// Why a keeper does not lock again after all faults.
+pub(crate) fn for_lockout(scenario: &Scenario, history: &History, process: ProcessId) -> Option<KnownFault> {
+    let was_last_refused = |node| {
+        let mut requests = history.requests.iter().rev();
+        let last = requests.find(|request| (request.process, request.node) == (process, node) && request.is("INFO"));
+        last.is_some_and(|request| matches!(request.reply, Reply::Error(_)))
+    };
+    let is_known = scenario.setup == Setup::Quorum && scenario.deployment.masters().any(was_last_refused);
+    is_known.then_some(KnownFault::RefusalOutlivesItsCause)
+}
+
+/// Why an idle keeper has further sets of connections to a node.
+pub(crate) fn for_more_connections(history: &History, process: ProcessId, node: NodeId) -> Option<KnownFault> {
+    let mut requests = history.requests.iter();
+    let has_asked = requests.any(|request| (request.process, request.node) == (process, node) && request.is("ASKING"));
+    let has_moved = history.runs.iter().any(|run| run.node == node && run.has_moved);
+    (has_asked || has_moved).then_some(KnownFault::UnusedConnectionsStay)
+}

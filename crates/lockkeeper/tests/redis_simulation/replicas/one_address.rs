@@ -1,0 +1,66 @@
+//! A plain `redis://`, behind which replicas come and go.
+
+use lockkeeper::{Error, Layout, Lease, LossReason};
+use lockkeeper_redis_model::{Deployment, Topology};
+use tokio::time::sleep;
+
+use super::Replicas::{Automatic, Strict};
+use super::{client, stall_replica, wait_for_replica};
+use crate::fixture::{MASTER, REPLICA, Setup, Site, ms, secs, soon};
+
+#[test(paused)]
+async fn a_keeper_waits_for_no_replica_until_one_is_added() {
+    // These servers begin as unrelated masters.
+    let site = Site::of(Setup::Server, Deployment::new(Topology::Quorum, 0), 1);
+    let client = client(&site, Automatic).await;
+    let lock_once = async || client.mutex("name").lock().await?.unlock().await;
+
+    lock_once().await.unwrap();
+    assert_eq!(site.count(&client, "WAIT"), 0);
+
+    site.demote(REPLICA, MASTER);
+    wait_for_replica(&site, REPLICA).await;
+    let locking = async {
+        while site.count(&client, "WAIT") == 0 {
+            lock_once().await.unwrap();
+            sleep(ms(100)).await;
+        }
+    };
+    soon("a confirmed grant", locking).await;
+}
+
+#[test(paused)]
+async fn renewals_after_an_unconfirmed_extension_need_the_replicas_too() {
+    let site = Site::new(Setup::Server, 1);
+    let keeper = client(&site, Strict).await;
+    let lease = Lease::renewed(secs(4));
+
+    let mutex = keeper.mutex("mutex").lease(lease).lock().await.unwrap();
+    let plain = keeper.mutex("plain").layout(Layout::Plain).lease(lease);
+    let plain = plain.lock().await.unwrap();
+    let reader = keeper.rwlock("reader").lease(lease).read().await.unwrap();
+    let permit = keeper.semaphore("permit").permits(1).lease(lease);
+    let permit = permit.acquire().await.unwrap();
+
+    stall_replica(&site);
+    let long = secs(60);
+    let extended = tokio::join!(
+        mutex.extend(long),
+        plain.extend(long),
+        reader.extend(long),
+        permit.extend(long)
+    );
+    // The calls retry until the holds are lost.
+    assert!(<[_; 4]>::from(extended).iter().all(Result::is_err));
+
+    let losses = async { tokio::join!(mutex.lost(), plain.lost(), reader.lost(), permit.lost()) };
+    for reason in <[_; 4]>::from(soon("the losses", losses).await) {
+        let LossReason::RenewalFailed(error) = reason else {
+            panic!("{reason:?}")
+        };
+        let Error::Unconfirmed { confirmed, wanted, .. } = *error else {
+            panic!("{error:?}")
+        };
+        assert_eq!((confirmed, wanted), (0, 1));
+    }
+}

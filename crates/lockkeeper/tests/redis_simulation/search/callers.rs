@@ -1,0 +1,121 @@
+//! The processes of a run, and the calls that each makes by its habit.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use fastrand::Rng;
+use futures_util::future::{join, join_all};
+use lockkeeper_redis_model::ProcessId;
+use tokio::time::sleep;
+
+use super::calls::Turn;
+use super::scenario::{CALM, Chance, Habit, LAST_FAULT, LAST_UNLOCK};
+use super::stage::Stage;
+use crate::fixture::{Client, secs};
+
+/// Plays one process until the calm, and returns its keeper.
+pub(super) async fn live(stage: Rc<Stage>, process: ProcessId, mut chance: Rng) -> Option<Client> {
+    let habit = stage.scenario.keepers[usize::from(process)];
+    let late_start = chance.millis(0..=LAST_FAULT.as_secs() * 1_000);
+    if habit == Habit::Newcomer {
+        sleep(late_start).await;
+    }
+
+    let client = start(&stage, process, chance.one_in(4)).await?;
+    if habit == Habit::Hasty {
+        serve_requests(&stage, &client, chance).await;
+        return Some(client);
+    }
+    if habit == Habit::Unused {
+        sleep(late_start).await;
+    }
+
+    let main_habit = match habit {
+        Habit::Unused | Habit::Newcomer => chance.one_of(&[Habit::Busy, Habit::Holder]),
+        habit => habit,
+    };
+    let main_calls = take_turns(&stage, &client, main_habit, stage.scenario.names, chance.fork());
+    let side_calls = async {
+        if habit == Habit::Holder {
+            take_turns(&stage, &client, Habit::Idle, &[&format!("own:{process}")], chance).await;
+        }
+    };
+    join(main_calls, side_calls).await;
+    Some(client)
+}
+
+/// A process that fails to connect exits.
+async fn start(stage: &Stage, process: ProcessId, is_lazy: bool) -> Option<Client> {
+    let site = &stage.site;
+    let url = site.url(process, &stage.scenario.parameters());
+    let keeper = match is_lazy {
+        true => site.builder().connect_lazy(&url),
+        false => site.builder().connect(&url).await,
+    };
+    let keeper = keeper.inspect_err(|_| site.kill(process)).ok()?;
+    Some(Client { keeper, process })
+}
+
+/// Calls for a new name each time, and drops half of the calls after a short timeout. Some holds go on beside later calls.
+async fn serve_requests(stage: &Stage, client: &Client, mut chance: Rng) {
+    let site = &stage.site;
+    let mut turns = Vec::new();
+    let mut start = site.now();
+    while start < CALM {
+        let is_long = chance.bool();
+        let turn = Turn {
+            name: format!("{{{}}}:{}:{}", stage.scenario.names[0], client.process, turns.len()),
+            reads: false,
+            max_wait: secs(10),
+            cancel_after: if chance.bool() {
+                chance.millis(100..=1_200)
+            } else {
+                secs(60)
+            },
+            work: chance.millis(if is_long { 8_000..=12_000 } else { 0..=100 }),
+            unlocks: chance.bool(),
+        };
+        turns.push(async move {
+            sleep(start - site.now()).await;
+            drop(stage.take_turn(client, &turn).await);
+        });
+        start += chance.millis(1_500..=3_200);
+    }
+    join_all(turns).await;
+}
+
+async fn take_turns(stage: &Stage, client: &Client, habit: Habit, names: &[&str], mut chance: Rng) {
+    let site = &stage.site;
+    while site.now() < CALM {
+        let turn = random_turn(habit, names, LAST_UNLOCK - site.now(), &mut chance);
+        drop(stage.take_turn(client, &turn).await);
+
+        let pause = chance.millis(match habit {
+            Habit::Idle => 1_000..=15_000,
+            _ => 50..=2_000,
+        });
+        sleep(pause.min(CALM.saturating_sub(site.now()))).await;
+    }
+}
+
+fn random_turn(habit: Habit, names: &[&str], time_left: Duration, chance: &mut Rng) -> Turn {
+    let max_wait = if chance.one_in(4) {
+        Duration::ZERO
+    } else {
+        chance.millis(200..=10_000)
+    };
+    let is_long = habit == Habit::Holder || (habit == Habit::Idle && chance.one_in(3));
+    let work = chance.millis(if is_long { 3_000..=40_000 } else { 0..=1_000 });
+    Turn {
+        name: chance.one_of(names).to_owned(),
+        reads: chance.one_in(3),
+        max_wait,
+        cancel_after: match chance.u8(..8) {
+            0 => chance.millis(0..=10),
+            1 | 2 => chance.millis(10..=2_000),
+            _ => secs(60),
+        },
+        work: work.min(time_left.saturating_sub(max_wait)),
+        unlocks: chance.bool(),
+    }
+}

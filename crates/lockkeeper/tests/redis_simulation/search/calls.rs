@@ -1,0 +1,145 @@
+//! One call for an object of any kind, and the record of what came of it.
+
+use std::cell::RefCell;
+use std::mem::DropGuard;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
+use lockkeeper::simulation::valid_holds;
+use lockkeeper::{Error, HoldView, Keeper, Layout, Lease, LossReason};
+use lockkeeper_redis_model::{ProcessId, RedisWorld};
+use lockkeeper_testkit::history::Sharing;
+use tokio::time::timeout;
+
+use super::scenario::{Object, PERMITS, Scenario};
+use crate::fixture::Client;
+use crate::fixture::story::Line;
+
+/// What a caller does in one turn.
+#[derive(Clone, Debug)]
+pub(crate) struct Turn {
+    pub(crate) name: String,
+    /// Whether it takes the read lock of a read-write lock.
+    pub(crate) reads: bool,
+    /// Zero for a try.
+    pub(crate) max_wait: Duration,
+    /// When it drops the call.
+    pub(crate) cancel_after: Duration,
+    pub(crate) work: Duration,
+    /// Whether it unlocks, or only drops the guard.
+    pub(crate) unlocks: bool,
+}
+
+/// A guard, from its grant until its holder stopped relying on it.
+#[derive(Clone, Debug)]
+pub(crate) struct Hold {
+    pub(crate) process: ProcessId,
+    pub(crate) name: String,
+    pub(crate) sharing: Sharing,
+    /// The id under which the servers store it.
+    pub(crate) id: String,
+    pub(crate) token: Option<u64>,
+    pub(crate) called: Duration,
+    pub(crate) from: Duration,
+    pub(crate) until: Duration,
+    pub(crate) loss: Option<LossReason>,
+}
+
+/// What the callers of one run have seen.
+#[derive(Default)]
+pub(crate) struct Journal {
+    pub(crate) holds: RefCell<Vec<Hold>>,
+    pub(crate) lines: RefCell<Vec<Line>>,
+}
+
+/// A guard of any kind. Dropping it drops the guard.
+struct Granted {
+    view: HoldView<()>,
+    token: Option<u64>,
+    unlock: LocalBoxFuture<'static, ()>,
+}
+
+/// Gives a handle the settings of a turn, and calls its method that acquires.
+macro_rules! acquire {
+    ($handle:expr, $method:ident, $lease:expr, $turn:expr) => {{
+        let guard = $handle.lease($lease).max_wait($turn.max_wait).$method().await?;
+        let view = HoldView::<()>::from(guard.view());
+        let token = view.token_of(&$turn.name).map(u64::from);
+        let unlock = async move { drop(guard.unlock().await) }.boxed_local();
+        Ok(Granted { view, token, unlock })
+    }};
+}
+
+async fn acquire(keeper: &Keeper, scenario: &Scenario, turn: &Turn) -> Result<Granted, Error> {
+    let name = &turn.name;
+    let lease = Lease::renewed(scenario.lease);
+    match scenario.object {
+        Object::Mutex => acquire!(keeper.mutex(name), lock, lease, turn),
+        Object::PlainMutex => acquire!(keeper.mutex(name).layout(Layout::Plain), lock, lease, turn),
+        Object::FairMutex => acquire!(keeper.fair_mutex(name), lock, lease, turn),
+        Object::RedissonFencedMutex => acquire!(keeper.redisson_fenced_mutex(name), lock, lease, turn),
+        Object::RwLock if turn.reads => acquire!(keeper.rwlock(name), read, lease, turn),
+        Object::RwLock => acquire!(keeper.rwlock(name), write, lease, turn),
+        Object::Semaphore => acquire!(keeper.semaphore(name).permits(PERMITS), acquire, lease, turn),
+        Object::Election => acquire!(keeper.election(name), campaign, lease, turn),
+    }
+}
+
+impl Journal {
+    /// Acquires, works until the end of the turn or a loss, and releases. Fails with the reason if it gets no guard.
+    pub(crate) async fn take_turn(
+        &self,
+        world: &RedisWorld,
+        scenario: &Scenario,
+        client: &Client,
+        turn: &Turn,
+    ) -> Result<(), String> {
+        let Turn { name, .. } = turn;
+        let note =
+            |event: String| (self.lines.borrow_mut()).push((world.now(), format!("keeper {} {event}", client.process)));
+
+        let called = world.now();
+        let result = match timeout(turn.cancel_after, acquire(client, scenario, turn).boxed_local()).await {
+            Ok(result) => result.map_err(|error| error.to_string()),
+            Err(_) => Err("the call is cancelled".to_owned()),
+        };
+        let Granted { view, token, unlock } =
+            result.inspect_err(|why| note(format!("does not get {name:?}: {why}")))?;
+
+        // A grant can be lost before its caller sees it.
+        let Some(id) = valid_holds(&view).pop().and_then(|mut valid| valid.ids.pop()) else {
+            return Ok(());
+        };
+        note(format!("HOLDS {name:?}, after {:?}", world.now() - called));
+        let is_shared = scenario.object == Object::Semaphore || (scenario.object == Object::RwLock && turn.reads);
+        let hold = Hold {
+            process: client.process,
+            name: name.clone(),
+            sharing: if is_shared { Sharing::Shared } else { Sharing::Exclusive },
+            id,
+            token,
+            called,
+            from: world.now(),
+            until: Duration::MAX,
+            loss: None,
+        };
+
+        // The hold also ends if this process is killed.
+        let mut hold = DropGuard::new(hold, |hold| {
+            let until = world.now();
+            self.holds.borrow_mut().push(Hold { until, ..hold });
+        });
+        hold.loss = timeout(turn.work, view.lost()).await.ok();
+        match &hold.loss {
+            Some(reason) => note(format!("LOSES {name:?}: {reason}")),
+            None => note(format!("is done with {name:?}")),
+        }
+        drop((hold, view));
+
+        if turn.unlocks {
+            unlock.await;
+        }
+        Ok(())
+    }
+}

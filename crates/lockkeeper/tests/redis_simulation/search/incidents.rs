@@ -1,0 +1,367 @@
+//! The faults of a run and the acts of its operator: when they come, whom they hit, and how long they last.
+//!
+//! Each incident is drawn by itself. Many begin just after another has begun or ended, or at the moment of a server's
+//! step, because random times would miss the short windows there.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use fastrand::Rng;
+use lockkeeper_redis_model::{Cut, DataKept, Fault, Host, NodeId, ProcessId, Restart, Step, Topology};
+use tokio::task::spawn_local;
+use tokio::time::{sleep, timeout};
+
+use super::plan::{Kind, Span, random_plan};
+use super::scenario::{CALM, Chance, Confirmation, LAST_FAULT};
+use super::stage::Stage;
+use crate::fixture::{Setup, ms, secs};
+
+/// Starts all incidents of a run. Returns at the calm, when they have ended.
+pub(super) async fn inject(stage: &Rc<Stage>, mut chance: Rng) {
+    let plan = random_plan(stage.scenario.setup, &mut chance);
+    sleep(chance.millis(0..=12_000)).await;
+    for (kind, span) in plan {
+        if chance.bool() {
+            let step = chance.one_of(&[Step::Write, Step::Wait, Step::Wait, Step::Accept]);
+            drop(timeout(secs(2), stage.site.next(step)).await);
+        }
+        if stage.site.now() >= LAST_FAULT {
+            break;
+        }
+
+        let details = chance.fork();
+        let strike = |kind, length, is_lasting| {
+            let (stage, chance) = (Rc::clone(stage), details.clone());
+            Incident {
+                stage,
+                chance,
+                length,
+                is_lasting,
+            }
+            .strike(kind);
+        };
+
+        // A fault often flaps before it lasts, or shows on the replica's link first.
+        if chance.bool() {
+            let length = chance.millis(1_000..=2_500);
+            strike(chance.one_of(&[kind, Kind::LoseReplica]), length, false);
+            sleep(length + chance.millis(1..=1_000)).await;
+        }
+        let length = span.random_length(&mut chance).min(CALM - stage.site.now());
+        strike(kind, length, span == Span::Lasting);
+
+        let gap = match chance.u8(..4) {
+            0 => chance.millis(0..=500),
+            1 if length < secs(8) => length + chance.millis(0..=2_000),
+            _ => chance.millis(500..=8_000),
+        };
+        sleep(gap).await;
+    }
+    sleep((CALM + ms(1)).saturating_sub(stage.site.now())).await;
+}
+
+struct Incident {
+    stage: Rc<Stage>,
+    chance: Rng,
+    length: Duration,
+    /// Whether the loss of one node outlasts the calm, if locks should go on without that node.
+    is_lasting: bool,
+}
+
+impl Incident {
+    fn strike(&mut self, kind: Kind) {
+        let stage = Rc::clone(&self.stage);
+        let name = self.chance.one_of(stage.scenario.names);
+        let master = self.master_for(name);
+        let node = self.any_node(master);
+        let process = self.chance.u8(stage.processes());
+
+        match kind {
+            Kind::IsolateMaster => self.isolate(master),
+            Kind::LoseReplica => self.lose_replica(master),
+            Kind::CutKeeper => self.cut_keeper(process, node),
+            Kind::SplitAtRandom => self.split_at_random(),
+            Kind::Freeze => self.begin(Fault::Frozen(node)),
+            Kind::Crash => self.crash(node),
+            Kind::Fill if self.chance.bool() => self.begin(Fault::OutOfMemory(master)),
+            Kind::Fill => self.begin(Fault::OutOfConnections(node)),
+            Kind::Refuse => self.refuse(),
+            Kind::Silence => self.begin(Fault::SilentConnections(process, node)),
+            Kind::CloseIdle => self.close_idle(),
+            Kind::FlushScripts => self.flush_scripts(master),
+            Kind::KillClients => stage.site.kill_clients(node),
+            Kind::KillKeeper => {
+                stage.site.kill(process);
+                stage.tasks.borrow()[usize::from(process)].abort();
+            }
+            Kind::FailOver => self.fail_over(master),
+            Kind::MoveSlot => {
+                let target = self.any_server();
+                stage.site.move_slot(name, target, self.chance.millis(4..=1_000));
+            }
+            Kind::DemoteFormerMasters => demote_former_masters(&stage),
+            Kind::MisleadResolver => {
+                let answer = self.some_servers();
+                self.begin(Fault::ResolverSays(process, answer));
+            }
+            Kind::RepointName => self.repoint_name(),
+        }
+    }
+
+    /// Starts a fault that ends with the incident.
+    fn begin(&self, fault: Fault) {
+        let id = self.stage.site.begin(fault);
+        self.after(self.length, move |stage| stage.site.end(id));
+    }
+
+    /// Like `begin`, for the loss of one node.
+    fn begin_loss(&self, fault: Fault) {
+        let scenario = &self.stage.scenario;
+        let has_spare =
+            scenario.setup == Setup::Quorum || (scenario.setup.has_voters() && scenario.deployment.replicas > 0);
+        let may_last = has_spare && scenario.confirmation != Confirmation::Strict;
+        if may_last && self.is_lasting && self.stage.lasting_fault.get().is_none() {
+            self.stage.lasting_fault.set(Some(self.stage.site.begin(fault)));
+        } else {
+            self.begin(fault);
+        }
+    }
+
+    fn after(&self, delay: Duration, act: impl FnOnce(&Stage) + 'static) {
+        let stage = Rc::clone(&self.stage);
+        spawn_local(async move {
+            sleep(delay).await;
+            act(&stage);
+        });
+    }
+
+    fn master_for(&mut self, name: &str) -> NodeId {
+        match self.stage.scenario.setup {
+            Setup::Quorum => self.any_server(),
+            _ => self.stage.site.master_for(name),
+        }
+    }
+
+    fn any_server(&mut self) -> NodeId {
+        self.chance.usize(self.stage.scenario.deployment.servers())
+    }
+
+    /// One or two servers.
+    fn some_servers(&mut self) -> Vec<NodeId> {
+        let mut servers: Vec<_> = self.stage.scenario.deployment.servers().collect();
+        self.chance.shuffle(&mut servers);
+        servers.truncate(self.chance.one_of(&[1, 1, 2]));
+        servers
+    }
+
+    /// Mostly the master, or else one of its replicas or any node.
+    fn any_node(&mut self, master: NodeId) -> NodeId {
+        match self.chance.u8(..5) {
+            0 => self.replica_of(master).unwrap_or(master),
+            1 => self.chance.usize(self.stage.scenario.deployment.nodes()),
+            _ => master,
+        }
+    }
+
+    fn replica_of(&mut self, master: NodeId) -> Option<NodeId> {
+        let deployment = self.stage.scenario.deployment;
+        let shard = deployment
+            .servers()
+            .filter(|server| deployment.shard_of(*server) == deployment.shard_of(master));
+        self.chance
+            .choice(shard.filter(|server| *server != master).collect::<Vec<_>>())
+    }
+
+    fn any_cut(&mut self) -> Cut {
+        self.chance
+            .one_of(&[Cut::Drop, Cut::Drop, Cut::DropOneWay, Cut::Reset, Cut::Reset])
+    }
+
+    fn partition(&mut self, one: Vec<Host>, other: Vec<Host>) -> Fault {
+        let cut = self.any_cut();
+        if self.chance.bool() {
+            Fault::Partition(cut, one, other)
+        } else {
+            Fault::Partition(cut, other, one)
+        }
+    }
+
+    fn nodes(&self) -> impl Iterator<Item = Host> + use<> {
+        self.stage.scenario.deployment.nodes().map(Host::Node)
+    }
+
+    fn isolate(&mut self, master: NodeId) {
+        let mut inside = vec![Host::Node(master)];
+        if self.chance.bool() {
+            inside.extend(self.stage.processes().filter(|_| self.chance.bool()).map(Host::Process));
+            let sentinel = self.chance.choice(self.stage.scenario.deployment.sentinels());
+            inside.extend(sentinel.filter(|_| self.chance.one_in(3)).map(Host::Node));
+        }
+
+        let is_alone = inside.len() == 1;
+        let outside = self.nodes().filter(|node| !inside.contains(node)).collect();
+        let fault = self.partition(inside, outside);
+        if is_alone {
+            self.begin_loss(fault);
+        } else {
+            self.begin(fault);
+        }
+    }
+
+    fn lose_replica(&mut self, master: NodeId) {
+        let Some(replica) = self.replica_of(master) else { return };
+        match self.chance.u8(..5) {
+            0 | 1 => self.begin_loss(Fault::Frozen(replica)),
+            2 => {
+                let lag = self.chance.millis(5..=1_500);
+                self.begin(Fault::Lags(replica, lag));
+            }
+            3 => self.crash(replica),
+            _ => {
+                let fault = self.partition(vec![Host::Node(replica)], vec![Host::Node(master)]);
+                self.begin_loss(fault);
+            }
+        }
+    }
+
+    fn cut_keeper(&mut self, process: ProcessId, node: NodeId) {
+        let nodes = if self.chance.bool() {
+            self.nodes().collect()
+        } else {
+            vec![Host::Node(node)]
+        };
+        let fault = self.partition(vec![Host::Process(process)], nodes);
+        self.begin(fault);
+    }
+
+    fn split_at_random(&mut self) {
+        let hosts = self.nodes().chain(self.stage.processes().map(Host::Process));
+        let (one, other) = hosts.partition(|_| self.chance.bool());
+        let fault = self.partition(one, other);
+        self.begin(fault);
+    }
+
+    fn crash(&mut self, node: NodeId) {
+        let deployment = self.stage.scenario.deployment;
+        let is_server = deployment.servers().contains(&node);
+        let restart = Restart {
+            data: self.chance.one_of(&[DataKept::All, DataKept::Older, DataKept::Nothing]),
+            is_silent: self.chance.one_in(3),
+            loading: if is_server && self.chance.one_in(3) {
+                self.chance.millis(100..=5_000)
+            } else {
+                Duration::ZERO
+            },
+            moves: deployment.topology == Topology::Cluster && self.chance.one_in(3),
+        };
+
+        // A supervisor often restarts a process at once.
+        if self.chance.bool() {
+            self.length = self.length.min(self.chance.millis(10..=1_500));
+        }
+        self.begin_loss(Fault::Down(node, restart));
+    }
+
+    /// An ACL is usually the same on all nodes.
+    fn refuse(&mut self) {
+        let deployment = self.stage.scenario.deployment;
+        let of_voters: &[_] = match deployment.topology {
+            Topology::Sentinel => &["SENTINEL REPLICAS", "SENTINEL SENTINELS"],
+            Topology::Cluster => &["CLUSTER NODES"],
+            Topology::Standalone | Topology::Quorum => &[],
+        };
+        let command = if !of_voters.is_empty() && self.chance.bool() {
+            self.chance.one_of(of_voters)
+        } else {
+            self.chance.one_of(&[
+                "WAIT",
+                "INFO",
+                "SUBSCRIBE",
+                "SSUBSCRIBE",
+                "SCRIPT",
+                "CLIENT",
+                "PING",
+                "EVALSHA",
+            ])
+        };
+
+        if self.chance.one_in(3) {
+            self.length = CALM - self.stage.site.now();
+        }
+        for node in deployment.nodes() {
+            self.begin(Fault::Refuses(node, command));
+        }
+    }
+
+    fn flush_scripts(&mut self, server: NodeId) {
+        let mut delay = Duration::ZERO;
+        while delay < self.length {
+            self.after(delay, move |stage| stage.site.flush_scripts(server));
+            delay += self.chance.millis(200..=2_000);
+        }
+    }
+
+    /// A server's `timeout` is a setting, so it lasts.
+    fn close_idle(&mut self) {
+        self.length = CALM - self.stage.site.now();
+        let timeout = secs(self.chance.u64(1..=8));
+        for server in self.stage.scenario.deployment.servers() {
+            self.begin(Fault::ClosesIdle(server, timeout));
+        }
+    }
+
+    fn fail_over(&mut self, master: NodeId) {
+        let stage = Rc::clone(&self.stage);
+        let site = &stage.site;
+        let Some(replica) = self.replica_of(master) else { return };
+
+        match stage.scenario.deployment.topology {
+            Topology::Sentinel => site.fail_over(self.chance.usize(stage.scenario.deployment.sentinels())),
+            Topology::Cluster => site.fail_over(replica),
+            _ if site.master_of(replica).is_none() || !site.is_running(replica) => {}
+            _ => {
+                site.promote(replica);
+                let delay = self.chance.millis(0..=3_000);
+                self.after(delay, point_at_master);
+            }
+        }
+    }
+
+    /// Points the name elsewhere for the length of the incident: steadily, or in turn with the master.
+    fn repoint_name(&mut self) {
+        let servers = self.some_servers();
+        let period = if self.chance.bool() {
+            self.length
+        } else {
+            self.chance.millis(500..=5_000)
+        };
+
+        let mut start = Duration::ZERO;
+        while start < self.length {
+            let servers = servers.clone();
+            self.after(start, move |stage| stage.site.point_name(&servers));
+            self.after((start + period).min(self.length), point_at_master);
+            start += 2 * period;
+        }
+    }
+}
+
+fn point_at_master(stage: &Stage) {
+    let master = stage.site.master_for("");
+    match stage.scenario.setup {
+        Setup::HostName => stage.site.point_name(&[master]),
+        _ => stage.site.point_proxy(master),
+    }
+}
+
+/// Makes all other servers follow the latest master, where no sentinel or cluster does that.
+pub(super) fn demote_former_masters(stage: &Stage) {
+    let master = stage.site.master_for("");
+    if stage.scenario.deployment.topology == Topology::Standalone {
+        for server in stage.scenario.deployment.servers().filter(|server| *server != master) {
+            if stage.site.master_of(server) != Some(master) {
+                stage.site.demote(server, master);
+            }
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Plays one seed, on a runtime of its own.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use fastrand::Rng;
+use futures_util::future::{join, join_all};
+use tokio::task::spawn_local;
+
+use super::scenario::{Chance, Scenario};
+use super::stage::Stage;
+use super::{callers, incidents, recovery};
+use crate::fixture::story::{Detail, tell};
+use crate::fixture::{Client, in_virtual_time, ms, panics};
+use crate::oracle::{self, Finding, Verdict};
+
+pub(super) struct Outcome {
+    pub(super) scenario: Scenario,
+    pub(super) findings: Vec<Finding>,
+    pub(super) holds: usize,
+    pub(super) length: Duration,
+    /// Empty unless it was asked for.
+    pub(super) story: String,
+}
+
+impl Outcome {
+    pub(super) fn violation(&self) -> Option<&Finding> {
+        (self.findings.iter()).find(|finding| finding.verdict == Verdict::Violation)
+    }
+}
+
+pub(super) fn run(seed: u64, story: Option<Detail>) -> Outcome {
+    // The scenario, the callers and the faults have generators of their own. So a change of the library, which shifts
+    // its own draws, leaves most of what a seed does.
+    let mut chance = Rng::with_seed(seed).fork();
+    let scenario = Scenario::random(&mut chance);
+    let panics_before = panics();
+
+    in_virtual_time(async {
+        let stage = Rc::new(Stage::new(scenario.clone(), seed));
+        let clients = play(&stage, chance).await;
+        let recovered = recovery::check(&stage, &clients).await;
+
+        let holds = stage.journal.holds.take();
+        let mut findings = stage.site.history(|history| oracle::judge(&scenario, history, &holds));
+        findings.extend(recovered.err());
+        if panics() > panics_before {
+            findings.push(Finding::fault(None, "a task has panicked".to_owned()));
+        }
+
+        let tell = |detail| {
+            stage
+                .site
+                .history(|history| tell(history, stage.journal.lines.take(), detail))
+        };
+        Outcome {
+            story: story.map(tell).unwrap_or_default(),
+            length: stage.site.now(),
+            holds: holds.len(),
+            findings,
+            scenario,
+        }
+    })
+}
+
+/// Runs the callers and the faults until the calm. Returns the keepers whose processes still run.
+async fn play(stage: &Rc<Stage>, mut chance: Rng) -> Vec<Client> {
+    let mut processes = Vec::new();
+    for process in stage.processes() {
+        for node in stage.scenario.deployment.nodes() {
+            stage
+                .site
+                .set_latency(process, node, ms(chance.one_of(&[1, 1, 2, 3, 10])));
+        }
+
+        let task = spawn_local(callers::live(Rc::clone(stage), process, chance.fork()));
+        stage.tasks.borrow_mut().push(task.abort_handle());
+        processes.push(task);
+    }
+
+    let (clients, ()) = join(join_all(processes), incidents::inject(stage, chance)).await;
+    clients.into_iter().filter_map(Result::ok).flatten().collect()
+}

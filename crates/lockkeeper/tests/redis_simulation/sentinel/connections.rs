@@ -1,0 +1,90 @@
+//! When a keeper connects to a sentinel. A busy fleet can keep sentinels from failing over.
+//!
+//! The URL has one address, so no other sentinel can stand in for the keeper's own.
+
+use lockkeeper::Lease;
+use lockkeeper_redis_model::{Entrance, Fault, Step};
+use tokio::time::{sleep, timeout};
+
+use super::{SENTINELS, subscribed_keeper};
+use crate::fixture::{Client, MASTER, SOON, Setup, Site, ms, secs, soon};
+
+const SENTINEL: usize = SENTINELS[0];
+
+fn behind_one_sentinel() -> Site {
+    let site = Site::new(Setup::SentinelService, 1);
+    site.point_service(SENTINEL);
+    site
+}
+
+fn forget_connections(site: &Site, client: &Client) {
+    for node in [MASTER, SENTINEL] {
+        site.begin(Fault::SilentConnections(client.process, node));
+    }
+}
+
+#[test(paused)]
+async fn a_sentinel_that_pauses_as_the_master_dies_gets_no_connection() {
+    let site = behind_one_sentinel();
+    let client = subscribed_keeper(&site).await;
+    let _renewed = client.mutex("held").lock().await.unwrap();
+    let before = site.attempts(&client, Entrance::SentinelService);
+
+    site.begin(Fault::Frozen(SENTINEL));
+    site.crash(MASTER);
+    drop(client.mutex("free").max_wait(ms(600)).lock().await.unwrap_err());
+
+    assert_eq!(site.attempts(&client, Entrance::SentinelService), before);
+}
+
+#[test(paused)]
+async fn a_healthy_failover_opens_no_connection_to_a_sentinel() {
+    let site = behind_one_sentinel();
+    let client = subscribed_keeper(&site).await;
+    let guard = client.mutex("held").lock().await.unwrap();
+    let before = site.attempts(&client, Entrance::SentinelService);
+
+    site.crash(MASTER);
+    drop(client.mutex("free").max_wait(3 * SOON).lock().await.unwrap());
+    drop(guard);
+
+    assert_eq!(site.attempts(&client, Entrance::SentinelService), before);
+}
+
+/// The keeper has just asked the sentinel, so it needs as long as possible to find that connection dead.
+#[test(paused)]
+async fn a_short_lease_survives_a_nat_that_forgets_all_connections() {
+    let lease = secs(3);
+    let site = behind_one_sentinel();
+    let client = subscribed_keeper(&site).await;
+    let guard = client.mutex("held").lease(Lease::renewed(lease)).lock().await.unwrap();
+
+    forget_connections(&site, &client);
+
+    let lost = timeout(lease, guard.lost()).await;
+    assert!(lost.is_err(), "{lost:?}");
+}
+
+#[test(paused)]
+async fn a_try_succeeds_right_after_a_nat_has_forgotten_all_connections() {
+    let site = behind_one_sentinel();
+    let client = subscribed_keeper(&site).await;
+    let _held = client.mutex("held").lock().await.unwrap();
+
+    forget_connections(&site, &client);
+
+    drop(client.mutex("free").try_lock().await.unwrap());
+}
+
+/// Without this caller, the next attempt would begin five seconds after the one that hangs.
+#[test(paused)]
+async fn a_caller_does_not_wait_for_an_attempt_that_hangs() {
+    let site = behind_one_sentinel();
+    let client = site.connect_lazy("connect-timeout=1m");
+    soon("the first attempt", site.next(Step::Accept)).await;
+    site.begin(Fault::SilentConnections(client.process, SENTINEL));
+    sleep(ms(500)).await;
+    assert_eq!(site.count(&client, "HELLO"), 0);
+
+    drop(client.mutex("free").max_wait(secs(3)).lock().await.unwrap());
+}

@@ -1,0 +1,5 @@
+//! A keeper's connections to one master, which restarts, falls silent or moves.
+
+mod host_names;
+mod restart_pause;
+mod silent_connections;

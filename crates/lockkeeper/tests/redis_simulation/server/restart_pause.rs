@@ -1,0 +1,228 @@
+//! A master restarts, and keepers that knew it acquire nothing there for two seconds.
+
+use std::time::Duration;
+
+use futures_util::future::{join, join_all, try_join_all};
+use lockkeeper::{Effect, Error, HoldState, Keeper, Lease, LossReason, Refusal};
+use lockkeeper_redis_model::{DataKept, Deployment, Topology};
+use tokio::time::{Instant, sleep};
+
+use crate::fixture::{Client, MASTER, REPLICA, SOON, Setup, Site, locking, ms, secs, soon, spawn, timed, wait_until};
+
+const PAUSE: Duration = secs(2);
+
+/// A call with this wait timeout fails if it meets the whole pause.
+const BRIEFLY: Duration = ms(1_500);
+
+fn one_server() -> Site {
+    Site::new(Setup::Server, 0)
+}
+
+/// A keeper that has acquired a lock on the server's present run.
+async fn used_keeper(site: &Site, parameters: &str) -> Client {
+    let client = site.connect(parameters).await.unwrap();
+    assert_acquires_without_pause(&client).await;
+    client
+}
+
+async fn assert_acquires_without_pause(keeper: &Keeper) {
+    let guard = keeper.mutex("free").max_wait(BRIEFLY).lock().await;
+    guard.unwrap().unlock().await.unwrap();
+}
+
+#[track_caller]
+fn assert_names_the_restart(error: &Error) {
+    let refusal = match error {
+        Error::Refused { refusal, .. } => Some(*refusal),
+        _ => None,
+    };
+    assert_eq!(refusal, Some(Refusal::NotReady), "{error:?}");
+    assert!(error.to_string().contains("has restarted"), "{error}");
+}
+
+/// Ten names have a holder and a waiter when the master loses them. It is back before any failover.
+#[test(paused)]
+async fn holders_have_time_to_stop_behind_sentinels() {
+    let site = Site::new(Setup::Sentinel, 1);
+    // The replica's new copy would delay confirmed grants too, and could hide a missing pause.
+    let holder = site.connect("replicas=0").await.unwrap();
+    let waiter = site.connect("replicas=0").await.unwrap();
+    let names: Vec<_> = (0..10).map(|number| format!("row:{number}")).collect();
+    let hold = async |name| holder.mutex(name).lock().await;
+    let guards = try_join_all(names.iter().map(hold)).await.unwrap();
+
+    let losses = join_all(guards.iter().map(|guard| {
+        let lost = guard.lost();
+        spawn(async move {
+            lost.await;
+            Instant::now()
+        })
+    }));
+    let grants = join_all(names.iter().map(|name| locking(&waiter.mutex(name).max_wait(SOON))));
+    for name in &names {
+        site.wait_for_subscriber(MASTER, name).await;
+    }
+
+    site.restart(MASTER, DataKept::Nothing);
+    let (losses, grants) = soon("the losses and the grants", join(losses, grants)).await;
+
+    for (lost, grant) in losses.into_iter().zip(grants) {
+        let (_, granted) = grant.unwrap().unwrap();
+        let time_to_stop = granted.duration_since(lost.unwrap());
+        assert!(time_to_stop >= PAUSE / 2, "the old holder had {time_to_stop:?}");
+    }
+}
+
+#[test(paused)]
+async fn no_object_is_acquired_and_the_error_names_the_restart() {
+    let site = one_server();
+    let keeper = used_keeper(&site, "").await;
+    let wait = ms(500);
+
+    site.restart(MASTER, DataKept::Nothing);
+    let semaphore = keeper.semaphore("semaphore").max_wait(wait);
+    let counting = keeper.counting_semaphore("counting").max_wait(wait);
+    semaphore.try_set_permits(1).await.unwrap();
+    counting.try_set_permits(1).await.unwrap();
+    let keys = site.keys(MASTER);
+
+    let errors = tokio::join!(
+        async { keeper.mutex("mutex").max_wait(wait).lock().await.err() },
+        async { keeper.fair_mutex("fair").max_wait(wait).lock().await.err() },
+        async { keeper.rwlock("read").max_wait(wait).read().await.err() },
+        async { keeper.rwlock("write").max_wait(wait).write().await.err() },
+        async { keeper.election("election").max_wait(wait).campaign().await.err() },
+        async { semaphore.acquire().await.err() },
+        async { counting.acquire().await.err() },
+    );
+
+    for error in <[_; 7]>::from(errors) {
+        let error = error.expect("no grant");
+        assert_names_the_restart(&error);
+        assert_eq!(error.effect(), Effect::None);
+    }
+    let mut new_keys = site.keys(MASTER);
+    new_keys.retain(|key| !keys.contains(key) && !key.starts_with("lockkeeper_process:"));
+    assert_eq!(new_keys, [""; 0]);
+    assert_eq!(counting.available_permits().await.unwrap(), 1);
+}
+
+#[test(paused)]
+async fn holds_that_have_survived_are_not_paused() {
+    let site = one_server();
+    let keeper = site.connect("").await.unwrap();
+    let mutex = keeper.mutex("kept").max_wait(ms(200));
+    let guard = mutex.lock().await.unwrap();
+    let writer = keeper.rwlock("written").write().await.unwrap();
+
+    site.restart(MASTER, DataKept::All);
+    guard.extend(Duration::from_mins(1)).await.unwrap();
+    assert!(mutex.is_locked().await.unwrap());
+    let reader = writer.downgrade().await.unwrap();
+    guard.unlock().await.unwrap();
+
+    assert_eq!(reader.state(), HoldState::Held);
+    assert_names_the_restart(&mutex.lock().await.unwrap_err());
+}
+
+#[test(paused)]
+async fn the_pause_hides_the_loss_from_neither_a_fixed_lease_nor_an_upgrade() {
+    let site = one_server();
+    let keeper = site.connect("").await.unwrap();
+    let fixed = keeper.mutex("fixed").lease(Lease::fixed(SOON * 10));
+    let guard = fixed.lock().await.unwrap();
+    let reader = keeper.rwlock("upgraded").read().await.unwrap();
+
+    site.restart(MASTER, DataKept::Nothing);
+    let ((reason, upgrade), took) = timed(join(guard.lost(), reader.try_upgrade())).await;
+
+    assert_eq!(reason, LossReason::GoneOnServer);
+    let (_, error) = upgrade.unwrap_err().into_parts();
+    assert!(error.is_lost(), "{error}");
+    assert!(took < PAUSE, "{took:?}");
+}
+
+#[test(paused)]
+async fn a_second_restart_begins_the_pause_again() {
+    let site = one_server();
+    let keeper = used_keeper(&site, "").await;
+    site.restart(MASTER, DataKept::Nothing);
+    assert_names_the_restart(&keeper.mutex("a").max_wait(BRIEFLY).lock().await.unwrap_err());
+
+    site.restart(MASTER, DataKept::Nothing);
+    let (guard, took) = timed(keeper.mutex("a").lock()).await;
+
+    drop(guard.unwrap());
+    assert!(took >= PAUSE, "{took:?}");
+}
+
+#[test(paused)]
+async fn a_new_connection_neither_ends_the_pause_nor_begins_it_again() {
+    let site = one_server();
+    let keeper = used_keeper(&site, "").await;
+    let guard = keeper.mutex("lost").lock().await.unwrap();
+
+    // The renewal that finds the loss begins the pause.
+    site.restart(MASTER, DataKept::Nothing);
+    soon("the loss", guard.lost()).await;
+    site.kill_clients(MASTER);
+    assert_names_the_restart(&keeper.mutex("a").max_wait(ms(500)).lock().await.unwrap_err());
+
+    sleep(PAUSE).await;
+    site.kill_clients(MASTER);
+    assert_acquires_without_pause(&keeper).await;
+}
+
+#[test(paused)]
+async fn other_shards_are_not_paused() {
+    let site = Site::new(Setup::Cluster, 0);
+    let keeper = used_keeper(&site, "").await;
+    let restarting = site.master_for("{a}");
+    assert_ne!(site.master_for("free"), restarting);
+    let guard = keeper.mutex("{a}:lost").lock().await.unwrap();
+
+    site.restart(restarting, DataKept::Nothing);
+    soon("the loss", guard.lost()).await;
+
+    assert_acquires_without_pause(&keeper).await;
+    assert_names_the_restart(&keeper.mutex("{a}:new").max_wait(ms(500)).lock().await.unwrap_err());
+}
+
+#[test(paused)]
+async fn a_first_connection_and_a_mere_reconnection_are_not_paused() {
+    let site = one_server();
+    site.restart(MASTER, DataKept::Nothing);
+    let keeper = used_keeper(&site, "").await;
+
+    site.kill_clients(MASTER);
+
+    assert_acquires_without_pause(&keeper).await;
+}
+
+#[test(paused)]
+async fn a_failover_is_not_paused() {
+    // An old server would not be paused anyway.
+    let deployment = Deployment {
+        uptime: Duration::ZERO,
+        ..Deployment::new(Topology::Sentinel, 1)
+    };
+    let site = Site::of(Setup::Sentinel, deployment, 1);
+    let keeper = used_keeper(&site, "replicas=0").await;
+
+    site.crash(MASTER);
+    wait_until("the failover", || site.master_for("free") == REPLICA).await;
+
+    assert_acquires_without_pause(&keeper).await;
+}
+
+/// As behind a load balancer, which leads to a promoted replica after a failover.
+#[test(paused)]
+async fn another_master_that_has_been_up_for_long_is_not_paused() {
+    let site = Site::of(Setup::Proxy, Deployment::new(Topology::Quorum, 0), 1);
+    let keeper = used_keeper(&site, "").await;
+
+    site.point_proxy(1);
+    site.crash(MASTER);
+
+    assert_acquires_without_pause(&keeper).await;
+}

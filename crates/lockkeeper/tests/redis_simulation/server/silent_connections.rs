@@ -1,0 +1,146 @@
+//! Connections that die without a reset while new connections work, as when a firewall drops its state.
+
+use std::time::Duration;
+
+use futures_util::future::select_all;
+use lockkeeper::{Lease, MutexGuard};
+use lockkeeper_redis_model::{Entrance, Fault, Step};
+use tokio::time::{sleep, timeout};
+
+use crate::fixture::{Client, MASTER, Setup, Site, ms, secs, soon, wait_until};
+
+/// A keeper that has opened its connections for callers and for renewals.
+async fn used_keeper(site: &Site, parameters: &str) -> Client {
+    let client = site.connect(parameters).await.unwrap();
+    client.mutex("used").lock().await.unwrap().unlock().await.unwrap();
+    client
+}
+
+fn silence(site: &Site, client: &Client) {
+    site.begin(Fault::SilentConnections(client.process, MASTER));
+}
+
+/// Repeats a call until it succeeds.
+async fn wait_for_success<T, E>(what: &str, call: impl AsyncFn() -> Result<T, E>) {
+    let repeating = async {
+        while call().await.is_err() {
+            sleep(ms(5)).await;
+        }
+    };
+    soon(what, repeating).await;
+}
+
+/// Asserts that no hold is lost within `length`.
+async fn assert_kept(guards: &[MutexGuard], length: Duration) {
+    let losses = select_all(guards.iter().map(|guard| Box::pin(guard.lost())));
+    if let Ok((reason, index, _)) = timeout(length, losses).await {
+        panic!("{}: {reason}", guards[index].name());
+    }
+}
+
+/// No lock was held during the outage, so the keeper has not noticed that its renewal connection is dead.
+#[test(paused)]
+async fn the_next_hold_after_an_outage_survives() {
+    let site = Site::new(Setup::Server, 0);
+    let client = used_keeper(&site, "").await;
+    let mutex = client.mutex("next");
+
+    silence(&site, &client);
+    wait_for_success("a lock afterwards", async || mutex.try_lock().await).await;
+
+    let guard = mutex.lease(Lease::renewed(ms(1_500))).lock().await.unwrap();
+    assert_kept(&[guard], secs(4)).await;
+}
+
+/// The keeper's next regular attempt to connect would come too late for the new hold.
+#[test(paused)]
+async fn a_renewal_does_not_wait_for_the_backoff_from_an_outage() {
+    let site = Site::new(Setup::Server, 0);
+    let client = site.connect("connect-timeout=30s").await.unwrap();
+    let guard = client.mutex("before").lock().await.unwrap();
+
+    // The dropped guard makes the keeper try to reconnect in the background, for its release.
+    let outage = site.begin(Fault::OutOfConnections(MASTER));
+    site.kill_clients(MASTER);
+    drop(guard);
+    sleep(secs(2)).await;
+
+    // The outage ends just when one more of those attempts has failed.
+    let attempts = || site.attempts(&client, Entrance::Node(MASTER));
+    let before = attempts();
+    wait_until("an attempt", || attempts() > before).await;
+    sleep(ms(5)).await;
+    site.end(outage);
+
+    let lease = ms(500);
+    let guard = client.mutex("next").lease(Lease::renewed(lease)).lock().await.unwrap();
+    assert_kept(&[guard], lease * 3 / 2).await;
+}
+
+/// Very short waits end before they can detect a dead connection. The keeper must replace it anyway, but must keep one
+/// that is only slow.
+#[test(paused)]
+async fn a_silent_connection_is_replaced_though_nobody_waits_long() {
+    let site = Site::new(Setup::Server, 0);
+    let client = used_keeper(&site, "").await;
+    let brief = client.mutex("brief").max_wait(ms(5));
+    let dropped = client.mutex("dropped");
+
+    // Calls that end by their own wait timeout.
+    silence(&site, &client);
+    wait_for_success("a reply on a new connection", async || brief.lock().await).await;
+
+    // Calls that their caller drops.
+    silence(&site, &client);
+    let dropped_call = async || timeout(ms(5), dropped.lock()).await;
+    wait_for_success("a reply on a new connection", dropped_call).await;
+
+    // Replies now take longer than these calls wait, but they do arrive. The 120 calls may open only a few connections.
+    site.set_latency(client.process, MASTER, ms(8));
+    let connections = site.accepted_connections();
+    for _ in 0..60 {
+        drop(brief.lock().await);
+        drop(dropped_call().await);
+    }
+    let made = site.accepted_connections() - connections;
+    assert!(made < 5, "{made} new connections replaced one that was only slow");
+}
+
+/// Each reply takes longer than the 250 ms after which a request is hedged, but comes before a new connection is open.
+#[test(paused)]
+async fn a_slow_server_keeps_its_connection() {
+    let site = Site::new(Setup::Server, 0);
+    let client = site.connect("").await.unwrap();
+    let latch = client.latch("slow");
+    latch.count().await.unwrap();
+
+    site.set_latency(client.process, MASTER, ms(200));
+    let earlier = site.history(|history| history.requests.len());
+    for _ in 0..5 {
+        latch.count().await.unwrap();
+    }
+
+    let connections: Vec<_> = site.history(|history| {
+        let requests = history.requests[earlier..].iter();
+        let scripts = requests.filter(|request| request.is("EVALSHA"));
+        scripts.map(|request| request.connection).collect()
+    });
+    assert_eq!(connections, [connections[0]; 5]);
+}
+
+/// A broken connection makes all holds due, so they are renewed in one batch, which begins with the long lease.
+#[test(paused)]
+async fn a_batch_of_renewals_connects_at_the_pace_of_its_shortest_lease() {
+    let site = Site::new(Setup::Server, 0);
+    let client = site.connect("connect-timeout=30s").await.unwrap();
+    let long = client.mutex("long").lock().await.unwrap();
+    let short = client.mutex("short").lease(Lease::renewed(secs(2)));
+    let short = short.lock().await.unwrap();
+
+    // The first new connection hangs, as after a lost packet.
+    site.kill_clients(MASTER);
+    soon("a new connection", site.next(Step::Accept)).await;
+    silence(&site, &client);
+
+    assert_kept(&[long, short], ms(2_500)).await;
+}
