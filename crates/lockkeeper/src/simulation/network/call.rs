@@ -72,12 +72,6 @@ pub enum CallKind {
     Process,
     /// Writes a quorum's token back to a node.
     RaiseToken,
-    /// Counts the replicas.
-    Census,
-    /// Waits for replicas to confirm.
-    Wait,
-    /// Asks the sentinels whether they vouch for the master.
-    Poll,
     /// Opens a connection.
     Connect,
     /// Subscribes to a channel.

@@ -8,19 +8,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::replica::ModelConnection;
 use super::server::{EPOCH, ModelServer, micros};
 use super::steps::{describe, detach};
 use super::{ModelOptions, RedisDefect};
 use crate::backend::quorum::NodeEngine;
 use crate::backend::recipes::keys::name_of;
 use crate::backend::recipes::mutex::native;
-use crate::backend::redis::confirmation::{MasterConnection, confirmed};
 use crate::backend::redis::uptime::{ServerRun, Uptime};
 use crate::base::clock::{Clock, Moment};
 use crate::base::lock;
@@ -49,7 +46,6 @@ pub(super) struct ModelEngine {
     ///
     /// Only a keeper with a quarantine must notice restarts, so only such a keeper connects again after one.
     connected_to: Mutex<Option<u64>>,
-    connection: Mutex<Option<Arc<ModelConnection>>>,
     round_trips: AtomicU64,
 }
 
@@ -74,7 +70,6 @@ impl ModelEngine {
             disconnections,
             uptime: Uptime::default(),
             connected_to: Mutex::new(None),
-            connection: Mutex::new(None),
             round_trips: AtomicU64::new(0),
         }
     }
@@ -162,15 +157,6 @@ impl ModelEngine {
         Ok(Some(Answer::new(Reply::released(Released::Freed { receivers }), sent)))
     }
 
-    /// The connection on which writes are confirmed. `None` if the server has no replica.
-    fn confirming(&self) -> Option<Arc<ModelConnection>> {
-        let mut connection = lock(&self.connection);
-        connection.take_if(|connection| !connection.is_open());
-
-        let open = || ModelConnection::new(&self.link, &self.server, &self.clock, self.options);
-        (self.server.has_replica()).then(|| Arc::clone(connection.get_or_insert_with(open)))
-    }
-
     async fn perform_step(&self, mut step: Step, timeout: Duration) -> Result<Answer, StepError> {
         let mut timeout = self.stay_connected(timeout).await?;
         if let Step::Release(release) = &step
@@ -232,23 +218,7 @@ impl Engine for ModelEngine {
     }
 
     fn perform(&self, _origin: StepOrigin, step: Step, timeout: Duration) -> StepFuture<'_> {
-        let Some(connection) = self.confirming() else {
-            return Box::pin(self.perform_step(step, timeout));
-        };
-
-        Box::pin(async move {
-            let request = Box::pin(self.perform_step(step.clone(), timeout).map_ok(|answer| (answer, None)));
-            confirmed(&connection, &step, Instant::now() + timeout, request).await
-        })
-    }
-
-    fn check_replicas<'a>(&'a self, _: &'a Name, timeout: Duration) -> BoxFuture<'a, Result<(), StepError>> {
-        Box::pin(async move {
-            match self.confirming() {
-                Some(connection) => connection.confirmer().check_replicas(timeout).await,
-                None => Ok(()),
-            }
-        })
+        Box::pin(self.perform_step(step, timeout))
     }
 
     /// Returns all names in one page, whether they match the pattern or not.

@@ -2,19 +2,18 @@
 //!
 //! A [`server`] runs each step with the Rust models of the embedded engine. The differential test compares those models
 //! with the Lua scripts. In a keeper, the model's [`engine`] replaces the real Redis engine, and [`subscriptions`]
-//! replaces the signal connection. A server can have a [`replica`].
+//! replaces the signal connection.
 //!
 //! The model's engine differs from the real one in five ways:
 //!
 //! - It never sends a step again on a second connection (hedging).
-//! - It sends `WAIT` only after a step's reply.
+//! - It has no replicas that confirm its writes.
 //! - Its requests can overtake each other.
 //! - It knows the server's time exactly.
 //! - It does not remember which names are contended.
 
 mod controls;
 mod engine;
-mod replica;
 mod server;
 mod steps;
 mod subscriptions;
@@ -46,8 +45,6 @@ pub struct ModelOptions {
     pub response_timeout: Duration,
     /// How long a restarted node of a quorum does not vote. `None` declares the nodes durable.
     pub quarantine: Option<Duration>,
-    /// The URL's `replicas`. It applies once the server [has a replica](ModelServer::connect_replica).
-    pub replicas: Option<u32>,
     /// Whether the keeper learns of [failovers](ModelServer::announce_failover), as it does behind sentinels.
     pub has_sentinels: bool,
     /// The shard of each name, as on a cluster. The model keeps all shards on one server.
@@ -60,7 +57,6 @@ impl Default for ModelOptions {
             address: "the model",
             response_timeout: Duration::from_secs(2),
             quarantine: None,
-            replicas: None,
             has_sentinels: false,
             shard_of: |_| 0,
         }

@@ -10,7 +10,6 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use super::RedisDefect;
-use super::replica::Replica;
 use super::subscriptions::Subscriber;
 use crate::backend::recipes::store::keyspace::Keyspace;
 use crate::backend::recipes::store::{Now, Store};
@@ -51,9 +50,6 @@ pub(super) struct ServerState {
     pub(super) restarts: (u64, Option<Duration>),
     pub(super) subscribers: BTreeMap<Arc<str>, ChannelSubscribers>,
     pub(super) clients: Vec<Client>,
-    pub(super) replica: Option<Replica>,
-    /// Since when the sentinels have not reached the server.
-    pub(super) cut_off_at: Option<Duration>,
 }
 
 /// The subscribers of one channel, by the number of their link.
@@ -90,8 +86,6 @@ impl ModelServer {
                 restarts: (0, None),
                 subscribers: BTreeMap::new(),
                 clients: Vec::new(),
-                replica: None,
-                cut_off_at: None,
             }),
             counted: Arc::new(SignalTable::new(drop)),
             defects: Mutex::default(),

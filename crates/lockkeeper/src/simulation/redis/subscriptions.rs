@@ -27,8 +27,6 @@ const RESUBSCRIBE_PAUSE: Duration = Duration::from_millis(100);
 pub(super) struct Subscriber {
     link: Link,
     channel: Arc<Channel>,
-    /// Whether the server's replica must confirm the keeper's grants.
-    needs_confirmation: bool,
     /// Set when the client abandons the connection. A subscribe request that is still on its way then has no effect.
     is_ended: AtomicBool,
     closed_by_server: Notify,
@@ -52,7 +50,6 @@ impl Subscriber {
             ..self.call(CallKind::Signal, node)
         };
 
-        let message = message.unless_unconfirmed(|| self.needs_confirmation);
         let channel = Arc::clone(&self.channel);
         self.link.signal(call, move || message.clone().deliver_to(&channel));
     }
@@ -92,7 +89,6 @@ impl Listener {
             let subscriber = Arc::new(Subscriber {
                 link: self.link.clone(),
                 channel: Arc::clone(&channel),
-                needs_confirmation: self.server.has_replica() && self.options.replicas != Some(0),
                 is_ended: AtomicBool::new(false),
                 closed_by_server: Notify::new(),
             });

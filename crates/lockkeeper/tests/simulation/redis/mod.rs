@@ -2,5 +2,4 @@
 
 mod holds;
 mod objects;
-mod replicas;
 mod server;

@@ -7,8 +7,6 @@
 //! - [`evidence`] decides which replicas can be excused, from a [`census`] of them and the voters' [`verdict`].
 //! - [`round`] sends one `WAIT` for all steps of a connection that wait, and asks what the rule needs to know.
 //! - [`poll`] lets callers share a poll of the voters.
-//!
-//! Requests go through a [`MasterConnection`], so the simulation runs this same code.
 
 mod census;
 mod evidence;

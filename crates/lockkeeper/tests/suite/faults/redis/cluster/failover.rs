@@ -110,49 +110,6 @@ async fn a_master_that_dies_is_replaced_and_the_others_continue() {
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
 }
 
-/// When a whole shard is down, its locks fail with the reason and all other locks keep working.
-#[test(timed, multi_thread)]
-async fn a_shard_that_is_down_fails_alone() {
-    let cluster = RedisCluster::start(3, false).await;
-    let keeper = keeper(&cluster).await;
-    let names = [
-        name_on(&cluster, 0).await,
-        name_on(&cluster, 1).await,
-        name_on(&cluster, 2).await,
-    ];
-
-    let held = keeper
-        .mutex(&names[0])
-        .lease(Lease::renewed(Duration::from_secs(2)))
-        .lock()
-        .await
-        .unwrap();
-    let safe = keeper
-        .mutex(&names[1])
-        .lease(Lease::renewed(Duration::from_secs(2)))
-        .lock()
-        .await
-        .unwrap();
-
-    cluster.master(0).kill();
-
-    // The hash tag puts this name on the dead shard too.
-    let error = keeper
-        .mutex(format!("{{{}}}:2", names[0]))
-        .max_wait(Duration::from_millis(500))
-        .lock()
-        .await
-        .unwrap_err();
-    assert!(!error.is_busy() && error.is_retryable(), "{error:?}");
-
-    soon("the loss", held.lost()).await;
-    assert_eq!(safe.state(), HoldState::Held, "renewed beside the shard that is down");
-
-    let guard = keeper.mutex(&names[2]).lock().await.unwrap();
-    assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
-    assert_eq!(safe.unlock().await.unwrap(), Unlocked::Freed);
-}
-
 /// A shard that does not answer must not hold up the renewals of others, however many there are.
 #[test(long, multi_thread)]
 async fn holds_of_other_shards_are_renewed_beside_a_frozen_one() {

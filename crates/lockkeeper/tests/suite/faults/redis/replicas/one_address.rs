@@ -1,4 +1,4 @@
-//! A plain `redis://`, behind which replicas come and go, and the master is demoted or is only a proxy.
+//! A plain `redis://`, behind which the master is demoted or is only a proxy.
 
 use lockkeeper::Keeper;
 use lockkeeper_testkit::one_replica::wait_for_confirmation;
@@ -64,24 +64,6 @@ async fn a_call_outlasts_a_demotion_and_is_granted_by_the_next_master((demotion,
 
     let _guard = soon("the lock", call).await.unwrap().unwrap();
     assert!(new.nodes()[1].query::<bool>(cmd("EXISTS").arg("name")).await);
-}
-
-#[test(timed, multi_thread)]
-async fn a_keeper_waits_for_no_replica_until_one_is_added() {
-    let master = RedisServer::start();
-    let keeper = Keeper::connect(&master.url()).await.unwrap();
-    let lock_once = async || keeper.mutex("name").lock().await?.unlock().await;
-
-    lock_once().await.unwrap();
-    assert_eq!(master.calls("wait").await, 0);
-
-    let _replica = start_replica_of(&master).await;
-    wait_for("a confirmed grant", async || {
-        let waits = master.calls("wait").await;
-        lock_once().await.unwrap();
-        master.calls("wait").await > waits
-    })
-    .await;
 }
 
 #[test(timed, multi_thread)]

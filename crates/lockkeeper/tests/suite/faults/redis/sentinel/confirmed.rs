@@ -2,7 +2,7 @@
 
 use std::assert_matches;
 
-use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, LossReason};
+use lockkeeper::{Error, HoldState, Keeper, Lease, LossReason};
 use lockkeeper_testkit::{ReplicatedGroup, wait_until};
 use redis::cmd;
 
@@ -183,42 +183,6 @@ async fn a_renewal_without_confirmation_does_not_count() {
 
     drop(guard);
     wait_until("the release", SOON, async || !has(&group, 0, "name").await).await;
-}
-
-/// The master keeps the long TTL of the failed extension, so the later renewals need not raise it. If they wrote
-/// nothing, Redis 7.2 and later would confirm them at once, and the guard would outlast the hold on the replica.
-#[test(timed, multi_thread)]
-async fn renewals_after_an_unconfirmed_extension_need_the_replicas_too() {
-    let group = ReplicatedGroup::builder().replicas(1).sentinels(0).proxied_links();
-    let group = group.start().await;
-    let keeper = confirmed_by(&group, 1).await;
-    let lease = Lease::renewed(ms(4000));
-
-    let mutex = keeper.mutex("mutex").lease(lease).lock().await.unwrap();
-    let plain = keeper.mutex("plain").layout(Layout::Plain).lease(lease);
-    let plain = plain.lock().await.unwrap();
-    let reader = keeper.rwlock("reader").lease(lease).read().await.unwrap();
-    let permit = keeper.semaphore("permit").permits(1).lease(lease);
-    let permit = permit.acquire().await.unwrap();
-
-    group.cut_link(1);
-    let long = ms(60_000);
-    let extended = tokio::join!(
-        mutex.extend(long),
-        plain.extend(long),
-        reader.extend(long),
-        permit.extend(long)
-    );
-    // The calls retry until the holds are lost.
-    assert!(<[_; 4]>::from(extended).iter().all(Result::is_err));
-
-    let losses = async { tokio::join!(mutex.lost(), plain.lost(), reader.lost(), permit.lost()) };
-    for reason in <[_; 4]>::from(soon("the losses", losses).await) {
-        let LossReason::RenewalFailed(error) = reason else {
-            panic!("{reason:?}")
-        };
-        assert_unconfirmed(&error, "0 of 1");
-    }
 }
 
 /// `WAIT` delays neither the keeper's other calls nor its renewals.

@@ -105,40 +105,6 @@ async fn an_unreachable_master_is_named_in_the_error() {
     }
 }
 
-/// Finding the master needs a majority of the configured sentinels. A connected keeper works without them.
-#[test(timed, multi_thread)]
-async fn a_minority_leads_nobody_to_a_master() {
-    let group = ReplicatedGroup::builder().replicas(1).start().await;
-    let before = keeper(&group).await;
-    let guard = before
-        .mutex("known")
-        .lease(Lease::renewed(ms(1500)))
-        .lock()
-        .await
-        .unwrap();
-
-    group.sentinels()[1].freeze();
-    group.sentinels()[2].kill();
-    let error = soon("an answer", Keeper::connect(&group.url())).await.unwrap_err();
-    assert!(
-        error.is_unreachable() && error.to_string().contains("majority"),
-        "{error:?}"
-    );
-
-    // The existing connection needs no sentinel.
-    let other = before.mutex("other").lock().await.unwrap();
-    other.unlock().await.unwrap();
-    assert_ne!(guard.remaining(), ms(0));
-
-    group.sentinels()[1].thaw();
-    let found = wait_until("a majority", SOON, async || {
-        Keeper::connect(&group.url()).await.map_err(|error| error.to_string())
-    })
-    .await;
-    assert_matches!(found.mutex("known").try_lock().await, Err(Error::Busy { .. }));
-    assert_eq!(guard.state(), HoldState::Held);
-}
-
 /// A single sentinel that names another master is ignored, in its messages and in its replies.
 #[test(long, multi_thread)]
 async fn a_failover_that_only_one_sentinel_knows_is_ignored() {

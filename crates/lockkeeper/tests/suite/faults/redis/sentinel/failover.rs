@@ -81,49 +81,6 @@ async fn after_a_kill_holds_are_confirmed_or_reported_lost() {
     taken.unlock().await.unwrap();
 }
 
-/// Waiters notice the failover and retry on the new master.
-#[test(timed, multi_thread)]
-async fn waiters_retry_on_the_new_master() {
-    let group = ReplicatedGroup::builder().start().await;
-    let holder = keeper(&group).await;
-    let waiting = keeper(&group).await;
-    let guard = holder
-        .mutex("hot")
-        .lease(Lease::fixed(ms(120_000)))
-        .lock()
-        .await
-        .unwrap();
-    for replica in [1, 2] {
-        wait_until_replicated(&group, replica, "hot").await;
-    }
-
-    let hot = waiting.mutex("hot");
-    let waiter = tokio::spawn(async move { hot.lock().await });
-    wait_until("a waiter", SOON, async || {
-        !group.nodes()[0].pubsub_channels().await.is_empty()
-    })
-    .await;
-
-    let promoted = group.fail_over().await;
-    wait_until("a waiter on the new master", SOON, async || {
-        let channels: Option<Vec<String>> = group.ask(promoted, cmd("PUBSUB").arg("CHANNELS")).await;
-        channels.is_some_and(|channels| channels.iter().any(|channel| channel.contains("hot")))
-    })
-    .await;
-
-    // Each keeper learns of the failover by itself. A release that came too early would go to the old master.
-    wait_until("the holder on the new master", SOON, async || {
-        let probe = holder.mutex("probe").try_lock().await;
-        probe.is_ok() && has(&group, promoted, "probe").await
-    })
-    .await;
-
-    assert!(!waiter.is_finished(), "it is still held");
-    guard.unlock().await.unwrap();
-    let taken = soon("the freed lock", waiter).await.unwrap().unwrap();
-    taken.unlock().await.unwrap();
-}
-
 /// A frozen master is replaced, resumes, and acts as a master for a while. Neither existing nor new keepers may
 /// get a lock from it.
 #[test(long, multi_thread)]

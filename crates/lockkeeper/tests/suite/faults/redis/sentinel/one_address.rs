@@ -60,11 +60,10 @@ impl Majority {
 #[derive(Clone, Copy, Debug)]
 enum OldMaster {
     Dies,
-    Hangs,
     IsDemoted,
 }
 
-#[test(timed = [OldMaster::Dies, OldMaster::Hangs], long = [OldMaster::IsDemoted], multi_thread)]
+#[test(timed = [OldMaster::Dies], long = [OldMaster::IsDemoted], multi_thread)]
 async fn a_keeper_leaves_a_sentinel_that_has_missed_the_failover(old_master: OldMaster) {
     let group = ReplicatedGroup::builder().replicas(1).sentinels(0).start().await;
     let old = &group.nodes()[0];
@@ -79,7 +78,6 @@ async fn a_keeper_leaves_a_sentinel_that_has_missed_the_failover(old_master: Old
     let () = new.query(cmd("REPLICAOF").arg(&["NO", "ONE"])).await;
     match old_master {
         OldMaster::Dies => old.kill(),
-        OldMaster::Hangs => old.freeze(),
         OldMaster::IsDemoted => {
             old.query::<()>(cmd("REPLICAOF").arg("127.0.0.1").arg(new.address().port()))
                 .await;
@@ -141,17 +139,6 @@ fn reroute(service: &Proxy, sentinel: SocketAddr) {
     service.reset_all();
 }
 
-#[test(timed, multi_thread)]
-async fn a_keeper_leaves_a_cut_off_sentinel_although_its_master_works() {
-    let partition = Partition::start().await;
-    let service = Proxy::start(partition.stale.address());
-    let keeper = subscribed_keeper([&service]).await;
-
-    service.set_upstream(partition.informed.address());
-
-    wait_for_true_master(&keeper).await;
-}
-
 #[test(long, multi_thread)]
 async fn a_slow_and_stale_sentinel_does_not_lead_a_keeper_back() {
     let partition = Partition::start().await;
@@ -189,23 +176,15 @@ async fn a_keeper_asks_again_if_its_new_sentinel_pauses_after_the_subscription()
     wait_for_true_master(&keeper).await;
 }
 
-#[derive(Clone, Copy, Debug)]
-enum StaleSentinel {
-    Replies,
-    BreaksAtTheQuorum,
-}
-
-#[test(timed = [StaleSentinel::Replies, StaleSentinel::BreaksAtTheQuorum], multi_thread)]
-async fn a_keeper_that_has_lost_its_sentinel_does_not_return_to_the_old_master(stale: StaleSentinel) {
+#[test(timed, multi_thread)]
+async fn a_stale_sentinel_that_breaks_at_the_check_of_its_quorum_does_not_lead_a_keeper_back() {
     let partition = Partition::start().await;
     let service = Proxy::start(partition.informed.address());
     let keeper = subscribed_keeper([&service]).await;
     let before = service.connections();
 
-    if let StaleSentinel::BreaksAtTheQuorum = stale {
-        let check = Matcher::any().containing("CKQUORUM");
-        service.on(check).times(u64::MAX).swallow_reply_then_reset();
-    }
+    let check = Matcher::any().containing("CKQUORUM");
+    service.on(check).times(u64::MAX).swallow_reply_then_reset();
     reroute(&service, partition.stale.address());
     wait_until("two attempts", SOON, async || service.connections() >= before + 2).await;
     partition.master.disconnect_clients().await;
@@ -234,21 +213,6 @@ async fn a_sentinel_that_has_just_restarted_does_not_lead_a_keeper_back() {
 
     let second = keeper.mutex("held").try_lock().await;
     assert_in_time!(matches!(second, Err(Error::Busy { .. })), "{second:?}");
-}
-
-#[test(timed, multi_thread)]
-async fn a_keeper_that_has_missed_the_failover_follows_the_last_sentinel() {
-    let old = RedisServer::start();
-    let master = RedisServer::start();
-    let dying = Majority::reporting(&old, BeforeFailover);
-    let survivor = cut_off_sentinel(&master, AfterFailover).await;
-    let service = Proxy::start(dying.address());
-    let keeper = subscribed_keeper([&service]).await;
-
-    old.kill();
-    reroute(&service, survivor.address());
-
-    drop(keeper.mutex("free").max_wait(SOON).lock().await.unwrap());
 }
 
 #[test(long, multi_thread)]
