@@ -35,7 +35,17 @@ use crate::oracle::{KnownFault, Verdict};
 const DEFAULT_RUNS: u64 = 200;
 
 /// Where the search has found each fault. A change of the library can shift that, so the next seeds are tried too.
-const SEEDS_OF_KNOWN_FAULTS: [(KnownFault, u64); 0] = [];
+const SEEDS_OF_KNOWN_FAULTS: [(KnownFault, u64); 9] = [
+    (KnownFault::ReturnsToOldMaster, 475),
+    (KnownFault::NameAlternates, 1_761),
+    (KnownFault::NameMovesBack, 931),
+    (KnownFault::NameListsBoth, 132),
+    (KnownFault::UncheckedAfterRestart, 391),
+    (KnownFault::NewAddressWithoutPause, 624),
+    (KnownFault::UnseenFailover, 3_880),
+    (KnownFault::RefusalOutlivesItsCause, 655),
+    (KnownFault::UnusedConnectionsStay, 87),
+];
 
 const SEEDS_TO_TRY: usize = 300;
 
