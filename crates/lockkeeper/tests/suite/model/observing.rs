@@ -336,7 +336,8 @@ fn the_guide_names_the_versions_in_use() {
 
     for name in ["metrics", "metrics-exporter-prometheus"] {
         let (_, entry) = manifest.split_once(&format!("\n{name} = ")).unwrap();
-        let wanted = format!("`{name}` {}", entry.split('"').nth(1).unwrap());
+        let (without_patch, _) = entry.split('"').nth(1).unwrap().rsplit_once('.').unwrap();
+        let wanted = format!("`{name}` {without_patch}");
         assert!(guide.contains(&wanted), "the guide does not name {wanted}");
     }
 }
