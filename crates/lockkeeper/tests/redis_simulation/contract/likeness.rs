@@ -53,7 +53,7 @@ fn facts(place: &str, reply: &Value) -> BTreeSet<String> {
 fn facts_of_line(line: &str) -> Vec<String> {
     let fact = |(name, value)| format!("{name} is {}", blur(name, value));
     match line.split_once(':') {
-        _ if line.contains('@') => vec![fact(("node", line))],
+        _ if is_node(line) => vec![fact(("node", line))],
         Some((_, fields)) if fields.contains('=') => {
             let fields = fields.split(',').filter_map(|field| field.split_once('='));
             fields.map(fact).collect()
@@ -71,9 +71,14 @@ fn blur(place: &str, value: &str) -> String {
         "lag" => age(1_000),
         "last-ping-sent" | "last-ok-ping-reply" | "master-link-down-time" => age(1),
         "connected_slaves" | "num-slaves" => value.to_owned(),
-        _ if value.contains('@') => blur_node(value),
+        _ if is_node(value) => blur_node(value),
         _ => blur_word(value).to_owned(),
     }
+}
+
+fn is_node(line: &str) -> bool {
+    line.split_once(' ')
+        .is_some_and(|(first, _)| blur_word(first) == "an id")
 }
 
 /// Keeps the flags, whether a ping is unanswered, the state of the link, and how many ranges of slots the node has.

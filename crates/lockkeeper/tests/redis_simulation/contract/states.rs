@@ -163,14 +163,14 @@ async fn a_node_that_loads_its_data_answers_alike() {
         "TIME",
         "INFO server",
         "PING",
-        "CLUSTER MYID",
         "SCRIPT LOAD return",
     ];
-    assert_alike(
-        Topology::Cluster,
-        &[(Event::ReplicaLoads, &[(Role::Replica, COMMANDS)])],
-    )
-    .await;
+    const QUESTIONS: &[Questions] = &[(Role::Replica, COMMANDS), (Role::Replica, &["CLUSTER MYID"])];
+
+    // Later versions than the model's tell their id while they load.
+    let is_later = RedisServer::start().version().at_least(7, 4);
+    let questions = if is_later { &QUESTIONS[..1] } else { QUESTIONS };
+    assert_alike(Topology::Cluster, &[(Event::ReplicaLoads, questions)]).await;
 }
 
 /// After each event, the real nodes must come to answer as the model does once it has settled.
