@@ -111,7 +111,7 @@ pub struct SlotMove {
 /// A state of a server that is worked out from several faults and events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// It would not promptly confirm a master's write. That includes being a master itself.
+    /// It would not promptly confirm a write of its shard's latest master. That includes being a master itself.
     Missing,
     /// It is receiving a full copy of its master's data.
     Synchronizing,
@@ -208,7 +208,8 @@ impl World {
     /// Begins and ends spells. Every change of a fault, a link or a role calls it.
     pub(crate) fn note_conditions(&mut self) {
         for node in self.deployment.servers() {
-            self.note_condition(node, Condition::Missing, !self.confirms_promptly(node));
+            let is_missing = !self.confirms_promptly(node) || self.follows_former_master(node);
+            self.note_condition(node, Condition::Missing, is_missing);
             self.note_condition(node, Condition::Synchronizing, self.is_synchronizing(node));
             self.note_condition(node, Condition::Isolated, self.is_isolated(node));
         }
@@ -228,6 +229,13 @@ impl World {
             }),
             _ => {}
         }
+    }
+
+    fn follows_former_master(&self, replica: NodeId) -> bool {
+        let shard = self.deployment.shard_of(replica);
+        let mut promotions = self.history.promotions.iter();
+        let latest = promotions.rfind(|promotion| self.deployment.shard_of(promotion.node) == shard);
+        latest.is_some_and(|latest| self.master_of(replica) != Some(latest.node))
     }
 
     fn is_isolated(&self, node: NodeId) -> bool {

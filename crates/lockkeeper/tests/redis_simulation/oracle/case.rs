@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use lockkeeper_redis_model::{DataKept, Fault, FaultRecord, History, NodeId, Promotion, Reply, Request, Run, Write};
+use lockkeeper_redis_model::{
+    DataKept, Fault, FaultRecord, History, NodeId, Promotion, Reply, Request, Run, SlotMove, Write, slot_of,
+};
 
 use crate::fixture::story::is_handshake;
 use crate::search::calls::Hold;
@@ -88,6 +90,12 @@ impl<'a> Case<'a> {
     pub(super) fn promotions(&self, end: Duration) -> impl Iterator<Item = &'a Promotion> {
         let promotions = self.history.promotions.iter();
         promotions.filter(move |promotion| promotion.time <= end && self.concerns(promotion.node))
+    }
+
+    /// The moves of the slot of the hold's name.
+    pub(super) fn slot_moves(&self) -> impl Iterator<Item = &'a SlotMove> {
+        let slot = slot_of(self.hold.name.as_bytes());
+        (self.history.slot_moves.iter()).filter(move |moved| moved.slot == slot)
     }
 
     /// The requests of the holder's process.
@@ -196,10 +204,16 @@ impl<'a> Overlap<'a> {
         self.rival.master_at(self.rival.hold.from)
     }
 
-    /// The restarts in which that server has lost data since the victim's grant.
+    /// The restarts in which that server has lost data since the victim's grant, or the server from which it has got
+    /// the slot.
     pub(super) fn restarts_of_granting_server(&self) -> impl Iterator<Item = &'a Run> {
         let server = self.granting_server();
-        (self.victim.lossy_restarts(self.rival.hold.from)).filter(move |run| run.node == server)
+        let (victim, granted) = (self.victim, self.rival.hold.from);
+        let has_passed_slot_on = move |run: &Run| {
+            let is_later = |moved: &SlotMove| (run.started..granted).contains(&moved.began);
+            run.node == victim.master_at(run.started) && victim.slot_moves().any(is_later)
+        };
+        (victim.lossy_restarts(granted)).filter(move |run| run.node == server || has_passed_slot_on(run))
     }
 
     /// `None` if one master has granted both holds.

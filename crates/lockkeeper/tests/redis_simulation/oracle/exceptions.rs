@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
-use lockkeeper_redis_model::{Condition, Fault, NodeId, Promotion, Reply, Run, Spell, Write, slot_of};
+use lockkeeper_redis_model::{Condition, Fault, History, NodeId, Promotion, Reply, Request, Run, Spell, Write};
 
 use super::case::{Case, Overlap, Split};
 use crate::fixture::story::is_handshake;
 use crate::fixture::{Setup, ms, secs};
-use crate::search::scenario::Confirmation;
+use crate::search::scenario::{Confirmation, Scenario};
 
 /// How long a keeper that has reached a server takes to check its holds there.
 pub(super) const TIME_TO_CHECK: Duration = secs(1);
@@ -66,6 +66,8 @@ pub(crate) enum Exception {
     ProxyKeepsItsAddress,
     /// `fencing.md`: "Any loss of data breaks" the order of tokens, and so does "an old master that still grants".
     TokenAfterLoss,
+    /// A keeper cannot find a cluster once every address in its URL has changed. This is an outage, not an overlap.
+    NoSeedIsLeft,
 }
 
 type Predicate = fn(&Overlap<'_>) -> bool;
@@ -120,6 +122,11 @@ pub(super) fn for_token(first: &Case<'_>, second: &Case<'_>) -> Option<Exception
     (is_older && (one != other || has_lost_data)).then_some(Exception::TokenAfterLoss)
 }
 
+pub(super) fn for_lockout(scenario: &Scenario, history: &History) -> Option<Exception> {
+    let has_moved = |node| history.runs.iter().any(|run| run.node == node && run.has_moved);
+    (scenario.deployment.masters().all(has_moved)).then_some(Exception::NoSeedIsLeft)
+}
+
 // Failovers.
 
 fn is_unconfirmed(case: &Case<'_>, promotion: &Promotion, end: Duration) -> bool {
@@ -143,15 +150,16 @@ fn was_excused(case: &Case<'_>, promotion: &Promotion) -> bool {
                 .writes()
                 .filter(|write| write.node != promotion.node && is_during(write.time));
             writes.any(|write| {
-                let is_excusable = !has_voters
-                    || (has_polled(case, write) && voters_could_excuse(case, absence, write.node, promotion));
+                let was_heard = voters_could_excuse(case, absence, write.node, promotion)
+                    || was_silent_before_isolation(case, write);
+                let is_excusable = !has_voters || (was_heard && has_polled(case, write));
                 is_excusable && !has_confirmed_since(case, absence, write.node, write.time)
             })
         })
 }
 
-/// Whether the keeper has asked a voter before it could count a write, or a cluster's master has known no replica.
-fn has_polled(case: &Case<'_>, write: &Write) -> bool {
+/// The keeper's requests whose replies can have decided whether a write counts.
+fn requests_around<'a>(case: &Case<'a>, write: &Write) -> impl Iterator<Item = &'a Request> + use<'a> {
     let is_grant = write.time <= case.hold.from;
     let counted = if is_grant {
         case.hold.from
@@ -159,10 +167,32 @@ fn has_polled(case: &Case<'_>, write: &Write) -> bool {
         write.time + VOUCHING_LASTS
     };
     let window = write.time.saturating_sub(VOUCHING_LASTS)..=counted;
-    let mut requests = case.requests().filter(|request| window.contains(&request.time));
-    requests.any(|request| {
+    case.requests().filter(move |request| window.contains(&request.time))
+}
+
+/// Whether the keeper has asked a voter, or a cluster's master has known no replica.
+fn has_polled(case: &Case<'_>, write: &Write) -> bool {
+    requests_around(case, write).any(|request| {
         let knows_none = request.is("CLUSTER REPLICAS") && request.reply == Reply::Array(Vec::new());
         request.is("SENTINEL MASTER") || request.is("CLUSTER NODES") || (knows_none && request.node == write.node)
+    })
+}
+
+/// Whether the master has had no acknowledgement since before it was cut off. A link that returns only for a moment
+/// need not carry one.
+fn was_silent_before_isolation(case: &Case<'_>, write: &Write) -> bool {
+    requests_around(case, write).any(|request| {
+        let Reply::Text(info) = &request.reply else {
+            return false;
+        };
+        let lags = info.lines().filter_map(|line| line.split_once("lag=")?.1.parse().ok());
+        let Some(lag) = lags.min().map(secs).filter(|lag| *lag > SHORTEST_EXCUSED_ABSENCE) else {
+            return false;
+        };
+
+        let missed = request.time.saturating_sub(lag) + SHORTEST_EXCUSED_ABSENCE;
+        let mut isolations = case.history.spells_of(write.node, Condition::Isolated);
+        request.node == write.node && !isolations.any(|spell| spell.began <= missed && spell.ended >= request.time)
     })
 }
 
@@ -189,9 +219,7 @@ fn has_confirmed_since(case: &Case<'_>, absence: &Spell, master: NodeId, before:
 
 /// "Let no shard fail over until its replicas have" a slot: the promoted one was not in step at the end of its move.
 fn follows_slot_move(case: &Case<'_>, promotion: &Promotion) -> bool {
-    let slot = slot_of(case.hold.name.as_bytes());
-    let mut moves = case.history.slot_moves.iter().filter(|moved| moved.slot == slot);
-    moves.any(|moved| {
+    case.slot_moves().any(|moved| {
         let settled = moved.ended + TIME_TO_CHECK;
         let mut absences = case.history.spells_of(promotion.node, Condition::Missing);
         let has_missed_it = absences.any(|absence| absence.began <= settled && absence.ended >= promotion.time);

@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
-use lockkeeper_redis_model::{Condition, History, NodeId, ProcessId, Reply, Write};
+use lockkeeper_redis_model::{Condition, Fault, History, NodeId, ProcessId, Reply, Request, Run, Write};
 
 use super::case::{Case, Overlap, Split};
-use super::exceptions::{CONNECT_INTERVAL, TIME_TO_FOLLOW, name_has_moved_back, split_behind};
+use super::exceptions::{CONNECT_INTERVAL, TIME_TO_CHECK, TIME_TO_FOLLOW, name_has_moved_back, split_behind};
 use crate::fixture::{Setup, secs};
 use crate::search::scenario::{Confirmation, Scenario};
 
@@ -27,9 +27,12 @@ pub(crate) enum KnownFault {
     NameMovesBack,
     /// The name lists both masters.
     NameListsBoth,
+    /// A keeper that has followed the name, and has no connection, misses the next move and uses the master it knows.
+    NoLookupWithoutConnection,
     /// One connection of a keeper has reached the promoted master, and it goes on using its others to the old one.
     UsesBothMasters,
-    /// A holder's call finds a restart behind silent connections, but its keeper does not check its holds.
+    /// A holder's call finds a restart, but its keeper does not check its holds. The old connections have fallen silent,
+    /// or the crash has interrupted an earlier check.
     UncheckedAfterRestart,
     /// A cluster's node restarts empty at a new address, and gets no pause.
     NewAddressWithoutPause,
@@ -41,6 +44,9 @@ pub(crate) enum KnownFault {
     /// The sentinel that has led a failover is cut off with the new master, before the others have heard of it. They
     /// vouch for the old master until they meet it again.
     UnseenFailover,
+    /// A cluster's master that knows no replica is frozen, and is replaced by the old master that has returned. When it
+    /// thaws, it grants until it hears of that.
+    DeposedWithoutReplica,
     /// A quorum's node has refused `INFO` in a handshake, and does not count for as long as that connection lives.
     RefusalOutlivesItsCause,
     /// A cluster's keeper keeps connections that it no longer uses: those for an `ASK`, or to a seed that has moved.
@@ -56,12 +62,22 @@ pub(super) fn for_overlap(overlap: &Overlap<'_>) -> Option<KnownFault> {
         .restarts_of_granting_server()
         .find_map(|run| match run.has_moved {
             true => Some(KnownFault::NewAddressWithoutPause),
-            false => overlap
-                .victim
-                .was_silent(run)
+            false => (overlap.victim.was_silent(run) || has_interrupted_check(overlap.victim, run))
                 .then_some(KnownFault::UncheckedAfterRestart),
         });
     after_restart.or_else(|| for_failover(overlap.victim, overlap.from))
+}
+
+/// Whether the crash before this run has come just after the holder's last script for its name.
+fn has_interrupted_check(case: &Case<'_>, run: &Run) -> bool {
+    let is_for_name = |request: &&Request| request.script_key() == Some(case.hold.name.as_bytes());
+    let earlier = case
+        .requests_to(run.node)
+        .take_while(|request| request.time < run.started);
+    earlier.filter(is_for_name).last().is_some_and(|last| {
+        let mut faults = case.obstacles(run.node, last.time, last.time + TIME_TO_CHECK);
+        faults.any(|record| matches!(record.fault, Fault::Down(..)))
+    })
 }
 
 fn behind_host_name(split: &Split<'_>, overlap: &Overlap<'_>) -> Option<KnownFault> {
@@ -90,11 +106,21 @@ fn behind_host_name(split: &Split<'_>, overlap: &Overlap<'_>) -> Option<KnownFau
         Some(KnownFault::NameMovesBack)
     } else if has_turned_back {
         Some(KnownFault::NameAlternates)
+    } else if was_unconnected(split) {
+        Some(KnownFault::NoLookupWithoutConnection)
     } else if reached_new(split.on_new).is_some_and(is_early) {
         Some(KnownFault::SkipsThePause)
     } else {
         (reached_new(split.on_old).is_some_and(|time| time < overlap.from)).then_some(KnownFault::UsesBothMasters)
     }
+}
+
+/// Whether the keeper's first act, long after the name had moved, was to connect to the old master.
+fn was_unconnected(split: &Split<'_>) -> bool {
+    let shown = split.on_old.first_shown(split.new_master, split.promoted);
+    let first = split.on_old.requests().find(|request| request.time > shown);
+    first
+        .is_some_and(|first| first.is("HELLO") && first.node == split.old_master && first.time > shown + TIME_TO_FOLLOW)
 }
 
 /// Whether the name has led only back to the old master for longer than a keeper takes to follow it.
@@ -113,9 +139,20 @@ pub(super) fn for_failover(case: &Case<'_>, end: Duration) -> Option<KnownFault>
         Some(KnownFault::JoinedShortfalls)
     } else if follows_gossip(case, end) {
         Some(KnownFault::GossipAfterRestart)
+    } else if is_from_deposed_master_without_replica(case) {
+        Some(KnownFault::DeposedWithoutReplica)
     } else {
         follows_unseen_failover(case).then_some(KnownFault::UnseenFailover)
     }
+}
+
+fn is_from_deposed_master_without_replica(case: &Case<'_>) -> bool {
+    let master = case.master_at(case.stored());
+    let is_census = |request: &&Request| request.is("CLUSTER REPLICAS") && request.time <= case.hold.from;
+    let census = case.requests_to(master).filter(is_census).last();
+    let latest = case.promotions(case.stored()).last();
+    census.is_some_and(|census| census.reply == Reply::Array(Vec::new()))
+        && latest.is_some_and(|promotion| promotion.node != master)
 }
 
 /// Whether the holder was cut off from a promoted replica and from a sentinel, when the old master granted.
@@ -163,7 +200,7 @@ fn has_joined_shortfalls(case: &Case<'_>, end: Duration) -> bool {
 }
 
 /// Why a keeper does not lock again after all faults.
-pub(crate) fn for_lockout(scenario: &Scenario, history: &History, process: ProcessId) -> Option<KnownFault> {
+pub(super) fn for_lockout(scenario: &Scenario, history: &History, process: ProcessId) -> Option<KnownFault> {
     let was_last_refused = |node| {
         let mut requests = history.requests.iter().rev();
         let last = requests.find(|request| (request.process, request.node) == (process, node) && request.is("INFO"));

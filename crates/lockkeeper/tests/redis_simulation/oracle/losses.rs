@@ -45,13 +45,18 @@ fn verdict_on_missing_lock(case: &Case<'_>) -> Option<Verdict> {
         .requests()
         .filter(|request| request.script_key().is_some() && (granted..=end).contains(&request.time));
     let is_other = |node| node != case.master_at(granted);
+    let since = case.promotions(granted).last().map_or(granted, |latest| latest.time);
+    let mut rivals = case.promotions(end).filter(|promotion| promotion.time >= since);
     let has_changed_masters = topology == Topology::Standalone
-        && (case.promotions(end).last().is_some_and(|latest| is_other(latest.node))
-            || scripts.any(|script| is_other(script.node)));
+        && (rivals.any(|promotion| is_other(promotion.node)) || scripts.any(|script| is_other(script.node)));
 
     let had_the_lock = |run: &Run| {
         let was_promoted = case.promotions(run.started).any(|promotion| promotion.node == run.node);
-        was_promoted || case.writes().any(|write| write.node == run.node)
+        was_promoted
+            || case
+                .slot_moves()
+                .any(|moved| (granted..run.started).contains(&moved.ended))
+            || case.writes().any(|write| write.node == run.node)
     };
     if has_changed_masters || case.lossy_restarts(end).any(had_the_lock) {
         return None;

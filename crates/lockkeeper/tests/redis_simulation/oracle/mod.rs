@@ -11,7 +11,7 @@ mod losses;
 use std::fmt;
 use std::time::Duration;
 
-use lockkeeper_redis_model::History;
+use lockkeeper_redis_model::{History, ProcessId};
 use lockkeeper_testkit::history::checker::Fault;
 use lockkeeper_testkit::history::{self, Ending, Entry, Grant};
 
@@ -73,6 +73,16 @@ pub(crate) fn judge(scenario: &Scenario, history: &History, holds: &[Hold]) -> V
 
     findings.extend(holds.iter().filter_map(|hold| losses::judge(&case(hold))));
     findings
+}
+
+/// Judges a keeper that does not lock again after the faults.
+pub(crate) fn judge_lockout(scenario: &Scenario, history: &History, process: ProcessId, what: String) -> Finding {
+    let exception = exceptions::for_lockout(scenario, history).map(Verdict::Excepted);
+    let verdict = exception.or_else(|| known_faults::for_lockout(scenario, history, process).map(Verdict::Known));
+    Finding {
+        verdict: verdict.unwrap_or(Verdict::Violation),
+        what,
+    }
 }
 
 /// Runs the test kit's checker. The number of an entry is the index of its hold.

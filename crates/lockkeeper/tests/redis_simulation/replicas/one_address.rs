@@ -29,6 +29,8 @@ async fn a_keeper_waits_for_no_replica_until_one_is_added() {
     soon("a confirmed grant", locking).await;
 }
 
+/// The master keeps the long TTL of the failed extension, so the later renewals need not raise it. If they wrote
+/// nothing, Redis 7.2 and later would confirm them at once, and the guard would outlast the hold on the replica.
 #[test(paused)]
 async fn renewals_after_an_unconfirmed_extension_need_the_replicas_too() {
     let site = Site::new(Setup::Server, 1);

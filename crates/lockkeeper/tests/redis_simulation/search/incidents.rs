@@ -21,10 +21,7 @@ pub(super) async fn inject(stage: &Rc<Stage>, mut chance: Rng) {
     let plan = random_plan(stage.scenario.setup, &mut chance);
     sleep(chance.millis(0..=12_000)).await;
     for (kind, span) in plan {
-        if chance.bool() {
-            let step = chance.one_of(&[Step::Write, Step::Wait, Step::Wait, Step::Accept]);
-            drop(timeout(secs(2), stage.site.next(step)).await);
-        }
+        aim(stage, &mut chance).await;
         if stage.site.now() >= LAST_FAULT {
             break;
         }
@@ -42,10 +39,11 @@ pub(super) async fn inject(stage: &Rc<Stage>, mut chance: Rng) {
         };
 
         // A fault often flaps before it lasts, or shows on the replica's link first.
-        if chance.bool() {
-            let length = chance.millis(1_000..=2_500);
+        if chance.bool() || span == Span::Long {
+            let length = chance.millis(1_000..=2_000);
             strike(chance.one_of(&[kind, Kind::LoseReplica]), length, false);
-            sleep(length + chance.millis(1..=1_000)).await;
+            sleep(length + chance.millis(1..=500)).await;
+            aim(stage, &mut chance).await;
         }
         let length = span.random_length(&mut chance).min(CALM - stage.site.now());
         strike(kind, length, span == Span::Lasting);
@@ -58,6 +56,21 @@ pub(super) async fn inject(stage: &Rc<Stage>, mut chance: Rng) {
         sleep(gap).await;
     }
     sleep((CALM + ms(1)).saturating_sub(stage.site.now())).await;
+}
+
+/// Mostly waits for the next step of a server.
+async fn aim(stage: &Stage, chance: &mut Rng) {
+    if !chance.one_in(4) {
+        let step = chance.one_of(&[
+            Step::Write,
+            Step::Write,
+            Step::Wait,
+            Step::Wait,
+            Step::Wait,
+            Step::Accept,
+        ]);
+        drop(timeout(ms(1_500), stage.site.next(step)).await);
+    }
 }
 
 struct Incident {

@@ -35,15 +35,20 @@ use crate::oracle::{KnownFault, Verdict};
 const DEFAULT_RUNS: u64 = 200;
 
 /// Where the search has found each fault. A change of the library can shift that, so the next seeds are tried too.
-const SEEDS_OF_KNOWN_FAULTS: [(KnownFault, u64); 9] = [
-    (KnownFault::ReturnsToOldMaster, 475),
-    (KnownFault::NameAlternates, 1_761),
-    (KnownFault::NameMovesBack, 931),
-    (KnownFault::NameListsBoth, 132),
-    (KnownFault::UncheckedAfterRestart, 391),
-    (KnownFault::NewAddressWithoutPause, 624),
-    (KnownFault::UnseenFailover, 3_880),
-    (KnownFault::RefusalOutlivesItsCause, 655),
+const SEEDS_OF_KNOWN_FAULTS: [(KnownFault, u64); 14] = [
+    (KnownFault::SkipsThePause, 764),
+    (KnownFault::ReturnsToOldMaster, 95),
+    (KnownFault::NameAlternates, 887),
+    (KnownFault::NameMovesBack, 3_467),
+    (KnownFault::NameListsBoth, 1_348),
+    (KnownFault::UsesBothMasters, 7_011),
+    (KnownFault::UncheckedAfterRestart, 73),
+    (KnownFault::NewAddressWithoutPause, 1_905),
+    (KnownFault::JoinedShortfalls, 1_004),
+    (KnownFault::GossipAfterRestart, 23_670),
+    (KnownFault::UnseenFailover, 18_606),
+    (KnownFault::DeposedWithoutReplica, 22_228),
+    (KnownFault::RefusalOutlivesItsCause, 860),
     (KnownFault::UnusedConnectionsStay, 87),
 ];
 

@@ -11,7 +11,7 @@ use super::calls::Turn;
 use super::incidents::demote_former_masters;
 use super::stage::Stage;
 use crate::fixture::{Client, secs};
-use crate::oracle::{Finding, known_faults};
+use crate::oracle::{self, Finding, known_faults};
 
 /// The time for a failover or a quorum's quarantine, and for the leases and queue entries that a fault has left.
 const LOCKS_WITHIN: Duration = secs(90);
@@ -49,6 +49,14 @@ pub(super) async fn check(stage: &Stage, clients: &[Client]) -> Result<(), Findi
     demote_former_masters(stage);
     lock_all(stage, clients, "after all faults", |_, name| name.to_owned()).await?;
 
+    // A keeper may notice only with its next process record that a node has moved, and then polls for a while.
+    match watch_idle(stage, clients).await {
+        Err(_) => watch_idle(stage, clients).await,
+        settled => settled,
+    }
+}
+
+async fn watch_idle(stage: &Stage, clients: &[Client]) -> Result<(), Finding> {
     sleep(SETTLES_WITHIN).await;
     let since = stage.site.now();
     sleep(WATCHED_FOR).await;
@@ -73,9 +81,9 @@ async fn lock_all(
             };
             let taken = stage.take_turn(client, &turn).await;
             if let Err(why) = taken {
-                let judge = |history: &History| known_faults::for_lockout(&stage.scenario, history, client.process);
                 let what = format!("{when}, keeper {} does not get {:?}: {why}", client.process, turn.name);
-                return Err(Finding::fault(stage.site.history(judge), what));
+                let judge = |history: &History| oracle::judge_lockout(&stage.scenario, history, client.process, what);
+                return Err(stage.site.history(judge));
             }
         }
         Ok(())
