@@ -15,6 +15,9 @@ use crate::search::scenario::{Confirmation, Scenario};
 /// How long a keeper takes a `WAIT` that has fallen short for the present.
 const SHORTFALL_LASTS: Duration = secs(2);
 
+/// How long the other sentinels take to hear of a failover.
+const NEWS_TAKES: Duration = secs(3);
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum KnownFault {
     /// After a move of the name, a running keeper opens a connection before its third lookup, and skips the pause.
@@ -41,8 +44,8 @@ pub(crate) enum KnownFault {
     /// A cluster's node that restarts tells the voters that it has just heard from a master which is cut off. They then
     /// vouch for that master.
     GossipAfterRestart,
-    /// The sentinel that has led a failover is cut off with the new master, before the others have heard of it. They
-    /// vouch for the old master until they meet it again.
+    /// Sentinels that have not heard of a failover vouch for the old master, and the keeper does not reach the one that
+    /// has led it: that one is cut off, or one address for all of them leads to another.
     UnseenFailover,
     /// A cluster's master that knows no replica is frozen, and is replaced by the old master that has returned. When it
     /// thaws, it grants until it hears of that.
@@ -155,13 +158,22 @@ fn is_from_deposed_master_without_replica(case: &Case<'_>) -> bool {
         && latest.is_some_and(|promotion| promotion.node != master)
 }
 
-/// Whether the holder was cut off from a promoted replica and from a sentinel, when the old master granted.
+/// Whether the old master has granted after a promotion, of which the holder could not learn from a sentinel.
 fn follows_unseen_failover(case: &Case<'_>) -> bool {
-    let granted = case.stored();
+    let granted = case.hold.from;
     let is_cut_off = |node| case.obstacles(node, granted, granted).next().is_some();
     let latest = case.promotions(granted).last();
-    latest.is_some_and(|promotion| promotion.node != case.master_at(granted) && is_cut_off(promotion.node))
-        && case.scenario.deployment.sentinels().any(is_cut_off)
+    let master = case.master_at(granted);
+
+    latest
+        .filter(|promotion| promotion.node != master)
+        .is_some_and(|promotion| {
+            let mut isolations = case.history.spells_of(master, Condition::Isolated);
+            let has_just_returned = isolations.any(|spell| (promotion.time..granted).contains(&spell.ended))
+                && granted < promotion.time + NEWS_TAKES;
+            (has_just_returned && case.scenario.setup == Setup::SentinelService)
+                || (is_cut_off(promotion.node) && case.scenario.deployment.sentinels().any(is_cut_off))
+        })
 }
 
 /// Whether a node has restarted between the isolation of the hold's master and the grant.

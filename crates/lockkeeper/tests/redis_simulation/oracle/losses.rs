@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lockkeeper::LossReason;
-use lockkeeper_redis_model::{Condition, Fault, FaultRecord, Host, Run, Topology};
+use lockkeeper_redis_model::{Condition, Fault, FaultRecord, Host, Run, Spell, Topology};
 
 use super::case::Case;
 use super::exceptions::TIME_TO_FOLLOW;
@@ -14,6 +14,9 @@ use crate::search::scenario::Confirmation;
 
 /// A hold survives any outage that is shorter than its lease divided by this number.
 const SURVIVED_PART_OF_LEASE: u32 = 10;
+
+/// When a replica fails, "a lease under 15 seconds can be lost".
+const SURVIVES_A_PAUSE: Duration = Duration::from_secs(15);
 
 /// For how long a restarted node of a cluster may refuse keys.
 const CLUSTER_STARTUP: Duration = Duration::from_secs(2);
@@ -96,7 +99,13 @@ fn has_met_outage(case: &Case<'_>) -> bool {
     let master = latest.map_or(0, |promotion| promotion.node);
     let mut answers = case.answers(start.saturating_sub(TIME_TO_FOLLOW), end).into_iter();
     let is_misled = case.scenario.setup == Setup::HostName && answers.any(|(_, answer)| answer != [master]);
-    has_failed_over || is_misled || trouble >= case.scenario.lease / SURVIVED_PART_OF_LEASE
+
+    let is_absent = |spell: &Spell| {
+        let is_replica = spell.node != case.master_at(end) && case.concerns(spell.node);
+        spell.condition == Condition::Missing && is_replica && !part(spell.began, spell.ended).is_zero()
+    };
+    let has_paused = case.scenario.lease < SURVIVES_A_PAUSE && history.spells.iter().any(is_absent);
+    has_failed_over || is_misled || has_paused || trouble >= case.scenario.lease / SURVIVED_PART_OF_LEASE
 }
 
 /// A keeper replaces silent and closed connections in time, and other keepers' faults do not concern it.

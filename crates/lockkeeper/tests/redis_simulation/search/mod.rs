@@ -35,12 +35,13 @@ use crate::oracle::{KnownFault, Verdict};
 const DEFAULT_RUNS: u64 = 200;
 
 /// Where the search has found each fault. A change of the library can shift that, so the next seeds are tried too.
-const SEEDS_OF_KNOWN_FAULTS: [(KnownFault, u64); 14] = [
+const SEEDS_OF_KNOWN_FAULTS: [(KnownFault, u64); 15] = [
     (KnownFault::SkipsThePause, 764),
     (KnownFault::ReturnsToOldMaster, 95),
     (KnownFault::NameAlternates, 887),
     (KnownFault::NameMovesBack, 3_467),
     (KnownFault::NameListsBoth, 1_348),
+    (KnownFault::NoLookupWithoutConnection, 26_767),
     (KnownFault::UsesBothMasters, 7_011),
     (KnownFault::UncheckedAfterRestart, 73),
     (KnownFault::NewAddressWithoutPause, 1_905),
