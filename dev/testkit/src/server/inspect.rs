@@ -82,10 +82,16 @@ impl RedisServer {
     ///
     /// If there is no connection after ten seconds of real time.
     pub async fn connection_for_db(&self, database: u32) -> MultiplexedConnection {
-        let target = self
-            .url_for_db(database)
-            .into_connection_info()
-            .expect("the server's address is valid");
+        self.connection_by(&self.url_for_db(database)).await
+    }
+
+    /// As [`connection`](Self::connection), with the login and the protocol of this URL.
+    ///
+    /// # Panics
+    ///
+    /// If there is no connection after ten seconds of real time.
+    pub async fn connection_by(&self, url: &str) -> MultiplexedConnection {
+        let target = url.into_connection_info().expect("the server's address is valid");
         // This saves a round trip for each query.
         let settings = target.redis_settings().clone().set_skip_set_lib_name();
         let client = Client::open(target.set_redis_settings(settings)).expect("the server's address is valid");

@@ -10,7 +10,7 @@ use std::thread;
 use lockkeeper_redis_model::Release;
 use lockkeeper_testkit::{RedisFeature, RedisServer};
 use redis::aio::MultiplexedConnection;
-use redis::{Client, Cmd, Value};
+use redis::{Cmd, Value};
 
 use crate::fixture::in_virtual_time;
 
@@ -34,14 +34,9 @@ fn release_of(server: &RedisServer) -> Release {
 
 /// Speaks RESP3, as a keeper does.
 async fn connect(server: &RedisServer) -> MultiplexedConnection {
-    let client = Client::open(format!("redis://{}?protocol=resp3", server.address())).unwrap();
-    let config = redis::AsyncConnectionConfig::new()
-        .set_connection_timeout(None)
-        .set_response_timeout(None);
-    client
-        .get_multiplexed_async_connection_with_config(&config)
+    server
+        .connection_by(&format!("redis://{}?protocol=resp3", server.address()))
         .await
-        .unwrap()
 }
 
 fn command(words: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Cmd {

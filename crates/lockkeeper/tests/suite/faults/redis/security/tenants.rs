@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use lockkeeper::{Error, Keeper};
 use lockkeeper_testkit::{RedisFeature, RedisServer, wait_until};
-use redis::aio::MultiplexedConnection;
 use redis::{Value, cmd};
 
 use crate::faults::redis::doctor::LONG_CONNECT;
@@ -28,17 +27,6 @@ async fn confine(server: &RedisServer, user: &str, prefix: &str) -> Result<Strin
         .query(cmd("ACL").arg(("SETUSER", user, "on", ">secret", words)))
         .await;
     Ok(rule)
-}
-
-async fn connect_without_timeouts(url: &str) -> MultiplexedConnection {
-    let client = redis::Client::open(url).unwrap();
-    let config = redis::AsyncConnectionConfig::new()
-        .set_connection_timeout(None)
-        .set_response_timeout(None);
-    client
-        .get_multiplexed_async_connection_with_config(&config)
-        .await
-        .unwrap()
 }
 
 /// Either a prefix is rejected, or its user reaches nothing of the other tenant.
@@ -91,7 +79,9 @@ async fn a_tenant_reaches_no_key_or_channel_of_another(prefixes: &'static str) {
     keys.retain(|key| !SHARED.iter().any(|start| key.starts_with(start)));
     assert!(keys.len() >= 8, "too few keys to prove anything: {keys:?}");
 
-    let mut intruder = connect_without_timeouts(&format!("redis://own:secret@{}", server.address())).await;
+    let mut intruder = server
+        .connection_by(&format!("redis://own:secret@{}", server.address()))
+        .await;
 
     // The intruder tries to delete each key, and to publish on each channel if the server has rules for channels.
     let deletions = keys.iter().map(|key| cmd("DEL").arg(key).take());
