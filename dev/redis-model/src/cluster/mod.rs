@@ -141,7 +141,8 @@ impl World {
             return;
         }
 
-        // Each second a node pings the peer that it has not heard from for longest, and all that are overdue.
+        // Each second a node pings the peer that it has not heard from for longest, and all that are overdue. A real one
+        // chooses among a random sample, so it soon pings a failed peer too, however fresh the gossip about it is.
         let peers = self.member(id).peers.clone();
         let others = self.deployment.servers().filter(|other| *other != id);
         let answering = others.clone().filter(|other| peers[*other].unanswered_since.is_none());
@@ -149,7 +150,8 @@ impl World {
         for other in others {
             let is_overdue = self.now - peers[other].replied > self.deployment.down_after / 2;
             let is_broken = self.round_trip(Host::Node(id), other) == Path::Resets;
-            if is_overdue || is_broken || peers[other].unanswered_since.is_some() || quietest == Some(other) {
+            let is_doubted = peers[other].has_failed || peers[other].unanswered_since.is_some();
+            if is_overdue || is_broken || is_doubted || quietest == Some(other) {
                 self.ping(id, other);
             }
         }
