@@ -1,7 +1,7 @@
 //! A plain `redis://`, behind which replicas come and go.
 
 use lockkeeper::{Error, Layout, Lease, LossReason};
-use lockkeeper_redis_model::{Deployment, Topology};
+use lockkeeper_redis_model::{Deployment, Fault, Topology};
 use tokio::time::sleep;
 
 use super::Replicas::{Automatic, Strict};
@@ -64,5 +64,23 @@ async fn renewals_after_an_unconfirmed_extension_need_the_replicas_too() {
             panic!("{error:?}")
         };
         assert_eq!((confirmed, wanted), (0, 1));
+    }
+}
+
+/// No caller stays until the `WAIT` of its batch has ended.
+#[test(paused)]
+async fn impatient_callers_are_served_again() {
+    for is_replica_silent in [true, false] {
+        let site = Site::new(Setup::Server, 1);
+        let client = client(&site, Automatic).await;
+        client.mutex("first").lock().await.unwrap().unlock().await.unwrap();
+        if is_replica_silent {
+            site.begin(Fault::Frozen(REPLICA));
+        } else {
+            site.begin(Fault::SilentConnections(client.process, MASTER));
+        }
+
+        let row = || client.mutex(format!("row:{}", fastrand::u64(..))).max_wait(ms(100));
+        soon("a grant", async { while row().lock().await.is_err() {} }).await;
     }
 }

@@ -7,7 +7,7 @@ use lockkeeper::{Lease, MutexGuard};
 use lockkeeper_redis_model::{Entrance, Fault, Step};
 use tokio::time::{sleep, timeout};
 
-use crate::fixture::{Client, MASTER, Setup, Site, ms, secs, soon, wait_until};
+use crate::fixture::{Client, MASTER, Setup, Site, locking, ms, secs, soon, timed, wait_until};
 
 /// A keeper that has opened its connections for callers and for renewals.
 async fn used_keeper(site: &Site, parameters: &str) -> Client {
@@ -143,4 +143,55 @@ async fn a_batch_of_renewals_connects_at_the_pace_of_its_shortest_lease() {
     silence(&site, &client);
 
     assert_kept(&[long, short], ms(2_500)).await;
+}
+
+#[test(paused)]
+async fn a_frozen_server_is_unreachable_within_the_connect_timeout() {
+    let site = Site::new(Setup::Server, 0);
+    site.begin(Fault::Frozen(MASTER));
+
+    let (result, took) = timed(site.connect("connect-timeout=200ms")).await;
+
+    assert!(result.is_err_and(|error| error.is_unreachable()));
+    assert!(took <= ms(400), "{took:?}");
+}
+
+/// The callers' connection does not exist yet. The kernel accepts it, but no reply follows.
+#[test(paused)]
+async fn the_wait_timeout_covers_connecting_too() {
+    let site = Site::new(Setup::Server, 0);
+    let client = site.connect("").await.unwrap();
+    let mutex = client.mutex("name").max_wait(ms(100));
+    let frozen = site.begin(Fault::Frozen(MASTER));
+
+    for _ in 0..3 {
+        let (result, took) = timed(mutex.lock()).await;
+        assert!(result.is_err() && took <= ms(101), "{result:?} {took:?}");
+    }
+
+    site.end(frozen);
+    wait_for_success("a grant", async || mutex.lock().await).await;
+}
+
+#[test(paused)]
+async fn the_signal_connection_is_pinged_only_while_a_caller_waits_and_replaced_when_it_is_silent() {
+    let site = Site::new(Setup::Server, 0);
+    let [holder, waiter] = [site.connect("").await.unwrap(), site.connect("").await.unwrap()];
+    let guard = holder.mutex("name").lock().await.unwrap();
+    let waiting = locking(&waiter.mutex("name"));
+    sleep(secs(4)).await;
+    assert!(site.count(&waiter, "PING") >= 2);
+
+    // The first interval may have had traffic, the second ends with a ping, and the third without its reply.
+    let subscriptions = site.count(&waiter, "SUBSCRIBE");
+    silence(&site, &waiter);
+    sleep(secs(4)).await;
+    assert!(site.count(&waiter, "SUBSCRIBE") > subscriptions);
+
+    guard.unlock().await.unwrap();
+    drop(waiting.await.unwrap().unwrap());
+    sleep(secs(5)).await;
+    let pings = site.count(&waiter, "PING");
+    sleep(secs(5)).await;
+    assert_eq!(site.count(&waiter, "PING"), pings);
 }

@@ -1,7 +1,6 @@
 //! Connecting, and the errors when it fails.
 
 use std::assert_matches;
-use std::net::TcpListener;
 
 use lockkeeper_testkit::RedisFeature;
 use tokio::io::AsyncWriteExt;
@@ -36,22 +35,6 @@ async fn a_server_that_is_down_is_unreachable_at_once() {
         .unwrap_err();
     assert!(error.is_unreachable(), "{error:?}");
     assert!(!shown(&error).contains("hunter2"), "{error:?}");
-}
-
-#[test(timed)]
-async fn a_server_that_is_silent_is_unreachable_within_the_timeout() {
-    let keeper = Keeper::start();
-    // The kernel accepts the connection, but no reply follows.
-    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("redis://{}?connect-timeout=200ms", silent.local_addr().unwrap());
-    let config = RedisConfig::from_url(&url).unwrap();
-
-    let connecting = RedisEngine::connect(config, Arc::new(SystemClock), keeper.handle().clone());
-    let error = tokio::time::timeout(Duration::from_secs(2), connecting)
-        .await
-        .unwrap()
-        .unwrap_err();
-    assert!(error.is_unreachable(), "{error:?}");
 }
 
 #[test(wire)]

@@ -3,14 +3,11 @@
 //! A channel is *live* while the server has confirmed its subscription. Its count rises with each message, and also
 //! when the connection is lost.
 
-use std::time::Instant;
-
 use lockkeeper_testkit::{Matcher, Proxy, RedisFeature, real_time, wait_until};
 use tokio::runtime::Handle;
 
 use super::*;
 use crate::backend::recipes::script::PubSubKind;
-use crate::base::timeouts::PING_INTERVAL;
 use crate::engine::{Channel, Subscription};
 
 async fn wait_until_live(channel: &Channel) {
@@ -87,54 +84,6 @@ async fn a_lock_that_is_freed_wakes_its_waiters() {
         );
         wait_for_signal(subscription.channel(), seen).await;
     }
-}
-
-/// The connection is probed with `PING` only while it has a subscription.
-#[test(timed)]
-async fn probes_are_sent_only_while_a_caller_waits() {
-    let redis = EngineOnRedis::on(RedisServer::start(), |config| config).await;
-    let subscription = subscribed(&redis, "a").await;
-    wait_until("two pings", LONG_TIMEOUT, async || {
-        redis.server.calls("ping").await >= 2
-    })
-    .await;
-
-    // On a slow machine, a late reply to a ping may have replaced the connection meanwhile.
-    wait_until_live(subscription.channel()).await;
-    drop(subscription);
-    wait_for_channels(&redis, &[]).await;
-
-    let before = redis.server.calls("ping").await;
-    // An absence cannot be awaited, so sleep for more than two ping intervals.
-    tokio::time::sleep(PING_INTERVAL * 5 / 2).await;
-    assert_eq!(redis.server.calls("ping").await, before);
-
-    let subscription = subscribed(&redis, "b").await;
-    assert_delivered(&redis, subscription.channel()).await;
-}
-
-/// The connection is half-open: it discards all traffic and is never closed.
-#[test(timed)]
-async fn a_half_dead_link_is_noticed_and_replaced() {
-    let server = RedisServer::start();
-    let proxy = Proxy::start(server.address());
-    let redis = EngineOnRedis::through(server, &proxy.url(), |config| config).await;
-    let subscription = subscribed(&redis, "a").await;
-    let channel = subscription.channel();
-    assert_delivered(&redis, channel).await;
-
-    let hole = proxy.on(Matcher::subscribers()).black_hole();
-    let seen = channel.count();
-    let began = Instant::now();
-    hole.fired().await;
-    wait_for_signal(channel, seen).await;
-    wait_until("the channel to be doubted", LONG_TIMEOUT, async || !channel.is_live()).await;
-    // The first interval has had traffic, the second ends with a ping, and the third without its reply.
-    assert_in_time!(began.elapsed() < PING_INTERVAL * 5, "{:?}", began.elapsed());
-
-    hole.remove();
-    wait_until_live(channel).await;
-    assert_delivered(&redis, channel).await;
 }
 
 #[test(wire)]

@@ -240,56 +240,6 @@ async fn many_callers_share_one_attempt_to_connect() {
     assert!(made < 5, "{made}: more than one only if it takes long");
 }
 
-/// The driver alone would use a black-holed connection for ever.
-#[test(timed)]
-async fn a_connection_that_is_silent_for_too_long_is_replaced() {
-    let server = RedisServer::start();
-    let proxy = Proxy::start(server.address());
-    let timeout = Duration::from_millis(500);
-    let url = format!("{}?response-timeout={timeout:?}", proxy.url());
-    let redis = EngineOnRedis::through(server, &url, |config| config).await;
-
-    let warm = target(Layout::Redisson, "warm");
-    let warm_up = async || acquire_within(&redis, &asking(&warm, &owner()), timeout).await;
-    wait_until("a connection", LONG_TIMEOUT, warm_up).await;
-
-    let hole = proxy.on(Matcher::command("EVALSHA")).black_hole();
-    let mut unanswered = 0;
-    let began = Instant::now();
-    while acquire_within(&redis, &asking(&target(Layout::Redisson, "a"), &owner()), timeout)
-        .await
-        .is_err()
-    {
-        unanswered += 1;
-        // From now on, only connections that are already black-holed fail.
-        hole.remove();
-        assert_in_time!(began.elapsed() < LONG_TIMEOUT, "the connection is never replaced");
-    }
-
-    assert!((1..=2).contains(&unanswered), "{unanswered}");
-}
-
-#[test(timed)]
-async fn the_timeout_covers_connecting_too() {
-    let redis = EngineOnRedis::new().await;
-    redis.server.freeze();
-    let timeout = Duration::from_millis(100);
-
-    // The foreground connection does not exist yet. The kernel accepts it, but no reply follows.
-    for _ in 0..3 {
-        let began = Instant::now();
-        let outcome = acquire_within(&redis, &asking(&target(Layout::Redisson, "a"), &owner()), timeout).await;
-        assert!(is_unreachable(&outcome, Effect::None), "{outcome:?}");
-        assert_in_time!(began.elapsed() < LIMIT, "{:?}", began.elapsed());
-    }
-
-    redis.server.thaw();
-    wait_until("a grant", LONG_TIMEOUT, async || {
-        redis.acquire(&asking(&target(Layout::Redisson, "a"), &owner())).await
-    })
-    .await;
-}
-
 /// Callers are cancelled at any moment. The remaining callers still get their own replies.
 #[test(wire)]
 async fn dropped_calls_do_not_disturb_the_others() {
