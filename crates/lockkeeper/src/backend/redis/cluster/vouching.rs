@@ -1,7 +1,8 @@
 //! Finds out whether the masters of a cluster vouch for one of them, so that its missing replica can be excused.
 //!
 //! A failover needs a majority of the masters. Each is asked itself, because a node also learns by gossip when others
-//! have replied, and so believes to be in touch with nodes that it cannot reach.
+//! have replied, and so believes to be in touch with nodes that it cannot reach. The master must have heard from it
+//! too, because a node that restarts tells the others that it has just heard from everybody.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -167,8 +168,8 @@ impl NodeView {
 ///
 /// The views may have been shared, and are `age` old.
 pub(super) fn verdict(id: &str, views: &[NodeView], age: Duration) -> Verdict {
-    let mut own_lines = views.iter().filter_map(NodeView::own_line);
-    let Some(master) = own_lines.find(|line| line.id == id && line.has_flag("master")) else {
+    let mut own_lines = views.iter().filter_map(|view| Some((view, view.own_line()?)));
+    let Some((own_view, master)) = own_lines.find(|(_, line)| line.id == id && line.has_flag("master")) else {
         return OUT_OF_TOUCH;
     };
     if views.iter().any(|view| view.has_veto(master)) {
@@ -177,7 +178,11 @@ pub(super) fn verdict(id: &str, views: &[NodeView], age: Duration) -> Verdict {
 
     let voters = |view: &NodeView| view.lines.iter().filter(|line| line.is_voter()).count();
     let majority = views.iter().map(voters).max().unwrap_or(0) / 2 + 1;
-    let Some(heard) = heard_by(majority, views.iter().filter_map(|view| view.heard_from(id))) else {
+    let in_both_directions = |view: &NodeView| {
+        let by_master = own_view.heard_from(&view.own_line()?.id)?;
+        Some(view.heard_from(id)?.max(by_master))
+    };
+    let Some(heard) = heard_by(majority, views.iter().filter_map(in_both_directions)) else {
         return OUT_OF_TOUCH;
     };
     Verdict::Vouched {
