@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::connection::Connection;
 use super::reconnecting::ReconnectingConnection;
 use crate::base::lock;
 use crate::base::task::spawn;
@@ -24,16 +23,10 @@ const DELAYS_PER_SPARE: u64 = 16;
 const CLOSE_UNUSED_AFTER: Duration = Duration::from_secs(10);
 
 /// The spare connections to one master.
+///
+/// Each is owned by the task that closes it, which ends with its runtime.
 #[derive(Default)]
-pub(super) struct Spares(Mutex<SpareList>);
-
-#[derive(Default)]
-struct SpareList {
-    /// Each is owned by the task that closes it, which ends with its runtime.
-    spares: Vec<Weak<Spare>>,
-    /// The connection whose delays are being counted, and their number at the start.
-    counting: Option<(u64, u64)>,
-}
+pub(super) struct Spares(Mutex<Vec<Weak<Spare>>>);
 
 struct Spare {
     reconnecting: Arc<ReconnectingConnection>,
@@ -48,9 +41,9 @@ impl Spares {
             return first;
         };
 
-        let mut list = lock(&self.0);
+        let mut all = lock(&self.0);
         let mut chosen = None;
-        let spares = list.spares.iter().filter_map(Weak::upgrade);
+        let spares = all.iter().filter_map(Weak::upgrade);
         for spare in spares.filter(|spare| spare.reconnecting.runtime.id() == first.runtime.id()) {
             // It is still connecting, or has broken. Until it has closed, no other is opened.
             let Some(connection) = spare.reconnecting.current() else {
@@ -67,28 +60,16 @@ impl Spares {
             }
         }
 
-        list.grow_if_delayed(&last, &first);
-        chosen.map_or(first, Spare::checkout)
-    }
-}
-
-impl SpareList {
-    fn grow_if_delayed(&mut self, last: &Connection, first: &ReconnectingConnection) {
-        self.spares.retain(|spare| spare.strong_count() > 0);
-        let delayed = last.delayed_batches();
-        self.counting.take_if(|(id, _)| *id != last.id);
-        let (_, at_start) = *self.counting.get_or_insert((last.id, delayed));
-        if self.spares.len() >= MAX_SPARES || delayed < at_start + DELAYS_PER_SPARE {
-            return;
+        all.retain(|spare| spare.strong_count() > 0);
+        if all.len() < MAX_SPARES && last.take_delays(DELAYS_PER_SPARE) {
+            let spare = Arc::new(Spare {
+                reconnecting: ReconnectingConnection::new(&first.server, first.runtime.clone()),
+                was_used: AtomicBool::new(false),
+            });
+            all.push(Arc::downgrade(&spare));
+            spawn(&first.runtime, spare.live());
         }
-
-        let spare = Arc::new(Spare {
-            reconnecting: ReconnectingConnection::new(&first.server, first.runtime.clone()),
-            was_used: AtomicBool::new(false),
-        });
-        self.spares.push(Arc::downgrade(&spare));
-        self.counting = None;
-        spawn(&first.runtime, spare.live());
+        chosen.map_or(first, Spare::checkout)
     }
 }
 

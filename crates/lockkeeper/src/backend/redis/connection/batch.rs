@@ -97,9 +97,10 @@ impl Connection {
         lock(&self.batches.0).in_flight
     }
 
-    /// How many batches have had to wait for one that was then confirmed.
-    pub(in crate::backend::redis) fn delayed_batches(&self) -> u64 {
-        lock(&self.batches.0).delayed
+    /// Whether so many batches have had to wait for one that was then confirmed. If so, the count starts anew.
+    pub(in crate::backend::redis) fn take_delays(&self, count: u64) -> bool {
+        let delayed = &mut lock(&self.batches.0).delayed;
+        *delayed >= count && std::mem::take(delayed) > 0
     }
 
     /// Returns the replies to `commands`, and that to the `WAIT` behind them.
