@@ -45,7 +45,7 @@ pub trait Clock: Any + fmt::Debug + Send + Sync {
 }
 
 /// A moment on the deadline clock, in nanoseconds since its origin.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Moment(u64);
 
 impl Moment {

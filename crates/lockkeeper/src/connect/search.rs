@@ -3,6 +3,7 @@
 //! A URL may list several hosts, and each host name may resolve to several addresses. Any of them may be down or
 //! frozen. The engines use a [`HostSearch`] to connect to the first one that works.
 
+use std::net::SocketAddr;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -31,13 +32,21 @@ pub(crate) struct HostSearch<'a> {
     pub(crate) timeout: Option<Duration>,
 }
 
+/// Resolves a host for an attempt to connect.
+pub(crate) async fn addresses_of(host: &str, port: u16) -> Result<Vec<SocketAddr>, StepError> {
+    let addresses = resolve(host, port).await;
+    addresses.map_err(|error| StepError::not_sent(format!("{}: {error}", authority(host, port))))
+}
+
 impl<'a> HostSearch<'a> {
+    pub(crate) const STAGGER: Duration = Duration::from_millis(50);
+
     pub(crate) const fn of(hosts: &'a [(String, u16)]) -> Self {
         Self {
             hosts,
             previous: None,
             first: 0,
-            stagger: Duration::from_millis(50),
+            stagger: Self::STAGGER,
             retry_after: None,
             timeout: None,
         }
@@ -81,9 +90,7 @@ impl<'a> HostSearch<'a> {
         refusal: &OnceLock<Cause>,
     ) -> Result<T, StepError> {
         let (host, port) = &self.hosts[index];
-        let mut sockets = resolve(host, *port)
-            .await
-            .map_err(|error| StepError::not_sent(format!("{}: {error}", authority(host, *port))))?;
+        let mut sockets = addresses_of(host, *port).await?;
         let previous = self.previous.map(|previous| previous.socket);
         if let Some(position) = sockets.iter().position(|socket| Some(*socket) == previous) {
             sockets.rotate_left(position + 1);

@@ -19,8 +19,8 @@ pub enum Refusal {
     /// The server is a replica or a demoted master (`READONLY`).
     ReadOnly,
     /// The server is loading its data, running a long script, or cut off from its master or cluster (`LOADING`, `BUSY`,
-    /// `MASTERDOWN`, `CLUSTERDOWN`, `TRYAGAIN`). The keeper also reports this for two seconds after Redis has
-    /// [restarted](crate::guide::failover#when-redis-restarts).
+    /// `MASTERDOWN`, `CLUSTERDOWN`, `TRYAGAIN`). The keeper also reports this for a few seconds after Redis has
+    /// [restarted](crate::guide::failover#when-redis-restarts) or moved, and while its host name leads to two masters.
     NotReady,
     /// The server cannot persist or replicate writes at the moment (`MISCONF`, `NOREPLICAS`).
     Durability,

@@ -26,8 +26,8 @@ use crate::error::LossReason;
 pub enum HoldState {
     /// The deadline has not passed, and no loss is known. A forced unlock or data loss may not be noticed yet.
     Held,
-    /// The deadline has not passed, but a renewal is overdue, or the hold has yet to be confirmed after a failover.
-    /// Work can pause until the state is `Held` or `Lost`.
+    /// The deadline has not passed, but a renewal is overdue, or the hold has yet to be confirmed after a failover or
+    /// a restart. Work can pause until the state is `Held` or `Lost`.
     Doubtful,
     /// The holder must no longer rely on the hold. This state is final.
     Lost(LossReason),

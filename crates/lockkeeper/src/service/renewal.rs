@@ -28,7 +28,8 @@ use super::traffic::TrafficTable;
 use super::{CLOCK_CHECK_INTERVAL, Timebase, lock};
 use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::random::HashMap;
-use crate::engine::{Answer, Engine, NewTtl, Renew, RenewalKind, Renewed, StepError, StepOrigin};
+use crate::engine::{Answer, Cause, Engine, NewTtl, Renew, RenewalKind, Renewed, StepError, StepOrigin};
+use crate::error::LossReason;
 
 /// The most holds in one renewal step. The engine may split the step into several scripts.
 const MAX_BATCH_SIZE: usize = 1_000;
@@ -77,6 +78,8 @@ pub(crate) struct Renewal {
     /// Counts failovers, so that a batch can tell whether one happened while its request was in flight.
     failovers: AtomicU64,
     last_failover: AtomicMoment,
+    /// When a broken connection last made all holds due.
+    last_disconnection: AtomicMoment,
     /// Wakes the driver when a hold is due before [`Schedule::wakes_at`].
     wake: Notify,
 }
@@ -101,6 +104,7 @@ impl Renewal {
             }),
             failovers: AtomicU64::new(0),
             last_failover: AtomicMoment::default(),
+            last_disconnection: AtomicMoment::default(),
             wake: Notify::new(),
         })
     }
@@ -141,7 +145,7 @@ impl Renewal {
             // away. Waiting for `BATCH_WINDOW` first saves that request if the holder unlocks quickly.
             self.schedule(hold, since.plus(BATCH_WINDOW));
         } else {
-            self.schedule(hold, next_due(hold, since));
+            self.schedule_next(hold, since);
         }
 
         // `since` is when the acquire was sent. If a failover has happened since then, the grant may come from the old
@@ -192,6 +196,7 @@ impl Renewal {
             disconnections.notified().await;
 
             let now = self.clock_now();
+            self.last_disconnection.set(now);
             let not_due = lock(&self.schedule)
                 .holds
                 .split_off(&RenewalKey { due: now, serial: 0 });
@@ -201,6 +206,14 @@ impl Renewal {
 
             sleep(DISCONNECTION_PAUSE).await;
         }
+    }
+
+    /// Schedules a hold whose last confirmed request was sent at `sent`.
+    ///
+    /// While that was in flight, the hold was not on the schedule, and so has missed any disconnection.
+    fn schedule_next(&self, hold: &Arc<Hold>, sent: Moment) {
+        let has_missed_one = sent < self.last_disconnection.get();
+        self.schedule(hold, if has_missed_one { sent } else { next_due(hold, sent) });
     }
 
     /// Makes a hold doubtful, and schedules a renewal at once to confirm it.
@@ -290,7 +303,7 @@ impl Renewal {
                     // The deadline of a fixed lease stays.
                     let trusted = hold.is_renewed().then(|| hold.spec().terms.trusted());
                     hold.confirm(answer.sent, trusted.unwrap_or_default(), now);
-                    self.schedule(hold, next_due(hold, answer.sent));
+                    self.schedule_next(hold, answer.sent);
                 }
                 // This read hold is being upgraded, and the write hold may already have replaced it. That is no loss.
                 // The hold stays off the schedule, and the upgrade calls `add` again if it fails without effect.
@@ -302,6 +315,11 @@ impl Renewal {
     }
 
     fn retry(&self, hold: &Arc<Hold>, error: &StepError, now: Moment) {
+        if let Cause::TwoMasters(_) = error.cause {
+            let error = error.clone().into_error("renewing", hold.target());
+            return hold.end(&HoldEnd::Expired(LossReason::RenewalFailed(error.into())));
+        }
+
         tracing::debug!(name = %hold.target().name, owner = %hold.owner(), ?error, "retrying a renewal");
         hold.renewals.failed(error, now);
 

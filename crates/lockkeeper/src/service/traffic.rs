@@ -159,7 +159,7 @@ impl ServerTraffic {
     }
 
     pub(super) fn note_answer(&self, now: Moment) {
-        self.answered.set(now);
+        self.answered.raise(now);
     }
 }
 

@@ -37,6 +37,8 @@ pub(super) enum Quirk {
     IgnoresHashTags,
     SmallShard,
     Dragonfly,
+    ChangingIds,
+    HastyWait,
 }
 
 /// A running proxy. Dropping it closes its connections.
@@ -108,8 +110,17 @@ impl Router {
         };
 
         let server = key.map_or(0, |key| self.server_of(&String::from_utf8_lossy(key)));
-        if self.quirk == Some(Quirk::Dragonfly) {
-            self.imitate_dragonfly(&command, words);
+        let script = |source: String| vec!["EVAL".into(), source.into(), "0".into()];
+        match (self.quirk, &*command) {
+            (Some(Quirk::Dragonfly), _) => self.imitate_dragonfly(&command, words),
+            (Some(Quirk::ChangingIds), "INFO") if words.get(1).is_some_and(|section| section == b"server") => {
+                let id = fastrand::u64(..);
+                *words = script(format!(
+                    "return (redis.call('INFO', 'server'):gsub('run_id:%x+', 'run_id:{id}'))"
+                ));
+            }
+            (Some(Quirk::HastyWait), "WAIT") => *words = script("return 0".to_owned()),
+            _ => {}
         }
         Route::One(server)
     }

@@ -32,6 +32,10 @@ pub enum Restriction {
     /// As on Dragonfly, `TIME` replies with integers, and a script must declare its keys or ask for an exception.
     /// It cannot ask for its permissions either.
     Dragonfly,
+    /// A proxy reports another `run_id` each time.
+    ChangingIds,
+    /// As Dragonfly can, `WAIT` replies at once that no replica has confirmed.
+    HastyWait,
 }
 
 /// The servers of a stand-in. Dropping it stops them.
@@ -61,6 +65,8 @@ impl ManagedRedis {
             Restriction::IgnoresHashTags => behind_gateway(2, Some(Quirk::IgnoresHashTags)),
             Restriction::SmallShard => behind_gateway(2, Some(Quirk::SmallShard)),
             Restriction::Dragonfly => behind_gateway(1, Some(Quirk::Dragonfly)),
+            Restriction::ChangingIds => behind_gateway(1, Some(Quirk::ChangingIds)),
+            Restriction::HastyWait => behind_gateway(1, Some(Quirk::HastyWait)),
             Restriction::Renamed(commands) => {
                 let builder = commands.iter().fold(RedisServer::builder(), |builder, command| {
                     builder.config("rename-command", &format!("{command} \"\""))

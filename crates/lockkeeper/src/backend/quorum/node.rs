@@ -9,7 +9,7 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use super::QuorumCall;
-use crate::backend::redis::uptime::ServerRun;
+use crate::backend::redis::master::run::ServerRun;
 use crate::backend::redis::{RedisConfig, RedisEngine};
 use crate::base::clock::{Clock, Moment};
 use crate::engine::{Cause, Engine, StepError, StepOrigin, Subscription};
@@ -66,7 +66,7 @@ impl QuorumNode {
 
     /// The `run_id` that Redis reports for its server process, if it is known.
     pub(super) fn run_id(&self) -> Option<Arc<str>> {
-        Some(self.engine.known_run().ok()??.id)
+        Some(self.engine.known_run().ok()??.reported.id)
     }
 
     /// Connects if necessary, and checks that the node is not in quarantine.

@@ -71,6 +71,9 @@ impl<'a> NodeTally<'a> {
             Cause::Closed => NodeOutcome::Unreachable("the keeper is closed".to_owned()),
             Cause::ResultLost => NodeOutcome::Unreachable("the reply was lost".to_owned()),
             Cause::Refused(refusal, detail) => NodeOutcome::Refused(*refusal, detail.clone()),
+            Cause::Paused { detail, .. } | Cause::TwoMasters(detail) => {
+                NodeOutcome::Refused(Refusal::NotReady, detail.clone())
+            }
             Cause::WrongKind(found) => {
                 self.wrong_kind.get_or_insert_with(|| error.cause.clone());
                 NodeOutcome::WrongKind(*found)

@@ -53,13 +53,14 @@ impl Message {
         }
     }
 
-    /// Turns the notice of a remote hand-off into a call to retry at once, if replicas must confirm grants.
+    /// Turns the notice of a remote hand-off into a call to retry at once, if replicas must confirm grants, or if
+    /// acquires are paused.
     ///
     /// The waiter's request then finds its grant, and writes it again, so that the replicas can confirm it.
     #[cfg(feature = "redis")]
-    pub(crate) fn unless_unconfirmed(self, has_replicas: impl FnOnce() -> bool) -> Self {
+    pub(crate) fn unless_untrusted(self, is_untrusted: impl FnOnce() -> bool) -> Self {
         match self {
-            Self::Handoff(Notice::Granted(..)) if has_replicas() => Self::Handoff(Notice::RetryAfter(Duration::ZERO)),
+            Self::Handoff(Notice::Granted(..)) if is_untrusted() => Self::Handoff(Notice::RetryAfter(Duration::ZERO)),
             message => message,
         }
     }

@@ -80,7 +80,7 @@ pub(super) fn list<'a>(
 ) -> BoxFuture<'a, Result<Page, StepError>> {
     Box::pin(async move {
         let connection = reconnecting.checkout(until).await?;
-        let failovers = connection.server.failovers().map(|failovers| *failovers.borrow());
+        let failovers = Some(connection.master.number);
         if at.failovers.is_some() && at.failovers != failovers {
             return Err(StepError::master_replaced());
         }

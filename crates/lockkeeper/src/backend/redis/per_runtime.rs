@@ -31,15 +31,7 @@ impl PerRuntime {
         added
     }
 
-    #[cfg(test)]
-    pub(super) fn len(&self) -> usize {
-        self.0.read().unwrap().len()
-    }
-
-    /// See [`ReconnectingConnection::reset`].
-    pub(super) fn reset(&self) {
-        for connection in self.0.read().unwrap_or_else(PoisonError::into_inner).iter() {
-            connection.reset();
-        }
+    pub(super) fn all(&self) -> Vec<Arc<ReconnectingConnection>> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }

@@ -136,12 +136,13 @@ impl ReconnectingConnection {
         state.open_connection().is_none() && !self.pace.is_connecting()
     }
 
-    /// Drops the connection to the old master after a failover, and forgets its errors.
-    pub(super) fn reset(&self) {
+    /// Drops a connection to a retired master, and forgets that master's errors if the keeper `has_moved`.
+    pub(super) fn reset(&self, has_moved: bool) {
         let mut state = self.write();
-        // A connection to a former master counts as closed, so this drops it. One to the new master is kept.
         state.connection = state.open_connection();
-        self.pace.reset();
+        if has_moved {
+            self.pace.reset();
+        }
     }
 
     /// Starts an attempt to connect if the pace allows it, unless there is an open connection other than `silent`.
@@ -189,11 +190,12 @@ impl ReconnectingConnection {
     fn store(&self, connection: &Arc<Connection>) -> AttemptSuccess {
         match self.write().connection.replace(Arc::clone(connection)) {
             Some(previous) if previous.id == connection.id => AttemptSuccess::LateReply(as_silent(connection)),
-            Some(_silent) => {
-                self.server.note_lost_connection();
+            // The handshake could not tell whether the server has restarted.
+            Some(_silent) if self.server.master.run().is_err() => {
+                self.server.master.note_broken_connection();
                 AttemptSuccess::Connected
             }
-            None => AttemptSuccess::Connected,
+            _ => AttemptSuccess::Connected,
         }
     }
 
@@ -234,6 +236,9 @@ fn as_silent(connection: &Connection) -> SilentConnection {
 /// So a server that is only slow keeps its connection.
 async fn connect_beside(silent: Option<Arc<Connection>>, server: &Arc<Server>, pace: &ConnectPace) -> ConnectResult {
     let replies = silent.as_ref().map(|silent| silent.replies());
+    if silent.is_some() {
+        server.master.note_overdue_connection();
+    }
 
     // The race numbers its candidates, and starts them all at once. Candidate 0 is the silent connection, if there is
     // one, and the last candidate is the new connection.
@@ -255,7 +260,7 @@ async fn connect_beside(silent: Option<Arc<Connection>>, server: &Arc<Server>, p
     match (silent, &result) {
         // The old connection has received a reply meanwhile, so it works, and is kept even if the new one has won the
         // race. The reply to the ping may merely be queued behind the replies to other requests.
-        (Some(slow), _) if Some(slow.replies()) != replies => return Ok(slow),
+        (Some(slow), _) if Some(slow.replies()) != replies && !slow.is_closed() => return Ok(slow),
         (Some(_), Ok(_)) => tracing::debug!(%server, "a silent connection is replaced"),
         (None, Ok(_)) => {}
         (_, Err(error)) => tracing::debug!(%server, ?error, "no connection"),

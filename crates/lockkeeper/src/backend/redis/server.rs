@@ -1,70 +1,39 @@
 //! The state that all connections of one engine share, and the estimate of the server's clock.
 //!
-//! A [`Server`] has the configuration, finds the current address, and collects what the connections learn about the
+//! A [`Server`] has the configuration and the current master, and collects what the connections learn about the
 //! server. [`ServerOffset`] estimates the server's clock, which the client needs to give each request a use-by.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Once};
 
 use futures_util::future::BoxFuture;
-use tokio::sync::Notify;
 
 use super::config::RedisConfig;
 use super::confirmation::{Verdict, Warnings};
 use super::contention::Contention;
-use super::endpoint::Endpoint;
 use super::eviction::EvictionWarning;
-use super::host_name::HostName;
-use super::membership::KnownNodes;
+use super::master::membership::KnownNodes;
+use super::master::{Alerts, CurrentMaster};
 use super::sentinel::Sentinels;
-use super::uptime::Uptime;
 use crate::base::clock::{Clock, Moment};
 use crate::base::timeouts::ReplyPace;
-use crate::base::watch;
 use crate::engine::StepError;
 use crate::error::Refusal;
 
 /// Polls the masters of a cluster about the one with this node id.
 pub(super) type ClusterVoters = Box<dyn Fn(String) -> BoxFuture<'static, Verdict> + Send + Sync>;
 
-/// How the client knows where the master is.
-pub(super) enum MasterSource {
-    Fixed(Arc<Endpoint>),
-    HostName(Arc<HostName>),
-    Sentinels(Arc<Sentinels>),
-}
-
-impl MasterSource {
-    fn of(config: &RedisConfig) -> Self {
-        match config.sentinels() {
-            Some(group) => Self::Sentinels(Arc::new(Sentinels::new(config, group))),
-            None if config.follows_host_name() => Self::HostName(Arc::new(HostName::new(config))),
-            None => Self::Fixed(Endpoint::new(config.clone())),
-        }
-    }
-}
-
 /// A logical server: a fixed address, or the current master of a host name or of a Sentinel deployment.
 pub(super) struct Server {
     pub(super) config: RedisConfig,
     pub(super) clock: Arc<dyn Clock>,
-    /// The server's restarts. They are tracked only for a node of a quorum that may lose its locks in a restart (see
-    /// [`RedisConfig::learns_uptime`]).
-    pub(super) uptime: Uptime,
+    pub(super) master: Arc<CurrentMaster>,
+    pub(super) sentinels: Option<Arc<Sentinels>>,
     pub(super) contention: Contention,
     /// How long the last attempt to connect took. After a slow attempt, the next one gets a longer timeout.
     pub(super) connect_time: ReplyPace,
     /// Whether the last attempt to connect has failed.
     pub(super) has_failed_to_connect: AtomicBool,
-    /// Notified when a connection breaks that carries steps, as opposed to subscriptions.
-    ///
-    /// The server may have restarted without its data. So the keeper then renews its holds at once, to learn early of a
-    /// lost lock. The masters of a cluster share this one `Notify`.
-    pub(super) disconnections: Arc<Notify>,
-    /// How many such connections have broken, on this server alone.
-    broken_connections: AtomicU64,
-    /// How many such connections have broken, or were replaced for their silence. The masters of a cluster share it.
-    pub(super) lost_connections: Arc<AtomicU64>,
     /// The cluster to which this server must belong.
     pub(super) cluster: Option<Arc<KnownNodes>>,
     pub(super) cluster_voters: Option<ClusterVoters>,
@@ -72,29 +41,29 @@ pub(super) struct Server {
     pub(super) confirmation_warnings: Arc<Warnings>,
     /// `None` if the connections serve no locks, like those of the doctor.
     pub(super) eviction_warning: Option<Arc<EvictionWarning>>,
-    pub(super) source: MasterSource,
     /// Whether the address is known to be a sharding proxy, which spreads the keys over several servers.
     ///
     /// One script cannot reach keys on different servers, so the holds of different names are then renewed separately.
     is_spread: AtomicBool,
     round_trips: AtomicU64,
-    /// How often a master has turned out to have become a replica, as after a failover.
-    demotions: AtomicU64,
 }
 
 impl Server {
     pub(super) fn new(config: RedisConfig, clock: Arc<dyn Clock>) -> Self {
+        Self::with_alerts(config, clock, Arc::default())
+    }
+
+    pub(super) fn with_alerts(config: RedisConfig, clock: Arc<dyn Clock>, alerts: Arc<Alerts>) -> Self {
+        let master = CurrentMaster::new(&config, &clock, alerts);
+        let sentinels = |group| Arc::new(Sentinels::new(&config, group, Arc::clone(&master)));
         Self {
-            source: MasterSource::of(&config),
+            sentinels: config.sentinels().map(sentinels),
+            master,
             config,
             clock,
-            uptime: Uptime::default(),
             contention: Contention::new(),
             connect_time: ReplyPace::new(),
             has_failed_to_connect: AtomicBool::new(false),
-            disconnections: Arc::default(),
-            broken_connections: AtomicU64::new(0),
-            lost_connections: Arc::default(),
             cluster: None,
             cluster_voters: None,
             replica_warning: Once::new(),
@@ -102,92 +71,25 @@ impl Server {
             eviction_warning: None,
             is_spread: AtomicBool::new(false),
             round_trips: AtomicU64::new(0),
-            demotions: AtomicU64::new(0),
-        }
-    }
-
-    pub(super) const fn sentinels(&self) -> Option<&Arc<Sentinels>> {
-        match &self.source {
-            MasterSource::Sentinels(sentinels) => Some(sentinels),
-            _ => None,
-        }
-    }
-
-    /// Looks up the server's current address.
-    pub(super) async fn endpoint(&self) -> Result<Arc<Endpoint>, StepError> {
-        match &self.source {
-            MasterSource::Fixed(endpoint) => Ok(Arc::clone(endpoint)),
-            MasterSource::HostName(name) => Ok(name.endpoint()),
-            MasterSource::Sentinels(sentinels) => sentinels.endpoint().await,
-        }
-    }
-
-    /// The server's last known address.
-    pub(super) fn last_endpoint(&self) -> Option<Arc<Endpoint>> {
-        match &self.source {
-            MasterSource::Fixed(endpoint) => Some(Arc::clone(endpoint)),
-            MasterSource::HostName(name) => Some(name.endpoint()),
-            MasterSource::Sentinels(sentinels) => sentinels.last_endpoint(),
         }
     }
 
     /// Whether replicas must confirm writes, as far as is known.
     pub(super) fn has_replicas(&self) -> bool {
-        match self.last_endpoint() {
-            Some(master) => master.confirmer.has_replicas(),
-            None => self.config.replicas.strict_count() > 0,
-        }
+        self.master.get().confirmer.has_replicas()
     }
 
     /// Describes the server for a message. Behind sentinels, this includes the master's last known address.
     pub(super) fn description(&self) -> String {
-        match self.sentinels().and_then(|sentinels| sentinels.last_endpoint()) {
-            Some(master) => self.config.clone().announcing(&master.config).server(),
-            None => self.config.server(),
+        let master = self.master.get();
+        if master.config.has_sentinels() {
+            return self.config.server();
         }
-    }
-
-    pub(super) fn failovers(&self) -> Option<watch::Receiver<u64>> {
-        match &self.source {
-            MasterSource::Fixed(_) => None,
-            MasterSource::HostName(name) => Some(name.failovers.subscribe()),
-            MasterSource::Sentinels(sentinels) => Some(sentinels.failovers.subscribe()),
-        }
+        self.config.clone().announcing(&master.config).server()
     }
 
     pub(super) fn now(&self) -> Moment {
         Moment::of(&*self.clock)
-    }
-
-    /// Notes that a connection for steps has broken.
-    pub(super) fn note_broken_connection(&self) {
-        self.broken_connections.fetch_add(1, Ordering::Relaxed);
-        self.note_lost_connection();
-        self.disconnections.notify_one();
-    }
-
-    pub(super) fn note_lost_connection(&self) {
-        self.lost_connections.fetch_add(1, Ordering::Relaxed);
-    }
-
-    pub(super) fn interruptions(&self) -> u64 {
-        let failovers = self.failovers().map_or(0, |failovers| *failovers.borrow());
-        self.lost_connections.load(Ordering::Relaxed) + failovers
-    }
-
-    pub(super) fn broken_connections(&self) -> u64 {
-        self.broken_connections.load(Ordering::Relaxed)
-    }
-
-    /// Notes a demotion, which closes the connections that were opened before it.
-    ///
-    /// Many requests can meet the same demotion. It counts once, because they all know the same `earlier` count.
-    pub(super) fn note_demotion_after(&self, earlier: u64) {
-        self.demotions.fetch_max(earlier + 1, Ordering::Release);
-    }
-
-    pub(super) fn demotions(&self) -> u64 {
-        self.demotions.load(Ordering::Acquire)
     }
 
     pub(super) fn is_spread(&self) -> bool {

@@ -116,7 +116,6 @@ impl Subscriber {
         let handler = Arc::clone(&pushes);
         let server = Arc::clone(&self.server);
         let on_push = Box::new(move |push| handler.handle(&push, &table, &server));
-        let broken_before = self.server.broken_connections();
         let opened = Connection::open_with_pushes(&self.server, &self.pace, on_push).await;
 
         // A replica relays most messages, but the master does not see its subscribers. The master would take this
@@ -132,8 +131,8 @@ impl Subscriber {
         tokio::select! {
             biased;
             () = pushes.broken.notified() => {}
-            () = connection.endpoint.retired.wait() => {}
-            _ = self.serve(&connection, &pushes, broken_before) => {}
+            _ = connection.master.retired.wait() => {}
+            _ = self.serve(&connection, &pushes) => {}
         }
 
         for channel in self.wanted.values() {
@@ -161,8 +160,10 @@ impl Subscriber {
     }
 
     /// Keeps the subscriptions of one connection up to date. It returns only when the connection must be replaced, or
-    /// when the table is dropped. `broken_before` is the server's count of broken connections when this one was opened.
-    async fn serve(&mut self, connection: &Connection, pushes: &PushState, broken_before: u64) -> Option<!> {
+    /// when the table is dropped.
+    async fn serve(&mut self, connection: &Connection, pushes: &PushState) -> Option<!> {
+        let alerts = Arc::clone(&self.server.master.alerts);
+        let interruptions = alerts.interruptions.load(Ordering::Relaxed);
         let mut next_heartbeat = Instant::now() + PING_INTERVAL;
         self.subscribed.clear();
         self.refused.clear();
@@ -183,9 +184,10 @@ impl Subscriber {
                 biased;
                 () = sleep_until(next_heartbeat), if !self.wanted.is_empty() => {
                     next_heartbeat = Instant::now() + PING_INTERVAL;
-                    // Another connection may have found that the server was demoted. It may also have been closed for
-                    // that reason, by `CLIENT KILL TYPE normal`, which spares subscribers.
-                    if connection.is_closed() || self.server.broken_connections() > broken_before {
+                    // A demoted master may have closed the other connections by `CLIENT KILL TYPE normal`, which spares
+                    // subscribers. In a cluster, the slot map says where to subscribe.
+                    let is_interrupted = alerts.interruptions.load(Ordering::Relaxed) > interruptions;
+                    if connection.is_closed() || (is_interrupted && !self.server.config.of_cluster) {
                         return None;
                     }
                     if !pushes.had_traffic.swap(false, Ordering::AcqRel) {
@@ -328,7 +330,7 @@ impl PushState {
                 if let (Some(table), Some(name)) = (table.upgrade(), part(0)) {
                     let message = Message::parse(part(1).unwrap_or_default());
                     message
-                        .unless_unconfirmed(|| server.has_replicas())
+                        .unless_untrusted(|| server.has_replicas() || server.master.is_restricted())
                         .deliver(&table, name);
                 }
             }

@@ -3,7 +3,7 @@
 //! The object's recipe builds the script call. This module adds what is the same for all objects:
 //!
 //! - It computes the request's use-by, and notes the request as in flight before it is sent, so that it can be revoked.
-//! - It holds an acquire back while the server has [just restarted](super::restart).
+//! - It holds an acquire back while the [master](super::master) has just changed.
 //! - It first tries the cheap requests for an uncontended mutex.
 //!
 //! `hedging.rs` calls these functions, and enforces the timeout. Renewals are in `renewal.rs`.
@@ -13,6 +13,7 @@ use redis::Value;
 use tokio::time::Instant;
 
 use super::connection::{Connection, PipelinedWait};
+use super::master::MASTER_CHANGED;
 use super::reply::{ScriptReply, not_understood, number, time_left};
 use super::uncontended;
 use crate::backend::recipes::calls::{Window, return_ticket_call};
@@ -57,15 +58,8 @@ pub(super) async fn acquire(
     wait: Option<&PipelinedWait<'_>>,
 ) -> Result<Answer, StepError> {
     // An upgrade or a downgrade is exempt. It needs its hold on the server, and so finds out whether that is lost.
-    if let Some(pause) = &connection.restart_pause
-        && step.from.is_none()
-    {
-        if !pause.has_begun() {
-            Box::pin(rehearse(connection, step)).await?;
-        }
-        if !pause.has_ended(connection.server.now()) {
-            return Err(pause.error(&connection.server.description()));
-        }
+    if connection.server.master.is_restricted() && step.from.is_none() {
+        Box::pin(check_pause(connection, step)).await?;
     }
 
     let sent = sending_time(connection, &step.requests)?;
@@ -87,15 +81,23 @@ pub(super) async fn acquire(
     result
 }
 
-/// Sends the acquire with a use-by that has passed, so that it has no effect.
+/// Fails during a pause.
 ///
-/// That begins the pause if the server runs scripts. Otherwise it gets the error that a real acquire would get, such as
-/// `LOADING` or a cluster's redirect.
-async fn rehearse(connection: &Connection, step: &Acquire) -> Result<(), StepError> {
+/// If that has not begun, this sends the acquire with a use-by that has passed, so that it has no effect. That begins
+/// the pause if the server runs scripts. Otherwise it gets a real acquire's error, such as `LOADING` or a redirect.
+async fn check_pause(connection: &Connection, step: &Acquire) -> Result<(), StepError> {
+    let server = &connection.server;
+    if server.master.check_pause(&server.description())? {
+        return Ok(());
+    }
+
     let expired = Window { use_by: 0, timeout: 0 };
     let (script, command) = calls_of(step.target.spec).acquire(step, expired)?;
     let reply = connection.evaluate(script, &command).await;
-    reply.map(drop).map_err(|error| StepError::none(error.cause))
+    reply.map_err(|error| StepError::none(error.cause))?;
+
+    let may_acquire = server.master.check_pause(&server.description())?;
+    may_acquire.ok_or_else(|| StepError::not_sent(MASTER_CHANGED))
 }
 
 /// Runs the object's general acquire script.

@@ -18,7 +18,7 @@ use super::{ModelOptions, RedisDefect};
 use crate::backend::quorum::NodeEngine;
 use crate::backend::recipes::keys::name_of;
 use crate::backend::recipes::mutex::native;
-use crate::backend::redis::uptime::{ServerRun, Uptime};
+use crate::backend::redis::master::run::{ReportedRun, ServerRun};
 use crate::base::clock::{Clock, Moment};
 use crate::base::lock;
 use crate::base::name::Name;
@@ -41,7 +41,7 @@ pub(super) struct ModelEngine {
     signals: Arc<SignalTable>,
     failovers: watch::Receiver<u64>,
     disconnections: Arc<Notify>,
-    uptime: Uptime,
+    run: Mutex<Option<ServerRun>>,
     /// The server's run (its number of restarts) when the engine last connected.
     ///
     /// Only a keeper with a quarantine must notice restarts, so only such a keeper connects again after one.
@@ -68,7 +68,7 @@ impl ModelEngine {
             signals,
             failovers: server.add_client(process, link, Arc::clone(&disconnections)),
             disconnections,
-            uptime: Uptime::default(),
+            run: Mutex::default(),
             connected_to: Mutex::new(None),
             round_trips: AtomicU64::new(0),
         }
@@ -111,7 +111,8 @@ impl ModelEngine {
 
         if self.options.quarantine.is_some() {
             let info = ::redis::Value::BulkString(info.into_bytes());
-            self.uptime.learn(&Ok(info), self.now());
+            let mut known = lock(&self.run);
+            *known = ReportedRun::parse(&info, &info).map(|found| ServerRun::after(known.take(), found, self.now()));
         }
         *lock(&self.connected_to) = Some(run);
         Ok(())
@@ -303,7 +304,7 @@ impl NodeEngine for ModelEngine {
     }
 
     fn known_run(&self) -> Result<Option<ServerRun>, StepError> {
-        self.uptime.run().transpose()
+        Ok(lock(&self.run).clone())
     }
 
     fn listen(&self, channel: &str) -> Subscription {

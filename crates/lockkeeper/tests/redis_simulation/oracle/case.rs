@@ -10,9 +10,6 @@ use crate::fixture::story::is_handshake;
 use crate::search::calls::Hold;
 use crate::search::scenario::Scenario;
 
-/// How often a keeper looks its host name up.
-const LOOKUP_INTERVAL: Duration = Duration::from_secs(2);
-
 pub(super) struct Case<'a> {
     pub(super) scenario: &'a Scenario,
     pub(super) history: &'a History,
@@ -115,6 +112,13 @@ impl<'a> Case<'a> {
         handshakes.map(|request| request.time)
     }
 
+    /// When the holder's process has first asked a server who it is, since `start`.
+    pub(super) fn first_question_to(&self, server: NodeId, start: Duration) -> Duration {
+        let mut questions = self.requests_to(server).filter(|request| request.is("INFO server"));
+        let first = questions.find(|request| request.time >= start);
+        first.map_or(Duration::MAX / 2, |request| request.time)
+    }
+
     /// When the holder's process first reached any node.
     pub(super) fn first_contact(&self) -> Duration {
         self.requests().next().expect("it has a lock").time
@@ -176,16 +180,6 @@ impl<'a> Case<'a> {
         let mut answers: Vec<_> = times.into_iter().map(answer).collect();
         answers.dedup_by_key(|(_, answer)| *answer);
         answers
-    }
-
-    /// When the holder's resolver has first listed this server for long enough that a lookup must see it, since `start`.
-    pub(super) fn first_shown(&self, server: NodeId, start: Duration) -> Duration {
-        let mut answers = self.answers(start, Duration::MAX);
-        answers.dedup_by_key(|(_, answer)| answer.contains(&server));
-        let ends = answers.iter().skip(1).map(|(time, _)| *time).chain([Duration::MAX]);
-        let mut spans = answers.iter().zip(ends);
-        let shown = spans.find(|((since, answer), end)| answer.contains(&server) && *since + LOOKUP_INTERVAL < *end);
-        shown.map_or(Duration::MAX, |((since, _), _)| *since)
     }
 }
 

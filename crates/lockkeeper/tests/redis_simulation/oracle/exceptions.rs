@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use lockkeeper_redis_model::{Condition, Fault, History, NodeId, Promotion, Reply, Request, Run, Spell, Write};
 
-use super::case::{Case, Overlap, Split};
+use super::case::{Case, Overlap};
+use super::splits::for_split;
 use crate::fixture::story::is_handshake;
 use crate::fixture::{Setup, ms, secs};
 use crate::search::scenario::{Confirmation, Scenario};
@@ -15,17 +16,11 @@ use crate::search::scenario::{Confirmation, Scenario};
 pub(super) const TIME_TO_CHECK: Duration = secs(1);
 
 /// For how long after a fault a keeper may still wait with its next attempt to connect.
-pub(super) const CONNECT_INTERVAL: Duration = secs(5);
+const CONNECT_INTERVAL: Duration = secs(5);
 
 /// For how long after a server is ready a new process can overlap: the pause, and the two seconds in which a cluster's
 /// master refuses keys.
 const NEW_PROCESS_AFTER_RESTART: Duration = secs(4);
-
-/// "A keeper follows about six seconds after its resolver does", and then checks its holds.
-pub(super) const TIME_TO_FOLLOW: Duration = secs(7);
-
-/// The pause after a move covers a resolver that lags by less.
-const COVERED_LAG: Duration = secs(1);
 
 /// A keeper works without confirmation for this long after a refusal.
 const REFUSAL_LAPSES_AFTER: Duration = secs(31);
@@ -36,12 +31,19 @@ const SHORTEST_EXCUSED_ABSENCE: Duration = secs(2);
 /// For how long the voters' last contact with a master, and a keeper's poll of them, may still count.
 const VOUCHING_LASTS: Duration = secs(4);
 
+/// How long the other sentinels take to hear of a failover.
+const NEWS_TAKES: Duration = secs(3);
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Exception {
     /// "A failover happens, and a keeper does not wait for replicas."
     FailoverWithoutConfirmation,
     /// "A failover happens while a replica is excused, or has just returned."
     FailoverToExcusedReplica,
+    /// "That includes a promotion of which the reachable sentinels have not heard."
+    FailoverUnknownToVoters,
+    /// It also includes "a replica of which a cluster's master has not".
+    FailoverToUnknownReplica,
     /// "A node restarts without its latest writes, and is still the master or is promoted. The others then drop those
     /// writes too."
     FailoverAfterLossyRestart,
@@ -49,20 +51,21 @@ pub(crate) enum Exception {
     FailoverDuringSlotMove,
     /// After a restart, "holders can still overlap if the old one is cut off".
     HolderCutOffFromRestart,
-    /// `rare-cases.md`: "If the old connections are not closed, an idle holder learns of its loss only at its next
-    /// renewal."
+    /// After a restart, an idle holder whose connections are not closed "learns of its loss only at its next renewal".
     IdleHolderOnSilentConnection,
     /// After a restart, holders can overlap "if the new one's process starts in those seconds".
     NewProcessAfterRestart,
-    /// `rare-cases.md`: there is no pause "if `INFO` is refused", and a keeper "needs the `run_id` of both masters".
+    /// "A server restarts or is replaced, and does not tell": `INFO` is refused.
     ServerDoesNotTell,
-    /// `rare-cases.md`: "Keepers whose resolvers lag by more than a few seconds can still overlap."
+    /// The same row: the replication ids do not show which of two masters was promoted, as after a restart of one.
+    MastersLookUnrelated,
+    /// "A keeper stays there until its resolver lists the new master."
     LaggingResolver,
-    /// After a move of the host name, "a new process does not pause".
+    /// "A new process locks wherever the name leads", until it or the other keeper has noticed.
     NewProcessAfterMove,
-    /// "An old master keeps its clients, until they follow the host name", which they cannot while they are cut off.
+    /// The same row: it stays until "it can reach that".
     HolderCutOffFromNewMaster,
-    /// `rare-cases.md`: a keeper does not follow "to a server that takes over the old master's IP address".
+    /// Behind a proxy, "a keeper stays there until one of its new connections reaches the new master".
     ProxyKeepsItsAddress,
     /// `fencing.md`: "Any loss of data breaks" the order of tokens, and so does "an old master that still grants".
     TokenAfterLoss,
@@ -72,7 +75,7 @@ pub(crate) enum Exception {
 
 type Predicate = fn(&Overlap<'_>) -> bool;
 
-const FOR_OVERLAPS: [(Exception, Predicate); 8] = [
+const FOR_OVERLAPS: [(Exception, Predicate); 4] = [
     (Exception::HolderCutOffFromRestart, holder_is_cut_off_from_restart),
     (
         Exception::IdleHolderOnSilentConnection,
@@ -80,22 +83,21 @@ const FOR_OVERLAPS: [(Exception, Predicate); 8] = [
     ),
     (Exception::NewProcessAfterRestart, process_is_new_after_restart),
     (Exception::ServerDoesNotTell, server_does_not_tell),
-    (Exception::LaggingResolver, resolver_lags),
-    (Exception::NewProcessAfterMove, process_is_new_after_move),
-    (Exception::HolderCutOffFromNewMaster, holder_is_cut_off_from_new_master),
-    (Exception::ProxyKeepsItsAddress, proxy_keeps_its_address),
 ];
 
 pub(super) fn for_overlap(overlap: &Overlap<'_>) -> Option<Exception> {
     let applying = FOR_OVERLAPS.iter().find(|(_, applies)| applies(overlap));
-    for_failover(overlap.victim, overlap.from).or(applying.map(|(exception, _)| *exception))
+    let applying = applying.map(|(exception, _)| *exception);
+    (for_failover(overlap.victim, overlap.from).or(applying)).or_else(|| for_split(overlap))
 }
 
 /// Why a failover before `end` may have lost a hold.
 pub(super) fn for_failover(case: &Case<'_>, end: Duration) -> Option<Exception> {
     let has_survived = |promotion: &Promotion| {
+        let ongoing = case.slot_moves().filter(|moved| moved.began <= promotion.time);
+        let settled = ongoing.map(|moved| moved.ended).fold(promotion.time, Ord::max);
         let mut writes = case.writes().filter(|write| write.node == promotion.node);
-        writes.any(|write| (promotion.time..end).contains(&write.time))
+        writes.any(|write| (settled..end).contains(&write.time))
     };
     case.promotions(end)
         .filter(|promotion| !has_survived(promotion))
@@ -107,6 +109,10 @@ pub(super) fn for_failover(case: &Case<'_>, end: Duration) -> Option<Exception> 
                 Some(Exception::FailoverToExcusedReplica)
             } else if case.lossy_restarts(promotion.time).any(has_spread_loss) {
                 Some(Exception::FailoverAfterLossyRestart)
+            } else if was_unknown_to_voters(case, promotion) {
+                Some(Exception::FailoverUnknownToVoters)
+            } else if was_unknown_to_master(case, promotion) {
+                Some(Exception::FailoverToUnknownReplica)
             } else {
                 follows_slot_move(case, promotion).then_some(Exception::FailoverDuringSlotMove)
             }
@@ -217,6 +223,39 @@ fn has_confirmed_since(case: &Case<'_>, absence: &Spell, master: NodeId, before:
     waits.any(|wait| absence.ended < wait.time && wait.time < before && wait.reply == by_all)
 }
 
+/// Whether another master has written the hold after the promotion, while the keeper could hear of that from no sentinel.
+fn was_unknown_to_voters(case: &Case<'_>, promotion: &Promotion) -> bool {
+    let sentinels = case.scenario.deployment.sentinels();
+    let is_one_address = case.scenario.setup == Setup::SentinelService;
+    let mut writes = case
+        .writes()
+        .filter(|write| write.node != promotion.node && write.time > promotion.time);
+    case.scenario.confirmation == Confirmation::Default
+        && !sentinels.is_empty()
+        && writes.any(|write| {
+            let is_cut_off = |node| {
+                let mut faults = case
+                    .history
+                    .faults
+                    .iter()
+                    .filter(|record| record.overlaps(promotion.time, write.time));
+                faults.any(|record| record.fault.stands_between(case.hold.process, node))
+            };
+            let is_news = is_one_address && write.time < promotion.time + NEWS_TAKES;
+            has_polled(case, write) && (is_news || sentinels.clone().any(is_cut_off))
+        })
+}
+
+/// Whether a deposed master of a cluster has granted the hold while it knew no replica.
+fn was_unknown_to_master(case: &Case<'_>, promotion: &Promotion) -> bool {
+    let master = case.master_at(case.stored());
+    let is_census = |request: &&Request| request.is("CLUSTER REPLICAS") && request.time <= case.hold.from;
+    let census = case.requests_to(master).filter(is_census).last();
+    census.is_some_and(|census| census.reply == Reply::Array(Vec::new()))
+        && promotion.node != master
+        && promotion.time <= case.stored()
+}
+
 /// "Let no shard fail over until its replicas have" a slot: the promoted one was not in step at the end of its move.
 fn follows_slot_move(case: &Case<'_>, promotion: &Promotion) -> bool {
     case.slot_moves().any(|moved| {
@@ -241,7 +280,14 @@ fn holder_is_cut_off_from_restart(overlap: &Overlap<'_>) -> bool {
 
         let could_check = |time| {
             let checked = time + TIME_TO_CHECK;
-            checked < overlap.until && overlap.victim.obstacles(run.node, time, checked).next().is_none()
+            let listed = overlap
+                .victim
+                .history
+                .answer_of_resolver(overlap.victim.hold.process, time);
+            let is_stranger = is_misled && !listed.contains(&run.node);
+            !is_stranger
+                && checked < overlap.until
+                && overlap.victim.obstacles(run.node, time, checked).next().is_none()
         };
         let mut handshakes = overlap.victim.handshakes(run.node);
         (is_cut_off || is_misled) && !handshakes.any(|time| time >= run.loaded && could_check(time))
@@ -264,7 +310,10 @@ fn process_is_new_after_restart(overlap: &Overlap<'_>) -> bool {
 }
 
 fn server_does_not_tell(overlap: &Overlap<'_>) -> bool {
-    let moves = split_behind(Setup::HostName, overlap).map(|split| split.promoted);
+    let moves = overlap
+        .split()
+        .filter(|_| !overlap.victim.scenario.setup.has_voters())
+        .map(|split| split.promoted);
     let restarts = overlap.restarts_of_granting_server().map(|run| run.started);
     let was_not_told = |case: &Case<'_>, change| {
         let before = case
@@ -273,60 +322,4 @@ fn server_does_not_tell(overlap: &Overlap<'_>) -> bool {
         case.was_refused("INFO", before.last().map_or(change, |last| last.time), overlap.until)
     };
     (restarts.chain(moves)).any(|change| was_not_told(overlap.victim, change) || was_not_told(overlap.rival, change))
-}
-
-// Two masters behind one name or address.
-
-pub(super) fn split_behind<'a>(setup: Setup, overlap: &Overlap<'a>) -> Option<Split<'a>> {
-    overlap.split().filter(|_| overlap.victim.scenario.setup == setup)
-}
-
-/// Only while the name itself leads to the new master, and until the lagging keeper has had the time to follow.
-fn resolver_lags(overlap: &Overlap<'_>) -> bool {
-    split_behind(Setup::HostName, overlap).is_some_and(|split| {
-        let [late, early] = [split.on_old, split.on_new].map(|case| case.first_shown(split.new_master, split.promoted));
-        let recently = overlap.until.saturating_sub(TIME_TO_FOLLOW).max(split.promoted);
-        let has_moved_back = name_has_moved_back(&split, recently);
-        late > early.saturating_add(COVERED_LAG)
-            && overlap.until <= late.saturating_add(TIME_TO_FOLLOW)
-            && !has_moved_back
-    })
-}
-
-/// Whether the name itself had led to the new master, and no longer did at this time.
-pub(super) fn name_has_moved_back(split: &Split<'_>, time: Duration) -> bool {
-    let history = split.on_old.history;
-    let mut earlier = history
-        .name_records
-        .iter()
-        .filter(|(since, _)| (split.promoted..time).contains(since));
-    earlier.any(|(_, record)| record.contains(&split.new_master))
-        && !history.name_record(time).contains(&split.new_master)
-}
-
-/// Only for as long as the other keeper may need to follow.
-fn process_is_new_after_move(overlap: &Overlap<'_>) -> bool {
-    split_behind(Setup::HostName, overlap).is_some_and(|split| {
-        let mut starts = [split.on_old, split.on_new].map(Case::first_contact).into_iter();
-        starts.any(|start| split.promoted <= start && overlap.until <= start + TIME_TO_FOLLOW)
-    })
-}
-
-/// Only if the keeper has never reached the new master.
-fn holder_is_cut_off_from_new_master(overlap: &Overlap<'_>) -> bool {
-    split_behind(Setup::HostName, overlap).is_some_and(|split| {
-        let mut handshakes = split.on_old.handshakes(split.new_master);
-        let has_reached_it = handshakes.any(|time| split.promoted <= time && time + TIME_TO_CHECK < overlap.until);
-        let since = overlap.until.saturating_sub(TIME_TO_FOLLOW + CONNECT_INTERVAL);
-        !has_reached_it
-            && split
-                .on_old
-                .obstacles(split.new_master, since, overlap.until)
-                .next()
-                .is_some()
-    })
-}
-
-fn proxy_keeps_its_address(overlap: &Overlap<'_>) -> bool {
-    split_behind(Setup::Proxy, overlap).is_some()
 }

@@ -6,8 +6,8 @@ use lockkeeper::LossReason;
 use lockkeeper_redis_model::{Condition, Fault, FaultRecord, Host, Run, Spell, Topology};
 
 use super::case::Case;
-use super::exceptions::TIME_TO_FOLLOW;
-use super::{Finding, Verdict, exceptions, known_faults};
+use super::splits::THREE_LOOKUPS;
+use super::{Finding, Verdict, exceptions};
 use crate::fixture::Setup;
 use crate::search::calls::Hold;
 use crate::search::scenario::Confirmation;
@@ -17,6 +17,9 @@ const SURVIVED_PART_OF_LEASE: u32 = 10;
 
 /// When a replica fails, "a lease under 15 seconds can be lost".
 const SURVIVES_A_PAUSE: Duration = Duration::from_secs(15);
+
+/// The longest time that a keeper takes to follow a new master, and to check its holds there.
+const TIME_TO_FOLLOW: Duration = THREE_LOOKUPS.saturating_add(exceptions::TIME_TO_CHECK);
 
 /// For how long a restarted node of a cluster may refuse keys.
 const CLUSTER_STARTUP: Duration = Duration::from_secs(2);
@@ -65,9 +68,7 @@ fn verdict_on_missing_lock(case: &Case<'_>) -> Option<Verdict> {
         return None;
     }
 
-    let exception = exceptions::for_failover(case, end).map(Verdict::Excepted);
-    let verdict = exception.or_else(|| known_faults::for_failover(case, end).map(Verdict::Known));
-    Some(verdict.unwrap_or(Verdict::Violation))
+    Some(exceptions::for_failover(case, end).into())
 }
 
 /// Whether the holder's last lease has seen a restart, a failover, or other trouble that was not brief.

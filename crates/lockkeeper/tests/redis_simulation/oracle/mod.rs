@@ -1,31 +1,35 @@
 //! Judges the holds of a run by the guide.
 //!
 //! Two holders, a token that falls and a lost hold are violations, unless the model's history matches one of the
-//! [`exceptions`] that the documents state. The [`known_faults`] are violations that wait for their fix.
+//! [`exceptions`] that the documents state.
 
 mod case;
 mod exceptions;
-pub(crate) mod known_faults;
 mod losses;
+mod splits;
 
 use std::fmt;
 use std::time::Duration;
 
-use lockkeeper_redis_model::{History, ProcessId};
+use lockkeeper_redis_model::History;
 use lockkeeper_testkit::history::checker::Fault;
 use lockkeeper_testkit::history::{self, Ending, Entry, Grant};
 
 use self::case::{Case, Overlap};
 pub(crate) use self::exceptions::Exception;
-pub(crate) use self::known_faults::KnownFault;
 use crate::search::calls::Hold;
 use crate::search::scenario::{Object, PERMITS, Scenario};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Verdict {
     Excepted(Exception),
-    Known(KnownFault),
     Violation,
+}
+
+impl From<Option<Exception>> for Verdict {
+    fn from(exception: Option<Exception>) -> Self {
+        exception.map_or(Self::Violation, Self::Excepted)
+    }
 }
 
 /// Something that a user would not expect, and whether the documents allow it.
@@ -37,9 +41,9 @@ pub(crate) struct Finding {
 
 impl Finding {
     /// Something that no document allows.
-    pub(crate) fn fault(known: Option<KnownFault>, what: String) -> Self {
+    pub(crate) fn violation(what: String) -> Self {
         Self {
-            verdict: known.map_or(Verdict::Violation, Verdict::Known),
+            verdict: Verdict::Violation,
             what,
         }
     }
@@ -76,11 +80,9 @@ pub(crate) fn judge(scenario: &Scenario, history: &History, holds: &[Hold]) -> V
 }
 
 /// Judges a keeper that does not lock again after the faults.
-pub(crate) fn judge_lockout(scenario: &Scenario, history: &History, process: ProcessId, what: String) -> Finding {
-    let exception = exceptions::for_lockout(scenario, history).map(Verdict::Excepted);
-    let verdict = exception.or_else(|| known_faults::for_lockout(scenario, history, process).map(Verdict::Known));
+pub(crate) fn judge_lockout(scenario: &Scenario, history: &History, what: String) -> Finding {
     Finding {
-        verdict: verdict.unwrap_or(Verdict::Violation),
+        verdict: exceptions::for_lockout(scenario, history).into(),
         what,
     }
 }
@@ -124,11 +126,7 @@ fn judge_rivals(earlier: &[Case<'_>], second: &Case<'_>) -> Finding {
     let overlaps = earlier
         .iter()
         .flat_map(|first| [Overlap::of(first, second), Overlap::of(second, first)]);
-    let verdicts = overlaps.map(|overlap| {
-        let exception = exceptions::for_overlap(&overlap).map(Verdict::Excepted);
-        let verdict = exception.or_else(|| known_faults::for_overlap(&overlap).map(Verdict::Known));
-        verdict.unwrap_or(Verdict::Violation)
-    });
+    let verdicts = overlaps.map(|overlap| Verdict::from(exceptions::for_overlap(&overlap)));
 
     let Hold {
         process, name, from, ..
@@ -149,7 +147,7 @@ fn judge_token(first: &Case<'_>, second: &Case<'_>) -> Finding {
         process, name, from, ..
     } = second.hold;
     Finding {
-        verdict: exceptions::for_token(first, second).map_or(Verdict::Violation, Verdict::Excepted),
+        verdict: exceptions::for_token(first, second).into(),
         what: format!("keeper {process} gets {name:?} at {from:?} with a token that has not risen"),
     }
 }

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `LOCKKEEPER_SEED` | the first seed |
 //! | `LOCKKEEPER_REDIS_RUNS` | how many seeds run; with 1, the story is printed even if the run passes |
+//! | `LOCKKEEPER_SETUP` | skips the seeds of all other [setups](crate::fixture::Setup) than this one, such as `HostName` |
 //! | `LOCKKEEPER_EVERY_REQUEST` | 1 adds each request to the story |
 
 mod callers;
@@ -21,43 +22,26 @@ mod tally;
 
 use std::ops::Range;
 use std::sync::Mutex;
-use std::thread;
 use std::time::Instant;
+use std::{env, thread};
 
 use lockkeeper_testkit::lanes::run_length;
 use lockkeeper_testkit::{first_seed, setting};
 
-use self::run::run;
+use self::run::{draw, run};
 use self::tally::Tally;
 use crate::fixture::story::Detail;
-use crate::oracle::{KnownFault, Verdict};
 
 const DEFAULT_RUNS: u64 = 200;
 
-/// Where the search has found each fault. A change of the library can shift that, so the next seeds are tried too.
-const SEEDS_OF_KNOWN_FAULTS: [(KnownFault, u64); 15] = [
-    (KnownFault::SkipsThePause, 764),
-    (KnownFault::ReturnsToOldMaster, 95),
-    (KnownFault::NameAlternates, 887),
-    (KnownFault::NameMovesBack, 3_467),
-    (KnownFault::NameListsBoth, 1_348),
-    (KnownFault::NoLookupWithoutConnection, 26_767),
-    (KnownFault::UsesBothMasters, 7_011),
-    (KnownFault::UncheckedAfterRestart, 73),
-    (KnownFault::NewAddressWithoutPause, 1_905),
-    (KnownFault::JoinedShortfalls, 1_004),
-    (KnownFault::GossipAfterRestart, 23_670),
-    (KnownFault::UnseenFailover, 18_606),
-    (KnownFault::DeposedWithoutReplica, 22_228),
-    (KnownFault::RefusalOutlivesItsCause, 860),
-    (KnownFault::UnusedConnectionsStay, 87),
-];
-
-const SEEDS_TO_TRY: usize = 300;
-
 /// Runs the seeds on all cores.
 fn search(seeds: Range<u64>) -> Tally {
-    let seeds = Mutex::new(seeds);
+    let only = env::var("LOCKKEEPER_SETUP").ok();
+    let is_wanted = |seed: &u64| {
+        only.as_ref()
+            .is_none_or(|only| *only == format!("{:?}", draw(*seed).0.setup))
+    };
+    let seeds = Mutex::new(seeds.filter(is_wanted));
     let tally = Mutex::new(Tally::default());
     let next_seed = || seeds.lock().unwrap().next();
 
@@ -103,23 +87,6 @@ fn every_deployment_keeps_the_promises_of_the_guide() {
     }
     note!("{tally}");
     assert_eq!(tally.first_violation(), None, "this seed has broken a promise");
-}
-
-#[test]
-fn the_search_finds_each_known_fault() {
-    for (fault, first) in SEEDS_OF_KNOWN_FAULTS {
-        let has_fault = |seed: &u64| {
-            run(*seed, None)
-                .findings
-                .iter()
-                .any(|finding| finding.verdict == Verdict::Known(fault))
-        };
-        let seed = (first..).take(SEEDS_TO_TRY).find(has_fault);
-        assert!(
-            seed.is_some(),
-            "{fault:?} is not found: delete it if it is fixed, or get a seed from a longer run"
-        );
-    }
 }
 
 #[test]

@@ -11,7 +11,7 @@ use super::calls::Turn;
 use super::incidents::demote_former_masters;
 use super::stage::Stage;
 use crate::fixture::{Client, secs};
-use crate::oracle::{self, Finding, known_faults};
+use crate::oracle::{self, Finding};
 
 /// The time for a failover or a quorum's quarantine, and for the leases and queue entries that a fault has left.
 const LOCKS_WITHIN: Duration = secs(90);
@@ -82,7 +82,7 @@ async fn lock_all(
             let taken = stage.take_turn(client, &turn).await;
             if let Err(why) = taken {
                 let what = format!("{when}, keeper {} does not get {:?}: {why}", client.process, turn.name);
-                let judge = |history: &History| oracle::judge_lockout(&stage.scenario, history, client.process, what);
+                let judge = |history: &History| oracle::judge_lockout(&stage.scenario, history, what);
                 return Err(stage.site.history(judge));
             }
         }
@@ -114,13 +114,11 @@ fn check_idle(stage: &Stage, client: &Client, since: Duration) -> Result<(), Fin
         };
         let round_trips = count_round_trips(node);
         if connections > most_connections || round_trips > most_round_trips {
-            let is_bounded = connections <= 3 * most_connections && round_trips <= most_round_trips;
-            let known = (stage.site).history(|history| known_faults::for_more_connections(history, process, node));
             let what = format!(
                 "idle keeper {process} has {connections} connections to node {node}, and has made \
                  {round_trips} round trips to it in {WATCHED_FOR:?}"
             );
-            return Err(Finding::fault(known.filter(|_| is_bounded), what));
+            return Err(Finding::violation(what));
         }
     }
     Ok(())

@@ -29,11 +29,17 @@ impl Outcome {
     }
 }
 
-pub(super) fn run(seed: u64, story: Option<Detail>) -> Outcome {
-    // The scenario, the callers and the faults have generators of their own. So a change of the library, which shifts
-    // its own draws, leaves most of what a seed does.
+/// The scenario of a seed, and the generator for the rest.
+///
+/// The scenario, the callers and the faults have generators of their own. So a change of the library, which shifts its
+/// own draws, leaves most of what a seed does.
+pub(super) fn draw(seed: u64) -> (Scenario, Rng) {
     let mut chance = Rng::with_seed(seed).fork();
-    let scenario = Scenario::random(&mut chance);
+    (Scenario::random(&mut chance), chance)
+}
+
+pub(super) fn run(seed: u64, story: Option<Detail>) -> Outcome {
+    let (scenario, chance) = draw(seed);
     let panics_before = panics();
 
     in_virtual_time(async {
@@ -45,7 +51,7 @@ pub(super) fn run(seed: u64, story: Option<Detail>) -> Outcome {
         let mut findings = stage.site.history(|history| oracle::judge(&scenario, history, &holds));
         findings.extend(recovered.err());
         if panics() > panics_before {
-            findings.push(Finding::fault(None, "a task has panicked".to_owned()));
+            findings.push(Finding::violation("a task has panicked".to_owned()));
         }
 
         let tell = |detail| {

@@ -1,12 +1,13 @@
 //! The host name of a `redis://` URL moves while the old master stays up.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use lockkeeper::HoldState;
-use lockkeeper_redis_model::{Deployment, Entrance, Fault, NodeId, Step, Topology};
+use lockkeeper_redis_model::{DataKept, Deployment, Entrance, Fault, NodeId, Topology};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::fixture::{Client, Setup, Site, locking, ms, secs, wait_until};
+use crate::fixture::{Client, Setup, Site, Warnings, locking, ms, secs, timed, wait_until};
 
 /// Enough for three lookups, the move and its pause.
 const MOVES_WITHIN: Duration = secs(16);
@@ -105,28 +106,160 @@ async fn a_stale_resolver_leads_back_only_once_the_new_master_is_gone() {
     assert!(locks_on(&site, &client, NEW).await, "new connections stay too");
 
     site.crash(NEW);
+    let (guard, took) = timed(client.mutex("name").max_wait(secs(60)).lock()).await;
+    assert!(guard.is_ok() && site.has(OLD, "name"), "{guard:?}");
+    assert!((secs(15)..secs(25)).contains(&took), "{took:?}");
+}
+
+#[test(paused)]
+async fn only_three_lookups_in_a_row_move_a_keeper_to_an_unrelated_master() {
+    let site = unrelated_masters();
+    let client = keeper_on(&site, OLD).await;
+
+    for (server, lookups) in [(NEW, 2), (OLD, 1), (NEW, 2), (OLD, 1)] {
+        site.point_name(&[server]);
+        wait_for_lookups(&site, lookups).await;
+    }
+
+    assert_eq!(client.interruptions(), 0);
+}
+
+#[test(paused)]
+async fn a_new_connection_passes_over_an_unrelated_master() {
+    let site = unrelated_masters();
+    let client = keeper_on(&site, OLD).await;
+
+    site.point_name(&[NEW]);
+    site.kill_clients(OLD);
+
     assert!(locks_on(&site, &client, OLD).await);
 }
 
-/// The keeper's renewals then go to another server than its acquires.
+/// As a pod does that is started again with another address.
 #[test(paused)]
-async fn a_keeper_with_connections_to_both_masters_leaves_the_old_one() {
+async fn a_fresh_server_in_place_of_a_dead_one_costs_only_the_pause_of_a_restart() {
     let site = unrelated_masters();
+    let client = keeper_on(&site, OLD).await;
+
+    site.crash(OLD);
+    site.restart(NEW, DataKept::Nothing);
     site.point_name(&[NEW]);
 
-    // The name changes between the keeper's first connection and that of its callers.
-    let changing = async {
-        site.next(Step::Accept).await;
+    let (is_there, took) = timed(locks_on(&site, &client, NEW)).await;
+    assert!(is_there && (secs(2)..secs(3)).contains(&took), "{took:?}");
+}
+
+#[test(paused)]
+async fn a_name_that_lists_a_replica_first_reaches_its_master() {
+    let site = Site::new(Setup::HostName, 1);
+    site.point_name(&[NEW, OLD]);
+    let client = site.connect("").await.unwrap();
+
+    let (is_there, took) = timed(locks_on(&site, &client, OLD)).await;
+
+    assert!(is_there && took < ms(100), "{took:?}");
+}
+
+/// A keeper that has followed the name to the promoted replica, while the old master stays up.
+async fn moved_keeper(site: &Site) -> Client {
+    let client = keeper_on(site, OLD).await;
+    site.promote(NEW);
+    site.point_name(&[NEW]);
+    wait_for_move(site, &client, NEW).await;
+    client
+}
+
+#[test(paused)]
+async fn a_name_that_lists_both_masters_leads_to_the_promoted_one_with_one_warning() {
+    let site = Site::new(Setup::HostName, 1);
+    let warnings = Warnings::collect();
+    site.promote(NEW);
+    site.point_name(&[OLD, NEW]);
+
+    let client = site.connect("").await.unwrap();
+    sleep(ms(100)).await;
+
+    assert!(locks_on(&site, &client, NEW).await);
+    sleep(secs(60)).await;
+    assert!(locks_on(&site, &client, NEW).await);
+    assert_eq!(warnings.count("two masters"), 1);
+}
+
+#[test(paused)]
+async fn a_brief_stale_answer_stops_the_acquires_but_loses_no_hold() {
+    let site = Site::new(Setup::HostName, 1);
+    let client = moved_keeper(&site).await;
+    let guard = client.mutex("held").lock().await.unwrap();
+
+    site.point_name(&[OLD]);
+    wait_for_lookups(&site, 1).await;
+    sleep(ms(100)).await;
+    let error = client.mutex("other").max_wait(secs(1)).lock().await.unwrap_err();
+    assert!(error.to_string().contains("demote one"), "{error}");
+    site.point_name(&[NEW]);
+
+    let (is_there, took) = timed(locks_on(&site, &client, NEW)).await;
+    assert!(is_there && took < secs(3), "{took:?}");
+    assert_eq!(guard.state(), HoldState::Held);
+}
+
+#[derive(Clone, Copy, Debug)]
+enum StandoffEnd {
+    NameLeadsForward,
+    OldIsDemoted,
+    NewIsDemoted,
+    OldIsGone,
+    NewIsGone,
+    /// The restart gives the old master another replication id.
+    OldRestarts,
+    FiveMinutes,
+}
+
+/// How a standoff ends, on which master the keeper then locks, and after how many seconds.
+const STANDOFF_ENDS: [(StandoffEnd, NodeId, Range<u64>); 7] = [
+    (StandoffEnd::NameLeadsForward, NEW, 4..8),
+    (StandoffEnd::OldIsDemoted, NEW, 4..8),
+    (StandoffEnd::NewIsDemoted, OLD, 4..10),
+    (StandoffEnd::OldIsGone, NEW, 16..22),
+    (StandoffEnd::NewIsGone, OLD, 19..25),
+    (StandoffEnd::OldRestarts, OLD, 280..300),
+    (StandoffEnd::FiveMinutes, OLD, 280..300),
+];
+
+#[test(paused)]
+async fn a_standoff_ends_with_a_pause_once_only_one_master_is_left() {
+    for (end, master, seconds) in STANDOFF_ENDS {
+        let site = Site::new(Setup::HostName, 1);
+        let client = moved_keeper(&site).await;
         site.point_name(&[OLD]);
-    };
-    let (client, ()) = tokio::join!(site.connect(""), changing);
-    let client = client.unwrap();
-    assert_eq!(site.open_connections(client.process)[..2], [1, 1]);
-    assert!(locks_on(&site, &client, OLD).await);
+        sleep(secs(10)).await;
 
-    site.point_name(&[NEW]);
+        match end {
+            StandoffEnd::NameLeadsForward => site.point_name(&[NEW]),
+            StandoffEnd::OldIsDemoted => site.demote(OLD, NEW),
+            StandoffEnd::NewIsDemoted => site.demote(NEW, OLD),
+            StandoffEnd::OldIsGone => drop(site.crash(OLD)),
+            StandoffEnd::NewIsGone => drop(site.crash(NEW)),
+            StandoffEnd::OldRestarts => site.restart(OLD, DataKept::All),
+            StandoffEnd::FiveMinutes => {}
+        }
 
-    wait_for_move(&site, &client, NEW).await;
+        let (guard, took) = timed(client.mutex("name").max_wait(secs(600)).lock()).await;
+        assert!(guard.is_ok() && site.has(master, "name"), "{end:?} {guard:?}");
+        assert!(seconds.contains(&took.as_secs()), "{end:?} {took:?}");
+    }
+}
+
+#[test(paused)]
+async fn a_closed_keeper_looks_nothing_up() {
+    let site = Site::new(Setup::HostName, 0);
+    let client = keeper_on(&site, OLD).await;
+
+    client.close().await;
+    let lookups = site.lookups();
+    sleep(secs(10)).await;
+
+    assert_eq!(site.lookups(), lookups);
 }
 
 #[test(paused)]

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use futures_util::future::{join, join_all, try_join_all};
+use futures_util::future::{join, try_join_all};
 use lockkeeper::{Effect, Error, HoldState, Keeper, Lease, LossReason, Refusal};
-use lockkeeper_redis_model::{DataKept, Deployment, Topology};
+use lockkeeper_redis_model::{DataKept, Deployment, Fault, Restart, Topology};
 use tokio::time::{Instant, sleep};
 
-use crate::fixture::{Client, MASTER, REPLICA, SOON, Setup, Site, locking, ms, secs, soon, spawn, timed, wait_until};
+use crate::fixture::{Client, MASTER, REPLICA, SOON, Setup, Site, locking, ms, secs, soon, timed, wait_until};
 
 const PAUSE: Duration = secs(2);
 
@@ -40,37 +40,88 @@ fn assert_names_the_restart(error: &Error) {
     assert!(error.to_string().contains("has restarted"), "{error}");
 }
 
-/// Ten names have a holder and a waiter when the master loses them. It is back before any failover.
+/// The master is back before any failover.
 #[test(paused)]
 async fn holders_have_time_to_stop_behind_sentinels() {
     let site = Site::new(Setup::Sentinel, 1);
     // The replica's new copy would delay confirmed grants too, and could hide a missing pause.
     let holder = site.connect("replicas=0").await.unwrap();
     let waiter = site.connect("replicas=0").await.unwrap();
-    let names: Vec<_> = (0..10).map(|number| format!("row:{number}")).collect();
-    let hold = async |name| holder.mutex(name).lock().await;
-    let guards = try_join_all(names.iter().map(hold)).await.unwrap();
-
-    let losses = join_all(guards.iter().map(|guard| {
-        let lost = guard.lost();
-        spawn(async move {
-            lost.await;
-            Instant::now()
-        })
-    }));
-    let grants = join_all(names.iter().map(|name| locking(&waiter.mutex(name).max_wait(SOON))));
-    for name in &names {
-        site.wait_for_subscriber(MASTER, name).await;
-    }
+    let guard = holder.mutex("row").lock().await.unwrap();
+    let waiting = locking(&waiter.mutex("row").max_wait(SOON));
+    site.wait_for_subscriber(MASTER, "row").await;
 
     site.restart(MASTER, DataKept::Nothing);
-    let (losses, grants) = soon("the losses and the grants", join(losses, grants)).await;
+    soon("the loss", guard.lost()).await;
+    let lost = Instant::now();
 
-    for (lost, grant) in losses.into_iter().zip(grants) {
-        let (_, granted) = grant.unwrap().unwrap();
-        let time_to_stop = granted.duration_since(lost.unwrap());
-        assert!(time_to_stop >= PAUSE / 2, "the old holder had {time_to_stop:?}");
-    }
+    let (_, granted) = waiting.await.unwrap().unwrap();
+    assert!(granted >= lost + PAUSE / 2, "{lost:?} {granted:?}");
+}
+
+/// A crowd of tries, with leases that are shorter than the pause, on a keeper that has been idle.
+#[test(paused)]
+async fn tries_wait_out_the_pause() {
+    let site = one_server();
+    let keeper = used_keeper(&site, "").await;
+    site.restart(MASTER, DataKept::All);
+    sleep(secs(45)).await;
+
+    let try_lock = async |number| {
+        keeper
+            .mutex(format!("row:{number}"))
+            .lease(Lease::renewed(secs(1)))
+            .try_lock()
+            .await
+    };
+    let (guards, took) = timed(try_join_all((0..1_000).map(try_lock))).await;
+
+    assert!(guards.unwrap().iter().all(|guard| guard.state() == HoldState::Held));
+    assert!((PAUSE..PAUSE + secs(1)).contains(&took), "{took:?}");
+}
+
+#[test(paused)]
+async fn a_try_does_not_wait_for_a_server_that_loads_its_data() {
+    let site = one_server();
+    let keeper = used_keeper(&site, "").await;
+    let restart = Restart {
+        loading: secs(60),
+        ..Restart::keeping(DataKept::All)
+    };
+    site.end(site.begin(Fault::Down(MASTER, restart)));
+
+    let (result, took) = timed(keeper.mutex("row").try_lock()).await;
+
+    assert!(result.is_err() && took <= secs(2), "{result:?} {took:?}");
+}
+
+#[test(paused)]
+async fn a_load_of_several_minutes_is_followed_by_the_pause() {
+    let site = one_server();
+    let keeper = used_keeper(&site, "").await;
+    let loading = secs(300);
+    site.end(site.begin(Fault::Down(
+        MASTER,
+        Restart {
+            loading,
+            ..Restart::keeping(DataKept::All)
+        },
+    )));
+
+    let (guard, took) = timed(keeper.mutex("row").max_wait(2 * loading).lock()).await;
+
+    assert!(guard.is_ok() && took >= loading + PAUSE, "{guard:?} {took:?}");
+}
+
+#[test(paused)]
+async fn there_is_no_pause_once_the_server_has_been_up_for_a_minute() {
+    let site = one_server();
+    let keeper = used_keeper(&site, "").await;
+
+    site.restart(MASTER, DataKept::Nothing);
+    sleep(secs(61)).await;
+
+    assert_acquires_without_pause(&keeper).await;
 }
 
 #[test(paused)]

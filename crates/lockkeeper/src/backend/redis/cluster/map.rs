@@ -8,7 +8,7 @@ use redis::{Value, cmd};
 
 use super::not_ready;
 use crate::backend::redis::connection::admin::AdminConnection;
-use crate::backend::redis::membership::{ClusterNodes, ListedNode};
+use crate::backend::redis::master::membership::{ClusterNodes, ListedNode};
 use crate::backend::redis::reply::{HostAndPort, number};
 use crate::backend::redis::{RedisConfig, connecting_error};
 use crate::engine::{Cause, StepError};

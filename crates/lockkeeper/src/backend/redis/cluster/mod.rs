@@ -20,6 +20,7 @@ mod vouching;
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -241,11 +242,11 @@ impl Engine for ClusterEngine {
     }
 
     fn disconnections(&self) -> Option<&Notify> {
-        Some(&self.shards.disconnections)
+        Some(&self.shards.alerts.risks)
     }
 
     fn interruptions(&self) -> u64 {
-        self.shards.lost_connections()
+        self.shards.alerts.interruptions.load(Ordering::Relaxed)
     }
 
     fn round_trips(&self) -> u64 {

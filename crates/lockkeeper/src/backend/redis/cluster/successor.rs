@@ -10,7 +10,7 @@ use futures_util::stream::FuturesUnordered;
 
 use super::map::SlotMap;
 use crate::backend::redis::RedisConfig;
-use crate::backend::redis::membership::KnownNodes;
+use crate::backend::redis::master::membership::KnownNodes;
 use crate::backend::redis::reply::HostAndPort;
 
 /// Returns a map of the known cluster if any of its nodes has one, or else the map of more than half of the `seeds`.

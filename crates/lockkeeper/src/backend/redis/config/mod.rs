@@ -160,17 +160,42 @@ impl RedisConfig {
         }
     }
 
-    pub(super) fn resolved_to(&self, address: SocketAddr) -> Self {
+    pub(crate) fn resolved_to(&self, address: SocketAddr) -> Self {
         Self {
             resolved: Some(address),
             ..self.clone()
         }
     }
 
-    /// Whether only a host name says which server is the master.
-    pub(super) fn follows_host_name(&self) -> bool {
-        let is_name = (self.host_and_port()).is_some_and(|(host, _)| host.parse::<IpAddr>().is_err());
-        is_name && !self.has_sentinels() && !self.of_cluster && !self.is_quorum_node()
+    /// Whether only the URL's own address says which server is the master.
+    pub(super) const fn is_plain(&self) -> bool {
+        self.may_be_proxy() && !self.is_quorum_node()
+    }
+
+    /// The host and port, unless only the driver can open the stream.
+    ///
+    /// That is so for a Unix socket, and for the certificates in a user's `redis::Client`, which only it can read.
+    pub(super) fn own_stream(&self) -> Option<(&str, u16)> {
+        let has_certificates = matches!(
+            self.info.addr(),
+            ConnectionAddr::TcpTls {
+                tls_params: Some(_),
+                ..
+            }
+        );
+        self.host_and_port().filter(|_| !has_certificates)
+    }
+
+    /// The address, if it needs no lookup.
+    pub(super) fn literal_address(&self) -> Option<SocketAddr> {
+        let (host, port) = self.own_stream()?;
+        self.resolved
+            .or_else(|| Some(SocketAddr::new(host.parse().ok()?, port)))
+    }
+
+    /// The host and port, if the keeper follows that name to a new master.
+    pub(crate) fn followed_host_name(&self) -> Option<(&str, u16)> {
+        (self.own_stream()).filter(|(host, _)| self.is_plain() && host.parse::<IpAddr>().is_err())
     }
 
     /// Makes `server()` also name the address of the master, for error messages.

@@ -75,7 +75,7 @@ impl Evidence {
 
                 // The voters may have replied at the start of the inquiry, and the ages may be from its end.
                 let min_age = (*heard + self.received.since(self.asked)).max(MIN_ABSENCE);
-                let listed = self.unexcused_listed(min_age, shortfall.is_conclusive());
+                let listed = self.unexcused_listed(min_age, has_lasted);
                 let unlisted = self.unexcused_unlisted(min_age, replicas);
                 (has_lasted && has_heard_since, listed + unlisted)
             }

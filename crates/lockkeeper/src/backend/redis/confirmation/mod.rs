@@ -55,6 +55,9 @@ pub(crate) trait MasterConnection: Send + Sync + 'static {
     /// Asks all voters, and waits for each of them for at most [`POLL_INTERVAL`].
     fn poll_voters(&self) -> BoxFuture<'_, Verdict>;
 
+    /// Notes that a replica has just been excused.
+    fn note_excuse(&self);
+
     fn warn(&self, warning: Warning);
 }
 

@@ -25,6 +25,12 @@ use crate::engine::{Cause, StepError};
 
 type RoundOutcome = Result<(), Cause>;
 
+/// How many rounds still wait for an unconfirmed write once its callers have left.
+///
+/// Otherwise a replica could return unnoticed, and its next absence would count as the same one. The voters would have
+/// heard from the master since that began, and so excuse a replica whose master has just been cut off.
+const ROUNDS_WITHOUT_CALLERS: u32 = 3;
+
 /// The rounds of one connection.
 pub(crate) struct Rounds {
     /// The runtime that drives the connection.
@@ -88,19 +94,31 @@ pub(super) async fn next_round(connection: Arc<dyn MasterConnection>) -> RoundOu
 }
 
 async fn run_rounds(connection: Arc<dyn MasterConnection>) {
+    let mut further_rounds = 0;
     loop {
         let outcome = {
             let mut queue = lock(&connection.rounds().queue);
-            queue.has_task = queue.next.is_some();
-            let Some(next) = queue.next.take() else { return };
-            next
+            queue.has_task = queue.next.is_some() || further_rounds > 0;
+            if !queue.has_task {
+                return;
+            }
+            queue.next.take()
         };
 
         let result = run_round(&connection).await.map_err(|error| error.cause);
         if result.is_ok() {
             *lock(&connection.confirmer().lagging) = None;
         }
-        let _ = outcome.set(result);
+        further_rounds = match result {
+            Err(Cause::Unconfirmed { .. }) if outcome.is_none() => further_rounds - 1,
+            Err(Cause::Unconfirmed { .. }) if lock(&connection.confirmer().rule).is_automatic() => {
+                ROUNDS_WITHOUT_CALLERS
+            }
+            _ => 0,
+        };
+        if let Some(outcome) = outcome {
+            let _ = outcome.set(result);
+        }
     }
 }
 
@@ -109,7 +127,15 @@ async fn run_round(connection: &Arc<dyn MasterConnection>) -> Result<(), StepErr
     let mut stage = Stage::Begun;
     let mut confirmed = 0;
     loop {
-        let next = lock(&connection.confirmer().rule).next(stage, confirmed, connection.now());
+        let next = {
+            let mut rule = lock(&connection.confirmer().rule);
+            let had_excuse = rule.has_excuse();
+            let next = rule.next(stage, confirmed, connection.now());
+            if rule.has_excuse() && !had_excuse {
+                connection.note_excuse();
+            }
+            next
+        };
         stage = match next {
             Next::Confirmed => return Ok(()),
             Next::Unconfirmed(cause) => return Err(StepError::possible(cause)),

@@ -211,6 +211,10 @@ impl Rule {
         self.mode == Mode::Automatic
     }
 
+    pub(super) const fn has_excuse(&self) -> bool {
+        self.excuse.is_some()
+    }
+
     /// Whether writes need a confirmation, as far as is known.
     pub(super) const fn has_replicas(&self) -> bool {
         self.replicas.known > 0 && !matches!(self.mode, Mode::Suspended { .. })
@@ -282,7 +286,8 @@ impl Rule {
 
         let has_timed_out = confirmed < reply.wait.replicas;
         let blocked = if has_timed_out {
-            reply.wait.timeout
+            // Dragonfly can reply at once.
+            reply.wait.timeout.min(reply.received.since(reply.sent))
         } else {
             Duration::ZERO
         };

@@ -118,9 +118,9 @@ fn a_listed_replica_must_have_been_silent_for_longer_than_the_voters() {
 fn a_replica_without_its_copy_needs_only_voters_that_are_in_touch() {
     for (link, asked, expected) in [
         (ReplicaLink::Synchronizing, 200, 0),
-        (LOADING, 999, 1),
-        (LOADING, 1_000, 0),
-        (ReplicaLink::Online, 1_000, 1),
+        (LOADING, 1_999, 1),
+        (LOADING, 2_000, 0),
+        (ReplicaLink::Online, 2_000, 1),
     ] {
         assert_eq!(required(&evidence_of_listed(asked, &[link], 7_000)), Some(expected));
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join};
 use redis::{Cmd, Value, cmd};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::Connection;
 use crate::backend::redis::confirmation::{
@@ -17,7 +17,7 @@ use crate::backend::redis::reply::{
 };
 use crate::base::clock::Moment;
 use crate::base::lease::whole_milliseconds;
-use crate::base::timeouts::MAX_REQUEST_TIMEOUT;
+use crate::base::timeouts::{Backoff, MAX_REQUEST_TIMEOUT};
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
@@ -79,7 +79,7 @@ impl Connection {
         let listed = listed_replicas(role).ok_or_else(not_understood)?;
         Ok(Census {
             listed: listed.iter().map(online).collect(),
-            known_to_voters: self.server.sentinels().map_or(Ok(0), |all| all.known_replicas()),
+            known_to_voters: self.server.sentinels.as_ref().map_or(Ok(0), |all| all.known_replicas()),
         })
     }
 
@@ -100,7 +100,7 @@ impl Connection {
         }
     }
 
-    pub(super) fn unless_refused<'a>(&self, reply: &'a Value) -> Result<&'a Value, StepError> {
+    fn unless_refused<'a>(&self, reply: &'a Value) -> Result<&'a Value, StepError> {
         match reply {
             Value::ServerError(error) => Err(server_refused(&self.server.config, error)),
             reply => Ok(reply),
@@ -149,7 +149,7 @@ pub(super) fn until_after(blocking: Duration) -> Instant {
 
 impl MasterConnection for Connection {
     fn confirmer(&self) -> &Confirmer {
-        &self.endpoint.confirmer
+        &self.master.confirmer
     }
 
     fn rounds(&self) -> &Rounds {
@@ -174,8 +174,9 @@ impl MasterConnection for Connection {
             let mut replies = self.request_beside(&commands, until_after(Duration::ZERO)).await?;
             let info = replies.pop_if(|_| detail == CensusDetail::Links);
             let mut census = self.census_from(replies.first().ok_or_else(not_understood)?)?;
-            if let Some(listed) = info.as_ref().and_then(replica_links) {
-                census.listed = listed;
+            if let Some(info) = &info {
+                self.server.master.note_history(&self.master, info);
+                census.listed = replica_links(info).unwrap_or(census.listed);
             }
 
             if let Err(question) = self.own_id() {
@@ -188,18 +189,37 @@ impl MasterConnection for Connection {
     }
 
     fn wait(&self, wait: Wait) -> BoxFuture<'_, Result<u32, StepError>> {
-        Box::pin(async move { confirmations(&self.request(&wait_command(wait), until_after(wait.timeout)).await?) })
+        Box::pin(async move {
+            let end = Instant::now() + wait.timeout;
+            let mut backoff = Backoff::between(Duration::from_millis(2), wait.timeout);
+            loop {
+                let sent = Instant::now();
+                let timeout = end.saturating_duration_since(sent);
+                let command = wait_command(Wait { timeout, ..wait });
+                let confirmed = confirmations(&self.request(&command, until_after(timeout)).await?)?;
+
+                // Dragonfly can reply at once without its replicas, and is then polled.
+                if confirmed >= wait.replicas || sent.elapsed() >= timeout / 2 {
+                    return Ok(confirmed);
+                }
+                sleep_until(end.min(Instant::now() + backoff.next())).await;
+            }
+        })
     }
 
     fn poll_voters(&self) -> BoxFuture<'_, Verdict> {
         Box::pin(async move {
-            match (self.server.sentinels(), &self.server.cluster_voters, self.own_id()) {
-                (Some(sentinels), ..) => sentinels.poll(&self.endpoint.config).await,
+            match (&self.server.sentinels, &self.server.cluster_voters, self.own_id()) {
+                (Some(sentinels), ..) => sentinels.poll(&self.master.config).await,
                 (_, _, Err(question)) => Verdict::Against(Objection::Refused(question)),
                 (_, Some(masters), Ok(Some(id))) => masters(id.to_owned()).await,
                 _ => Verdict::NoVoters,
             }
         })
+    }
+
+    fn note_excuse(&self) {
+        self.server.master.hint.notify_one();
     }
 
     fn warn(&self, warning: Warning) {

@@ -35,7 +35,7 @@ impl Connection {
     /// If the server was a master, the keeper's other connections still take it for one, so they are closed too.
     pub(super) fn note_replica_error(&self) {
         if self.role == Role::Master {
-            self.server.note_demotion_after(self.earlier_demotions);
+            self.server.master.note_demotion(&self.master);
         }
         self.close();
     }

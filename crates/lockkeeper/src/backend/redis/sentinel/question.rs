@@ -1,5 +1,6 @@
 //! Connects to one sentinel, asks it for the master, and parses its replies.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -10,9 +11,11 @@ use super::Sentinels;
 use super::instance::{distinct_replicas, number_field};
 use crate::backend::redis::config::{Confirmation, RedisConfig};
 use crate::backend::redis::confirmation::Question;
-use crate::backend::redis::endpoint::{DriverConnection, PushHandler, connect};
+use crate::backend::redis::master::CurrentMaster;
+use crate::backend::redis::raw::{DriverConnection, PushHandler, connect};
 use crate::backend::redis::refusal::{not_connected, note_sentinel_login, server_refused};
 use crate::backend::redis::reply::{HostAndPort, host_and_port, not_understood, text};
+use crate::base::clock::SystemClock;
 use crate::base::dns::lookup_note;
 use crate::base::task::join_all;
 use crate::base::timeouts::{CONNECT_INTERVAL, NO_REPLY_AFTER};
@@ -235,7 +238,8 @@ pub(crate) async fn ask_each(
     config: &RedisConfig,
     subcommand: &str,
 ) -> Option<Vec<(String, Result<Value, StepError>)>> {
-    let sentinels = &Sentinels::new(config, config.sentinels()?);
+    let master = CurrentMaster::new(config, &(Arc::new(SystemClock) as _), Arc::default());
+    let sentinels = &Sentinels::new(config, config.sentinels()?, master);
     let ask = |one| async move { (RedisConfig::server(one), sentinels.ask_once(one, subcommand).await) };
     Some(join_all(sentinels.members.iter().map(ask)).await)
 }

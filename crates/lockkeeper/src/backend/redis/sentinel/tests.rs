@@ -9,6 +9,7 @@ use tokio::time::sleep;
 
 use self::warnings::Warnings;
 use super::*;
+use crate::base::clock::SystemClock;
 
 #[allow(dead_code, reason = "the simulation's tests use the rest")]
 #[path = "../../../../tests/simulation/fixture/warnings.rs"]
@@ -18,7 +19,8 @@ const SOON: Duration = Duration::from_secs(30);
 
 fn sentinels_at(hosts: &str, parameters: &str) -> Sentinels {
     let config = RedisConfig::from_url(&format!("redis+sentinel://{hosts}/{MASTER_NAME}?{parameters}")).unwrap();
-    Sentinels::new(&config, config.sentinels().unwrap())
+    let master = CurrentMaster::new(&config, &(Arc::new(SystemClock) as _), Arc::default());
+    Sentinels::new(&config, config.sentinels().unwrap(), master)
 }
 
 /// A vote that counts for a second.
@@ -35,11 +37,11 @@ fn failure() -> Vote {
 }
 
 #[test(paused)]
-async fn only_a_majority_for_another_master_retires_the_endpoint() {
+async fn only_a_majority_for_another_master_retires_the_old_one() {
     let sentinels = sentinels_at("a,b,c", "");
     sentinels.cast(0, vote_for(1));
     sentinels.cast(1, vote_for(1));
-    let first = sentinels.endpoint().await.unwrap();
+    let first = sentinels.master.get();
 
     sentinels.cast(0, vote_for(2));
     sentinels.cast(2, failure());
@@ -47,8 +49,8 @@ async fn only_a_majority_for_another_master_retires_the_endpoint() {
 
     sentinels.cast(1, vote_for(2));
     assert!(first.retired.initialized());
-    assert_eq!(sentinels.endpoint().await.unwrap().config.server(), "node:2");
-    assert_eq!(*sentinels.failovers.borrow(), 1);
+    assert_eq!(sentinels.master.get().config.server(), "node:2");
+    assert_eq!(*sentinels.master.changes.borrow(), 1);
 }
 
 /// A sentinel that is cut off with the master may have been reset, and know no replica.
@@ -80,7 +82,7 @@ async fn a_vote_does_not_count_once_the_next_is_overdue() {
 
     sentinels.cast(1, vote_for(1));
 
-    assert!(sentinels.endpoint().now_or_never().is_none());
+    assert!(sentinels.majority().now_or_never().is_none());
 }
 
 #[test(paused)]
@@ -90,13 +92,13 @@ async fn a_caller_waits_for_failed_sentinels_until_they_have_failed_again() {
     sentinels.cast(1, Vote::UnknownName);
     sentinels.cast(2, failure());
 
-    let mut caller = Box::pin(sentinels.endpoint());
+    let mut caller = Box::pin(sentinels.majority());
     assert!((&mut caller).now_or_never().is_none());
     sentinels.cast(1, Vote::UnknownName);
     assert!((&mut caller).now_or_never().is_none());
     sentinels.cast(2, failure());
 
-    let error = caller.now_or_never().unwrap().map(drop).unwrap_err();
+    let error = caller.now_or_never().unwrap().unwrap_err();
     let details = "of 3, 1 report node:1, 1 know no master of this name, 1 are unavailable (connection refused)";
     assert!(format!("{error:?}").contains(details), "{error:?}");
 }
@@ -106,7 +108,7 @@ async fn a_caller_waits_for_failed_sentinels_until_they_have_failed_again() {
 async fn a_task_that_outlives_the_keeper_stops_waiting() {
     let unwatched = sentinels_at("a,b,c", "");
 
-    let result = timeout(SOON, unwatched.endpoint()).await.expect("the wait ends");
+    let result = timeout(SOON, unwatched.majority()).await.expect("the wait ends");
 
     let error = result.map(drop).unwrap_err();
     assert!(format!("{error:?}").contains("3 have not replied"), "{error:?}");
@@ -159,7 +161,7 @@ async fn a_caller_ends_the_backoff_of_a_sentinel_that_has_returned() {
         let began = Instant::now();
 
         // The first call may still get the eighth failure.
-        wait_until("a master", SOON, async || sentinels.endpoint().await.map(drop)).await;
+        wait_until("a master", SOON, async || sentinels.majority().await).await;
         assert_in_time!(began.elapsed() < Duration::from_millis(450), "{:?}", began.elapsed());
     };
     sentinels.watch_during(scene).await;

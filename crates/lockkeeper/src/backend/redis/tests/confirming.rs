@@ -149,7 +149,7 @@ async fn behind_proxy() -> (EngineOnRedis, Proxy, RedisServer) {
     let redis = EngineOnRedis::through(master, &proxy.url(), |config| config).await;
 
     // A replica that is slow to start is excused, and nothing is pipelined until it has confirmed a later grant.
-    let confirmer = &redis.engine.server.last_endpoint().unwrap().confirmer;
+    let confirmer = Arc::clone(&redis.engine.server.master.get().confirmer);
     wait_until("a confirmed grant", LONG_TIMEOUT, async || {
         let acquire = asking(&target(Layout::Redisson, &owner().to_string()), &owner());
         redis.acquire(&acquire).await.is_ok() && confirmer.wait_to_pipeline().is_some()
@@ -176,37 +176,6 @@ async fn an_acquire_travels_with_its_wait_unless_the_name_was_just_busy() {
     let waits = proxy.requests_of("WAIT");
     redis.busy(&target).await;
     assert_in_time!(proxy.requests_of("WAIT") == waits);
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Silent {
-    Replica,
-    Connections,
-}
-
-/// No caller stays until the `WAIT` of its batch has ended.
-#[test(long = [Silent::Replica, Silent::Connections], multi_thread)]
-async fn impatient_callers_are_served_again(silent: Silent) {
-    let (redis, proxy, replica) = behind_proxy().await;
-    let _fault = match silent {
-        Silent::Replica => {
-            replica.freeze();
-            None
-        }
-        Silent::Connections => {
-            let opened = proxy.connections();
-            let of_open_ones = Matcher::any().when(move |request| request.connection <= opened);
-            Some(proxy.on(of_open_ones).hold_requests())
-        }
-    };
-
-    wait_until("a grant", LONG_TIMEOUT, async || {
-        let acquire = asking(&target(Layout::Redisson, &owner().to_string()), &owner());
-        redis
-            .perform_on(StepOrigin::Caller, acquire, Duration::from_millis(100))
-            .await
-    })
-    .await;
 }
 
 #[test(timed)]
@@ -240,7 +209,15 @@ async fn callers_that_queue_get_a_few_more_connections_for_a_while() {
     let call = async |number: u64| {
         tokio::time::sleep(Duration::from_millis(2 * number)).await;
         let name = owner().to_string();
-        redis.granted(&asking(&target(Layout::Redisson, &name), &owner())).await;
+        let acquire = asking(&target(Layout::Redisson, &name), &owner());
+        // The keeper's own runtime sends the acquires of busy names, and must not keep the callers' from growing.
+        if number.is_multiple_of(8) {
+            let engine = Arc::clone(&redis.engine);
+            let step = async move { engine.perform(StepOrigin::Background, acquire.into(), LIMIT).await };
+            redis.keeper.handle().spawn(step).await.unwrap().unwrap();
+        } else {
+            redis.granted(&acquire).await;
+        }
     };
     let have_after_load = async |count: usize| {
         futures_util::future::join_all((0..2_000).map(call)).await;

@@ -89,7 +89,7 @@ async fn runtimes_that_ended_leave_nothing_behind() {
         };
         tokio::task::spawn_blocking(work).await.unwrap().unwrap();
         assert_eq!(
-            redis.engine.foreground.len(),
+            redis.engine.foreground.all().len(),
             1,
             "only the last one, until the next comes"
         );

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all, try_join_all};
 use lockkeeper::Keeper;
-use lockkeeper_testkit::RedisServer;
 use lockkeeper_testkit::one_replica::{Deployment, Servers, SilentReplica, TAG};
+use lockkeeper_testkit::{ManagedRedis, RedisCluster, RedisServer, Relay, Restriction, free_address};
 use redis::cmd;
 use tokio::task::block_in_place;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::fixture::{SOON, soon, spawn, wait_for, wait_for_quiet_waiters};
 
@@ -77,6 +77,39 @@ async fn holders_have_time_to_stop_on_a_cluster() {
     assert_holders_have_time_to_stop(&url, || servers.master().restart_empty()).await;
 }
 
+#[test(timed, multi_thread)]
+async fn holders_have_time_to_stop_on_a_node_that_returns_at_another_address() {
+    let cluster = RedisCluster::start_with(1, false, |node| node.config("cluster-announce-ip", "127.0.0.3")).await;
+    let node = cluster.master(0);
+    let listen_on = |host| Relay::between(([127, 0, 0, host], node.address().port()).into(), node.address());
+    let old_address = listen_on(2);
+    let _new_address = listen_on(3);
+    node.set_config("cluster-announce-ip", "127.0.0.2").await;
+
+    let restart = || {
+        // The server's uptime has whole seconds, so a keeper must be older than that to tell.
+        std::thread::sleep(PAUSE);
+        drop(old_address);
+        node.restart_empty();
+    };
+    assert_holders_have_time_to_stop(&format!("{},{}", cluster.url(), free_address()), restart).await;
+}
+
+#[test(timed, multi_thread)]
+async fn a_call_that_finds_a_silent_restart_has_all_holds_checked() {
+    let server = RedisServer::start();
+    let relay = Relay::start(server.address());
+    let keeper = Keeper::connect(&format!("redis://{}", relay.address())).await.unwrap();
+    let guard = keeper.mutex("held").lock().await.unwrap();
+
+    relay.forget_connections();
+    server.restart_empty();
+    let _other = keeper.mutex("other").lock().await.unwrap();
+
+    let lost = timeout(Duration::ZERO, guard.lost()).await;
+    assert_in_time!(lost.is_ok(), "the pause is over, and the holder has not been told");
+}
+
 /// The server accepts connections while it loads, but no holder can learn anything then.
 #[test(timed, multi_thread)]
 async fn the_pause_begins_when_the_server_has_loaded_its_snapshot() {
@@ -108,4 +141,19 @@ async fn a_user_without_info_is_not_paused() {
     server.restart_empty();
 
     assert_acquires_without_pause(&keeper).await;
+}
+
+#[test(timed, multi_thread)]
+async fn a_proxy_whose_ids_change_is_not_taken_for_a_restart() {
+    let redis = ManagedRedis::start(Restriction::ChangingIds).await;
+    let keeper = used_keeper(redis.url()).await;
+    let guard = keeper.mutex("held").lock().await.unwrap();
+    let other = used_keeper(redis.url()).await;
+
+    // The wait opens a further connection.
+    other.mutex("held").max_wait(PAUSE * 2).lock().await.unwrap_err();
+
+    assert_acquires_without_pause(&other).await;
+    assert_eq!(other.interruptions(), 0);
+    guard.unlock().await.unwrap();
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use lockkeeper_testkit::replicated::MASTER_NAME;
-use lockkeeper_testkit::{Proxy, RedisFeature, RedisServer, wait_until};
+use lockkeeper_testkit::{Proxy, RedisFeature, RedisServer, ReplicatedGroup, wait_until};
 
 use super::application::Application;
 use super::operator::{
@@ -177,4 +177,35 @@ async fn replacing_a_majority_of_the_sentinels() {
     }
 
     operator.assert_survives_what_comes_next(contest, &application).await;
+}
+
+/// The keeper has not followed the promotion, and finds the old master demoted before the address moves.
+#[test(timed, multi_thread)]
+async fn the_old_one_of_two_masters_is_demoted() {
+    let group = ReplicatedGroup::builder().replicas(1).sentinels(0).start().await;
+    let [old, new] = group.nodes() else {
+        panic!("one replica")
+    };
+    let address = Proxy::start(old.address());
+    let contest = Contest::start(&address.url()).await;
+    let send = async |node: &RedisServer, line: &str| {
+        let words: Vec<_> = line.split(' ').collect();
+        node.query::<redis::Value>(redis::Cmd::new().arg(words)).await;
+    };
+    send(new, "REPLICAOF NO ONE").await;
+
+    let mut procedure = Procedure::named("Demoting one of two masters");
+    let former = new.info_field("replication", procedure.then("master_replid2")).await;
+    assert_eq!(
+        former,
+        old.info_field("replication", procedure.then("master_replid")).await
+    );
+    send(old, &with_address(procedure.then("REPLICAOF HOST PORT"), new.address())).await;
+    for command in ["CLIENT KILL TYPE normal", "CLIENT KILL TYPE pubsub"] {
+        send(old, procedure.then(command)).await;
+    }
+    procedure.then("Point the clients' address");
+    address.set_upstream(new.address());
+
+    contest.assert_served_in_turn().await;
 }

@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use futures_util::future::join;
 use lockkeeper_testkit::{ReplicatedGroup, lanes, wait_until};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::Setting;
 use super::callers::Callers;
@@ -72,6 +73,25 @@ async fn a_forced_failover_loses_nothing(replicas: usize) {
     callers.wait_until_served().await;
 
     callers.assert_outcome(&group.nodes()[promoted].url()).await;
+}
+
+/// If the two absences counted as one, the sentinels would have heard from the master since it began.
+#[test(timed, multi_thread)]
+async fn a_short_absence_does_not_shorten_the_pause_of_the_next() {
+    let group = start_with_proxied_links(Lagging::OnlyReplica).await;
+    let keeper = Setting::Default.keeper(&group.url());
+    keeper.mutex("first").lock().await.unwrap().unlock().await.unwrap();
+
+    group.nodes()[1].freeze();
+    let dropped = keeper.mutex("dropped");
+    drop(join(timeout(ms(1_000), dropped.lock()), sleep(ms(1_600))).await);
+    group.nodes()[1].thaw();
+    sleep(ms(1_100)).await;
+    group.cut_link(1);
+
+    // The voters excuse no absence of less than two seconds.
+    let granted = timeout(ms(1_700), keeper.mutex("second").lock()).await;
+    assert_in_time!(granted.is_err(), "{granted:?}");
 }
 
 pub(super) async fn start_with_proxied_links(lagging: Lagging) -> ReplicatedGroup {

@@ -1,10 +1,13 @@
 //! A plain `redis://`, behind which the master is demoted or is only a proxy.
 
-use lockkeeper::Keeper;
-use lockkeeper_testkit::one_replica::wait_for_confirmation;
+use std::time::Instant;
+
+use lockkeeper::{Keeper, LossReason};
+use lockkeeper_testkit::one_replica::{wait_for_confirmation, wait_for_replication_info};
 use lockkeeper_testkit::{ManagedRedis, Matcher, Proxy, RedisServer, ReplicatedGroup, Restriction, free_address};
 use redis::cmd;
 
+use super::FULL_WAIT;
 use crate::fixture::warnings::ServerWarnings;
 use crate::fixture::{HOUR, soon, spawn, wait_for};
 
@@ -89,4 +92,46 @@ async fn behind_a_sharding_proxy_locks_work_with_one_warning() {
     let lines = warnings.lines();
     assert_eq!(lines.len(), 1, "{lines:#?}");
     assert!(lines[0].contains("spreads its keys"), "{lines:#?}");
+}
+
+/// Each `WAIT` is a script here.
+#[test(timed, multi_thread)]
+async fn a_wait_that_returns_at_once_is_repeated_at_a_modest_rate() {
+    let redis = ManagedRedis::start(Restriction::HastyWait).await;
+    let master = redis.servers().next().unwrap();
+    let _replica = start_replica_of(master).await;
+    let keeper = Keeper::connect(redis.url()).await.unwrap();
+
+    let began = Instant::now();
+    let _guard = soon("the excuse", keeper.mutex("name").lock()).await.unwrap();
+
+    assert!(began.elapsed() >= FULL_WAIT, "the replica has had its time");
+    let waits = master.calls("eval").await;
+    assert!(waits < 50, "{waits}");
+}
+
+/// The proxy leaves the old connections on the old master, as a Kubernetes Service does.
+#[test(timed = [true, false], multi_thread)]
+async fn a_keeper_behind_a_proxy_follows_a_promotion(has_known_the_replica: bool) {
+    let group = ReplicatedGroup::builder().replicas(1).sentinels(0).start().await;
+    let [old, new] = group.nodes() else {
+        panic!("one replica")
+    };
+    let proxy = Proxy::start(old.address());
+    let earlier = Keeper::connect(&proxy.url()).await.unwrap();
+    let _earlier = earlier.mutex("earlier").lock().await.unwrap();
+
+    let () = new.query(cmd("REPLICAOF").arg(("NO", "ONE"))).await;
+    wait_for_replication_info(old, "connected_slaves:0").await;
+    let keeper = if has_known_the_replica {
+        earlier
+    } else {
+        Keeper::connect(&proxy.url()).await.unwrap()
+    };
+    let guard = keeper.mutex("later").lock().await.unwrap();
+    proxy.set_upstream(new.address());
+
+    assert_eq!(soon("the loss", guard.lost()).await, LossReason::GoneOnServer);
+    let _guard = keeper.mutex("last").lock().await.unwrap();
+    assert!(new.query::<bool>(cmd("EXISTS").arg("last")).await);
 }

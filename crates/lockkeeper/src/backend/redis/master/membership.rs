@@ -9,16 +9,16 @@ use std::sync::Mutex;
 
 use redis::Value;
 
-use super::config::RedisConfig;
-use super::refusal::server_refused;
-use super::reply::{HostAndPort, number, text};
+use crate::backend::redis::config::RedisConfig;
+use crate::backend::redis::refusal::server_refused;
+use crate::backend::redis::reply::{HostAndPort, number, text};
 use crate::base::lock;
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
 /// One node in a reply to `CLUSTER SLOTS`.
-pub(super) struct ListedNode<'a> {
-    pub(super) address: HostAndPort,
+pub(in crate::backend::redis) struct ListedNode<'a> {
+    pub(in crate::backend::redis) address: HostAndPort,
     /// A proxy may report none.
     id: Option<&'a str>,
 }
@@ -27,7 +27,7 @@ impl<'a> ListedNode<'a> {
     /// Parses `[host, port, id, ..]`.
     ///
     /// The host may be missing, empty or `?` (unknown). The host of `source`, the node that replied, is then used.
-    pub(super) fn parse(node: &'a Value, source: &RedisConfig) -> Option<Self> {
+    pub(in crate::backend::redis) fn parse(node: &'a Value, source: &RedisConfig) -> Option<Self> {
         let ([host, port], rest) = node.as_sequence()?.split_first_chunk()?;
         let host = text(host).filter(|host| !matches!(*host, "" | "?"));
         let port = u16::try_from(number(port)?).ok()?;
@@ -39,20 +39,20 @@ impl<'a> ListedNode<'a> {
 }
 
 /// The host of a node. It is used where a reply of that node leaves out a host.
-pub(super) fn host_of(node: &RedisConfig) -> &str {
+pub(in crate::backend::redis) fn host_of(node: &RedisConfig) -> &str {
     node.host_and_port().map_or("", |(host, _)| host)
 }
 
 /// The masters and replicas that a slot map names.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ClusterNodes {
+pub(in crate::backend::redis) struct ClusterNodes {
     ids: BTreeSet<Option<String>>,
     addresses: BTreeSet<HostAndPort>,
 }
 
 impl ClusterNodes {
     /// Parses a reply of `source` to `CLUSTER SLOTS`, in which each range is `[first slot, last slot, nodes..]`.
-    pub(super) fn parse(reply: &Value, source: &RedisConfig) -> Self {
+    pub(in crate::backend::redis) fn parse(reply: &Value, source: &RedisConfig) -> Self {
         let ranges = reply.as_sequence().unwrap_or_default();
         let listed = ranges
             .iter()
@@ -70,14 +70,14 @@ impl ClusterNodes {
     /// Whether the two share an id, or both lack one.
     ///
     /// Equal addresses suffice too, because a cluster may be rebuilt in place, and a proxy may make its ids up.
-    pub(super) fn is_same_cluster(&self, other: &Self) -> bool {
+    pub(in crate::backend::redis) fn is_same_cluster(&self, other: &Self) -> bool {
         !self.ids.is_disjoint(&other.ids) || self.addresses == other.addresses
     }
 }
 
 /// The nodes in the keeper's latest slot map. The connections to all nodes share this.
 #[derive(Default)]
-pub(super) struct KnownNodes(Mutex<Membership>);
+pub(in crate::backend::redis) struct KnownNodes(Mutex<Membership>);
 
 #[derive(Default)]
 struct Membership {
@@ -87,26 +87,26 @@ struct Membership {
 }
 
 impl KnownNodes {
-    pub(super) fn replace(&self, nodes: &ClusterNodes) {
+    pub(in crate::backend::redis) fn replace(&self, nodes: &ClusterNodes) {
         let mut known = lock(&self.0);
         known.nodes.clone_from(nodes);
         known.has_met_other_cluster = false;
     }
 
-    pub(super) fn addresses(&self) -> Vec<HostAndPort> {
+    pub(in crate::backend::redis) fn addresses(&self) -> Vec<HostAndPort> {
         lock(&self.0).nodes.addresses.iter().cloned().collect()
     }
 
-    pub(super) fn is_same_cluster(&self, nodes: &ClusterNodes) -> bool {
+    pub(in crate::backend::redis) fn is_same_cluster(&self, nodes: &ClusterNodes) -> bool {
         lock(&self.0).nodes.is_same_cluster(nodes)
     }
 
-    pub(super) fn has_met_other_cluster(&self) -> bool {
+    pub(in crate::backend::redis) fn has_met_other_cluster(&self) -> bool {
         lock(&self.0).has_met_other_cluster
     }
 
     /// Checks a node's reply to `CLUSTER SLOTS`. The error for a stranger is transient, as for the dead node.
-    pub(super) fn admit(&self, node: &RedisConfig, slots: &Value) -> Result<(), StepError> {
+    pub(in crate::backend::redis) fn admit(&self, node: &RedisConfig, slots: &Value) -> Result<(), StepError> {
         if let Value::ServerError(error) = slots {
             return Err(match server_refused(node, error).cause {
                 // These are the replies of a single server and of a sentinel.

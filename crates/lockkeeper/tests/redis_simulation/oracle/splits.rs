@@ -1,0 +1,149 @@
+//! The histories in which the documents allow two holders on different masters, behind one host name or address.
+
+use std::time::Duration;
+
+use lockkeeper_redis_model::{NodeId, Reply};
+
+use super::case::{Case, Overlap, Split};
+use super::exceptions::{Exception, TIME_TO_CHECK};
+use crate::fixture::{Setup, ms, secs};
+use crate::search::scenario::Confirmation;
+
+/// A keeper "looks its host name up every two seconds".
+const ONE_LOOKUP: Duration = ms(2_200);
+
+/// The time for "three lookups".
+pub(super) const THREE_LOOKUPS: Duration = ms(6_200);
+
+/// A keeper "pauses its acquires for four seconds".
+const PAUSE: Duration = secs(4);
+
+/// A master is gone once it "has not replied for 15 seconds". The keeper sees that only at its lookups.
+const GONE_AFTER: Duration = secs(13);
+
+pub(super) fn for_split(overlap: &Overlap<'_>) -> Option<Exception> {
+    let split = overlap.split()?;
+    // The keeper then has to check its holds.
+    let end = overlap.until.saturating_sub(TIME_TO_CHECK);
+    match overlap.victim.scenario.setup {
+        Setup::HostName if are_related(&split, overlap.from) => behind_host_name(&split, end),
+        Setup::HostName => (!have_settled(&split, end)).then_some(Exception::MastersLookUnrelated),
+        Setup::Proxy => proxy_hides_the_move(&split, end).then_some(Exception::ProxyKeepsItsAddress),
+        _ => None,
+    }
+}
+
+/// Whether the replication ids show that the new master was promoted from the old one.
+fn are_related(split: &Split<'_>, time: Duration) -> bool {
+    let history = split.on_old.history;
+    let id = |node, name: &str| {
+        let requests = history.requests.iter().take_while(|request| request.time <= time);
+        let mut replies = requests.filter(|request| request.node == node && request.is("INFO replication"));
+        let last = replies.by_ref().filter_map(|request| match &request.reply {
+            Reply::Text(info) => info.lines().find_map(|line| line.strip_prefix(name)),
+            _ => None,
+        });
+        last.last()
+    };
+    let was_promoted = id(split.new_master, "master_replid2:");
+    was_promoted.is_some() && was_promoted == id(split.old_master, "master_replid:")
+}
+
+/// Only for as long as neither keeper could know better.
+fn behind_host_name(split: &Split<'_>, end: Duration) -> Option<Exception> {
+    let &Split {
+        on_old,
+        on_new,
+        old_master,
+        new_master,
+        promoted,
+    } = split;
+    let is_cut_off = |time| on_old.obstacles(new_master, time, time).next().is_some();
+    let was_gone = last_stretch(promoted, end, GONE_AFTER, is_cut_off);
+
+    let lists_new = |answer: &[_]| answer.contains(&new_master);
+    let could_follow = last_sight(
+        on_old,
+        new_master,
+        lists_new,
+        ONE_LOOKUP,
+        was_gone.unwrap_or(promoted),
+        end,
+    );
+
+    let moved = on_new.first_question_to(new_master, promoted);
+    let leads_back = |answer: &[_]| answer.contains(&old_master) && !lists_new(answer);
+    let could_give_up = last_sight(on_new, old_master, leads_back, THREE_LOOKUPS, moved, end);
+
+    let has_moved = on_new.first_question_to(old_master, Duration::ZERO) < promoted;
+    let has_skipped_pause = has_moved && (moved..moved + PAUSE).contains(&on_new.stored());
+    if could_follow.is_some() || could_give_up > Some(on_new.hold.from) || has_skipped_pause {
+        None
+    } else if on_old.obstacles(new_master, promoted, end).next().is_some() {
+        Some(Exception::HolderCutOffFromNewMaster)
+    } else if on_old.first_contact().max(on_new.first_contact()) >= promoted {
+        Some(Exception::NewProcessAfterMove)
+    } else {
+        Some(Exception::LaggingResolver)
+    }
+}
+
+/// Whether both keepers have just had three lookups that list only the new master, after any restart of it.
+fn have_settled(split: &Split<'_>, end: Duration) -> bool {
+    let only_new = |answer: &[_]| answer == [split.new_master];
+    let start = end.saturating_sub(THREE_LOOKUPS + ONE_LOOKUP).max(split.promoted);
+    [split.on_old, split.on_new].iter().all(|case| {
+        last_sight(
+            case,
+            split.new_master,
+            only_new,
+            THREE_LOOKUPS + ONE_LOOKUP / 2,
+            start,
+            end,
+        )
+        .is_some()
+    })
+}
+
+/// Only until the keeper has reached the promoted master. Without confirmation, it cannot keep its ids up to date.
+fn proxy_hides_the_move(split: &Split<'_>, end: Duration) -> bool {
+    let case = split.on_old;
+    let reached = case.first_question_to(split.new_master, split.promoted);
+    let is_unconfirmed = case.scenario.confirmation == Confirmation::Off;
+    reached > end || is_unconfirmed || !are_related(split, end)
+}
+
+/// The latest moment at which the keeper's resolver has given such answers for `length`, while it could reach `server`.
+fn last_sight(
+    case: &Case<'_>,
+    server: NodeId,
+    is_wanted: impl Fn(&[NodeId]) -> bool,
+    length: Duration,
+    start: Duration,
+    end: Duration,
+) -> Option<Duration> {
+    last_stretch(start.max(case.first_contact()), end, length, |time| {
+        is_wanted(case.history.answer_of_resolver(case.hold.process, time))
+            && case.obstacles(server, time, time + STEP).next().is_none()
+    })
+}
+
+const STEP: Duration = ms(10);
+
+/// The latest moment from `start` to `end` at which a condition has held for `length`.
+fn last_stretch(
+    start: Duration,
+    end: Duration,
+    length: Duration,
+    holds: impl Fn(Duration) -> bool,
+) -> Option<Duration> {
+    let moments = (0..).map(|steps| start + STEP * steps).take_while(|time| *time <= end);
+    let mut since = start;
+    let has_lasted = |time: &Duration| {
+        if !holds(*time) {
+            since = *time;
+        }
+        *time >= since + length
+    };
+    moments.filter(has_lasted).last()
+}
