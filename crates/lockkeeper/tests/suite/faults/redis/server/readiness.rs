@@ -45,13 +45,16 @@ async fn the_check_fails_for_as_long_as_the_server_grants_no_lock(fault: Fault) 
     let nowhere = ("127.0.0.1", free_address().port());
     wait_for_readiness(&keeper).await;
 
+    // The fault would refuse the release of that check's lock, and later checks would find it busy for a whole lease.
+    let is_released = async || !server.query::<bool>(cmd("EXISTS").arg("lock:ready:web-1")).await;
+    wait_until("the release", SOON, is_released).await;
+
     match fault {
         Fault::Full => server.set_config("maxmemory", "1").await,
         Fault::Demoted => server.query(cmd("REPLICAOF").arg(nowhere)).await,
         Fault::TooFewReplicas => server.set_config("min-replicas-to-write", "1").await,
         Fault::Frozen => server.freeze(),
     }
-    // The lock of the last check may still be there.
     wait_until("a failed check", SOON, async || !is_ready(&keeper, "web-1").await).await;
     assert!(!is_ready(&keeper, "web-1").await);
 
