@@ -235,6 +235,21 @@ mod tests {
         }
     }
 
+    /// The voter may have its fresh time from a node that has just restarted.
+    #[test]
+    fn a_voter_counts_only_since_the_master_has_heard_from_it_too() {
+        for (shown, heard_ms) in [
+            ("0 90000 2 connected", Some(10_000)),
+            ("97500 90000 2 connected", None),
+            ("0 99000 2 disconnected", None),
+        ] {
+            let others = B_AND_C.replace("0 99000 2 connected", shown);
+            let own = view("a", "master - 0 0 1 connected 0-99", &others);
+            let voter = view("b", "master - 0 99900 1 connected 0-99", B_AND_C);
+            assert_eq!(heard(&[own, voter]), heard_ms.map(Duration::from_millis), "{shown}");
+        }
+    }
+
     #[test]
     fn a_master_vouches_for_itself_only_if_it_is_the_only_one() {
         assert_eq!(heard(&[own_view()]), None);
