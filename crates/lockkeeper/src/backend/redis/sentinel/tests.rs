@@ -179,12 +179,7 @@ async fn slow_sentinels_whose_replies_are_out_of_phase_make_a_majority() {
         &format!("{},{}", first.address(), second.address()),
         "connect-timeout=20s",
     );
-    let has_majority = async || {
-        matches!(
-            sentinels.state.borrow().votes.count(Instant::now()),
-            VoteCount::Majority(_)
-        )
-    };
+    let has_majority = async || matches!(sentinels.votes.borrow().count(Instant::now()), VoteCount::Majority(_));
 
     let scene = async {
         wait_until("the first majority", SOON, has_majority).await;
