@@ -114,9 +114,8 @@ impl<'a> Case<'a> {
 
     /// When the holder's process has first asked a server who it is, since `start`.
     pub(super) fn first_question_to(&self, server: NodeId, start: Duration) -> Duration {
-        let mut questions = self.requests_to(server).filter(|request| request.is("INFO server"));
-        let first = questions.find(|request| request.time >= start);
-        first.map_or(Duration::MAX / 2, |request| request.time)
+        let first = self.handshakes(server).find(|time| *time >= start);
+        first.unwrap_or(Duration::MAX / 2)
     }
 
     /// When the holder's process first reached any node.
@@ -125,23 +124,30 @@ impl<'a> Case<'a> {
     }
 
     /// The faults that have stood between the holder's process and a node, at some moment from `start` to `end`.
+    pub(super) fn faults_between(
+        &self,
+        node: NodeId,
+        start: Duration,
+        end: Duration,
+    ) -> impl Iterator<Item = &'a FaultRecord> {
+        let process = self.hold.process;
+        let faults = self.history.faults.iter();
+        faults.filter(move |record| record.overlaps(start, end) && record.fault.stands_between(process, node))
+    }
+
+    /// Those of them that keep the holder from checking its holds.
     pub(super) fn obstacles(
         &self,
         node: NodeId,
         start: Duration,
         end: Duration,
     ) -> impl Iterator<Item = &'a FaultRecord> {
-        let faults = self
-            .history
-            .faults
-            .iter()
-            .filter(move |record| record.overlaps(start, end));
         let allows_checks = |fault: &Fault| match fault {
             Fault::Refuses(_, command) => *command != "EVALSHA",
             fault => matches!(fault, Fault::OutOfMemory(_)),
         };
-        faults
-            .filter(move |record| record.fault.stands_between(self.hold.process, node) && !allows_checks(&record.fault))
+        self.faults_between(node, start, end)
+            .filter(move |record| !allows_checks(&record.fault))
     }
 
     /// Whether a server has refused this command to the holder's process, from `start` to `end`.

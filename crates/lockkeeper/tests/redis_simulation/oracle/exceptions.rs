@@ -227,23 +227,16 @@ fn has_confirmed_since(case: &Case<'_>, absence: &Spell, master: NodeId, before:
 fn was_unknown_to_voters(case: &Case<'_>, promotion: &Promotion) -> bool {
     let sentinels = case.scenario.deployment.sentinels();
     let is_one_address = case.scenario.setup == Setup::SentinelService;
-    let mut writes = case
-        .writes()
-        .filter(|write| write.node != promotion.node && write.time > promotion.time);
+    let was_unheard = |write: &Write| {
+        let is_cut_off = |node| case.faults_between(node, promotion.time, write.time).next().is_some();
+        let is_news = is_one_address && write.time < promotion.time + NEWS_TAKES;
+        has_polled(case, write) && (is_news || sentinels.clone().any(is_cut_off))
+    };
+
+    let is_later_elsewhere = |write: &&Write| write.node != promotion.node && write.time > promotion.time;
     case.scenario.confirmation == Confirmation::Default
         && !sentinels.is_empty()
-        && writes.any(|write| {
-            let is_cut_off = |node| {
-                let mut faults = case
-                    .history
-                    .faults
-                    .iter()
-                    .filter(|record| record.overlaps(promotion.time, write.time));
-                faults.any(|record| record.fault.stands_between(case.hold.process, node))
-            };
-            let is_news = is_one_address && write.time < promotion.time + NEWS_TAKES;
-            has_polled(case, write) && (is_news || sentinels.clone().any(is_cut_off))
-        })
+        && case.writes().filter(is_later_elsewhere).any(was_unheard)
 }
 
 /// Whether a deposed master of a cluster has granted the hold while it knew no replica.

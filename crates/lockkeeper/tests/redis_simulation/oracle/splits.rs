@@ -38,12 +38,12 @@ fn are_related(split: &Split<'_>, time: Duration) -> bool {
     let history = split.on_old.history;
     let id = |node, name: &str| {
         let requests = history.requests.iter().take_while(|request| request.time <= time);
-        let mut replies = requests.filter(|request| request.node == node && request.is("INFO replication"));
-        let last = replies.by_ref().filter_map(|request| match &request.reply {
+        let replies = requests.filter(|request| request.node == node && request.is("INFO replication"));
+        let ids = replies.filter_map(|request| match &request.reply {
             Reply::Text(info) => info.lines().find_map(|line| line.strip_prefix(name)),
             _ => None,
         });
-        last.last()
+        ids.last()
     };
     let was_promoted = id(split.new_master, "master_replid2:");
     was_promoted.is_some() && was_promoted == id(split.old_master, "master_replid:")
