@@ -99,8 +99,12 @@ impl Connection {
 
     /// Whether so many batches have had to wait for one that was then confirmed. If so, the count starts anew.
     pub(in crate::backend::redis) fn take_delays(&self, count: u64) -> bool {
-        let delayed = &mut lock(&self.batches.0).delayed;
-        *delayed >= count && std::mem::take(delayed) > 0
+        let mut queue = lock(&self.batches.0);
+        let has_enough = queue.delayed >= count;
+        if has_enough {
+            queue.delayed = 0;
+        }
+        has_enough
     }
 
     /// Returns the replies to `commands`, and that to the `WAIT` behind them.

@@ -30,6 +30,9 @@ use crate::engine::StepError;
 /// After a hint of a missing replica, the master's address is asked in these rounds. Each costs a connection.
 const ROUNDS_AFTER_HINT: [u32; 10] = [0, 1, 2, 3, 4, 6, 9, 15, 30, 60];
 
+/// An earlier hint is ignored, so that a replica which comes and goes does not make the rounds more frequent.
+const ROUNDS_BETWEEN_HINTS: u32 = 4;
+
 /// The settled addresses are forgotten after so many rounds, ten minutes, because one can pass to another server.
 const ROUNDS_PER_MEMORY: u32 = 300;
 
@@ -72,8 +75,7 @@ impl Lookout {
         let mut next_round = Instant::now();
         loop {
             if timeout_at(next_round, self.current.hint.notified()).await.is_ok() {
-                // Further hints must not make the rounds more frequent.
-                if self.rounds_since_hint <= MISSES_TO_MOVE {
+                if self.rounds_since_hint < ROUNDS_BETWEEN_HINTS {
                     continue;
                 }
                 self.rounds_since_hint = 0;
