@@ -9,14 +9,10 @@ use crate::engine::StepError;
 use crate::error::Refusal;
 
 impl Connection {
-    /// Whether steps may be sent. A replica in a cluster redirects to its master by itself, and can be promoted.
-    pub(super) fn may_carry_steps(&self) -> bool {
-        self.role == Role::Master || self.server.config.of_cluster
-    }
-
     /// Fails on a replica, and closes the connection. The next one may reach the master, or find this server promoted.
     pub(in crate::backend::redis) fn require_master(&self) -> Result<(), StepError> {
-        if self.may_carry_steps() {
+        // A replica in a cluster redirects to its master by itself, and can be promoted.
+        if self.role == Role::Master || self.server.config.of_cluster {
             return Ok(());
         }
 
