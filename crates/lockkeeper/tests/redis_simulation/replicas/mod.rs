@@ -3,6 +3,7 @@
 mod excusing;
 mod failovers;
 mod one_address;
+mod pipelining;
 mod strict;
 
 use std::assert_matches;

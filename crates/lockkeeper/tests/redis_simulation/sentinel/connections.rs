@@ -88,3 +88,17 @@ async fn a_caller_does_not_wait_for_an_attempt_that_hangs() {
 
     drop(client.mutex("free").max_wait(secs(3)).lock().await.unwrap());
 }
+
+#[test(paused)]
+async fn a_caller_ends_the_backoff_of_a_sentinel_that_has_returned() {
+    for outage in (20_000..25_000).step_by(700).map(ms) {
+        let site = behind_one_sentinel();
+        let down = site.crash(SENTINEL);
+        let client = site.connect_lazy("");
+        sleep(outage).await;
+
+        site.end(down);
+
+        drop(client.mutex("free").max_wait(ms(450)).lock().await.unwrap());
+    }
+}

@@ -1,9 +1,10 @@
 //! Connections that die without a reset while new connections work, as when a firewall drops its state.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::select_all;
-use lockkeeper::{Lease, MutexGuard};
+use lockkeeper::{Effect, Error, Lease, MutexGuard};
 use lockkeeper_redis_model::{Entrance, Fault, Step};
 use tokio::time::{sleep, timeout};
 
@@ -194,4 +195,30 @@ async fn the_signal_connection_is_pinged_only_while_a_caller_waits_and_replaced_
     let pings = site.count(&waiter, "PING");
     sleep(secs(5)).await;
     assert_eq!(site.count(&waiter, "PING"), pings);
+}
+
+#[test(paused)]
+async fn a_server_that_is_down_fails_calls_in_their_time_and_without_effect() {
+    let site = Site::new(Setup::Server, 0);
+    let client = site.connect("").await.unwrap();
+    let mutex = client.mutex("a").max_wait(ms(50));
+    mutex.lock().await.unwrap().unlock().await.unwrap();
+    let down = site.crash(MASTER);
+    sleep(ms(10)).await;
+
+    // The pauses between the attempts to connect soon exceed the calls' time.
+    for _ in 0..20 {
+        let (result, took) = timed(mutex.lock()).await;
+        assert_matches!(
+            result,
+            Err(Error::Unreachable {
+                effect: Effect::None,
+                ..
+            })
+        );
+        assert!(took <= ms(50), "{took:?}");
+    }
+
+    site.end(down);
+    drop(soon("a grant", client.mutex("a").lock()).await.unwrap());
 }

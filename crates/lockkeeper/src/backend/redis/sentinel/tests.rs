@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use lockkeeper_testkit::replicated::MASTER_NAME;
-use lockkeeper_testkit::{Matcher, Proxy, Relay, ReplicatedGroup, wait_until};
+use lockkeeper_testkit::{Matcher, Proxy, ReplicatedGroup, wait_until};
 use tokio::time::sleep;
 
 use self::warnings::Warnings;
@@ -146,25 +146,6 @@ fn a_hurried_question_does_not_put_a_fleet_in_step() {
     let due = [100, 900].map(|ms| announced + Duration::from_millis(ms));
 
     assert_eq!(due.map(|due| watch::question_after(announced, due)), due);
-}
-
-/// After eight failures, the pause before the next attempt is at least half a second.
-#[test(timed, multi_thread)]
-async fn a_caller_ends_the_backoff_of_a_sentinel_that_has_returned() {
-    let group = ReplicatedGroup::builder().replicas(0).sentinels(1).start().await;
-    let relay = Relay::start(group.sentinels()[0].address());
-    relay.refuse_connections(8);
-    let sentinels = sentinels_at(&relay.address().to_string(), "");
-
-    let scene = async {
-        wait_until("the failures", SOON, async || relay.accepted() >= 8).await;
-        let began = Instant::now();
-
-        // The first call may still get the eighth failure.
-        wait_until("a master", SOON, async || sentinels.majority().await).await;
-        assert_in_time!(began.elapsed() < Duration::from_millis(450), "{:?}", began.elapsed());
-    };
-    sentinels.watch_during(scene).await;
 }
 
 /// A vote counts for six seconds from its question, so for 2.15 from such a late reply. With a pause of a second after

@@ -92,31 +92,6 @@ async fn a_retry_on_another_connection_is_no_confirmation() {
     }
 }
 
-#[test(timed)]
-async fn a_renewal_that_times_out_behind_a_wait_names_the_replicas() {
-    let server = RedisServer::start();
-    let proxy = Proxy::start(server.address());
-    let redis = EngineOnRedis::through(server, &format!("{}?replicas=1", proxy.url()), |config| config).await;
-
-    // There is no replica, so the master stores a grant that does not count.
-    let target = target(Layout::Redisson, "blocked");
-    let owner = owner();
-    let granted = redis.acquire(&asking(&target, &owner)).await;
-    assert_in_time!(is_unconfirmed(&granted), "{granted:?}");
-
-    // The first renewal's `WAIT` blocks the connection for a second.
-    let renew = |timeout| redis.perform_on(StepOrigin::Background, vec![renewing(&target, &owner)], timeout);
-    let waits = proxy.requests_of("WAIT");
-    let behind_it = async {
-        wait_until("a WAIT", LONG_TIMEOUT, async || proxy.requests_of("WAIT") > waits).await;
-        let _silence = proxy.on(Matcher::scripts()).hold_replies();
-        renew(Duration::from_millis(450)).await.unwrap_err()
-    };
-    let (_, error) = tokio::join!(renew(LIMIT), behind_it);
-
-    assert_in_time!(error.is_unconfirmed(), "{error:?}");
-}
-
 /// Behind a command that has not written, `WAIT` counts a frozen replica from Redis 7.2 on.
 #[test(timed)]
 async fn only_a_wait_behind_the_write_confirms() {
@@ -156,42 +131,6 @@ async fn behind_proxy() -> (EngineOnRedis, Proxy, RedisServer) {
     })
     .await;
     (redis, proxy, replica)
-}
-
-#[test(timed)]
-async fn an_acquire_travels_with_its_wait_unless_the_name_was_just_busy() {
-    let (redis, proxy, _replica) = behind_proxy().await;
-    let target = target(Layout::Redisson, "a");
-
-    let waits = proxy.requests_of("WAIT");
-    let delay = proxy.on(Matcher::scripts()).hold_replies();
-    let before_the_reply = async {
-        wait_until("a WAIT", LONG_TIMEOUT, async || proxy.requests_of("WAIT") > waits).await;
-        delay.remove();
-    };
-    let acquire = asking(&target, &owner());
-    tokio::join!(redis.granted(&acquire), before_the_reply);
-
-    redis.busy(&target).await;
-    let waits = proxy.requests_of("WAIT");
-    redis.busy(&target).await;
-    assert_in_time!(proxy.requests_of("WAIT") == waits);
-}
-
-#[test(timed)]
-async fn a_missing_replica_delays_only_the_first_busy_reply() {
-    let server = RedisServer::start();
-    let url = format!("{}?replicas=1", server.url());
-    let redis = EngineOnRedis::through(server, &url, |config| config).await;
-    let _: u32 = redis.ask(&["HSET", "held", "other:1", "1"]).await;
-
-    for _ in 0..3 {
-        let acquire = asking(&target(Layout::Redisson, "held"), &owner());
-        let outcome = redis.acquire_on(StepOrigin::Background, acquire).await;
-        assert_in_time!(matches!(outcome, Ok(Acquired::Busy(_))), "{outcome:?}");
-    }
-
-    assert_eq!(redis.server.calls("wait").await, 1);
 }
 
 #[test(long, multi_thread)]

@@ -132,42 +132,6 @@ async fn a_retried_request_changes_nothing() {
     }
 }
 
-#[test(timed)]
-async fn a_server_that_is_down_is_reported_at_once_and_used_again() {
-    let redis = EngineOnRedis::new().await;
-    let target = target(Layout::Redisson, "a");
-    let owner = owner();
-    redis.granted(&asking(&target, &owner)).await;
-
-    redis.server.kill();
-    let began = Instant::now();
-    // The first call may still use the connection that was just closed.
-    wait_until("a refusal that surely did nothing", LONG_TIMEOUT, async || {
-        let outcome = redis.acquire(&asking(&target, &owner)).await;
-        if is_unreachable(&outcome, Effect::None) {
-            Ok(())
-        } else {
-            Err(outcome)
-        }
-    })
-    .await;
-    assert_in_time!(began.elapsed() < Duration::from_secs(2), "at once, not after the limit");
-
-    // A short timeout also holds during the reconnect backoff.
-    for _ in 0..20 {
-        let began = Instant::now();
-        let outcome = acquire_within(&redis, &asking(&target, &owner), Duration::from_millis(50)).await;
-        assert!(is_unreachable(&outcome, Effect::None), "{outcome:?}");
-        assert_in_time!(began.elapsed() < LIMIT, "{:?}", began.elapsed());
-    }
-
-    redis.server.restart_empty();
-    wait_until("a grant", LONG_TIMEOUT, async || {
-        redis.acquire(&asking(&target, &owner)).await
-    })
-    .await;
-}
-
 /// Without a TTL, the mark from a wrong clock would stop the job until somebody clears it.
 #[test(wire)]
 async fn a_mark_far_ahead_expires_even_if_it_can_then_be_evicted() {
