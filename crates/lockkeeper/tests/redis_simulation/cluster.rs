@@ -1,9 +1,10 @@
 //! A keeper on a cluster, of which one shard fails.
 
 use lockkeeper::{HoldState, Lease, Unlocked};
-use lockkeeper_redis_model::NodeId;
+use lockkeeper_redis_model::{DataKept, Fault, NodeId, Restart};
+use tokio::time::sleep;
 
-use crate::fixture::{Setup, Site, ms, secs, soon};
+use crate::fixture::{Setup, Site, ms, secs, soon, timed};
 
 /// A name in the shard of this master.
 fn name_on(site: &Site, master: NodeId) -> String {
@@ -34,4 +35,31 @@ async fn a_shard_that_is_down_fails_alone() {
     let guard = keeper.mutex(&names[2]).lock().await.unwrap();
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     assert_eq!(safe.unlock().await.unwrap(), Unlocked::Freed);
+}
+
+/// After a long outage, the attempts to reach the old address are seconds apart.
+#[test(paused)]
+async fn a_holder_checks_a_node_at_its_new_address_at_once() {
+    for outage in (7_000..12_000).step_by(500).map(ms) {
+        let site = Site::new(Setup::Cluster, 0);
+        let keeper = site.connect("").await.unwrap();
+        let guard = keeper.mutex(name_on(&site, 0)).lock().await.unwrap();
+        let restart = Restart {
+            moves: true,
+            ..Restart::keeping(DataKept::Nothing)
+        };
+
+        let down = site.begin(Fault::Down(0, restart));
+        sleep(outage).await;
+        site.end(down);
+        // The others tell the new address only when the node has begun to serve.
+        let frozen = [1, 2].map(|node| site.begin(Fault::Frozen(node)));
+        sleep(ms(2_100)).await;
+        for fault in frozen {
+            site.end(fault);
+        }
+
+        let (_, took) = timed(guard.lost()).await;
+        assert!(took < ms(1_500), "{outage:?}: {took:?}");
+    }
 }

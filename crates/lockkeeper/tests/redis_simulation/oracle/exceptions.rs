@@ -55,6 +55,8 @@ pub(crate) enum Exception {
     IdleHolderOnSilentConnection,
     /// After a restart, holders can overlap "if the new one's process starts in those seconds".
     NewProcessAfterRestart,
+    /// They also can if "the lock's slot moves" in those seconds.
+    SlotMovesAfterRestart,
     /// "A server restarts or is replaced, and does not tell": `INFO` is refused.
     ServerDoesNotTell,
     /// The same row: the replication ids do not show which of two masters was promoted, as after a restart of one.
@@ -75,13 +77,14 @@ pub(crate) enum Exception {
 
 type Predicate = fn(&Overlap<'_>) -> bool;
 
-const FOR_OVERLAPS: [(Exception, Predicate); 4] = [
+const FOR_OVERLAPS: [(Exception, Predicate); 5] = [
     (Exception::HolderCutOffFromRestart, holder_is_cut_off_from_restart),
     (
         Exception::IdleHolderOnSilentConnection,
         idle_holder_has_silent_connections,
     ),
     (Exception::NewProcessAfterRestart, process_is_new_after_restart),
+    (Exception::SlotMovesAfterRestart, slot_moves_after_restart),
     (Exception::ServerDoesNotTell, server_does_not_tell),
 ];
 
@@ -264,7 +267,11 @@ fn follows_slot_move(case: &Case<'_>, promotion: &Promotion) -> bool {
 fn holder_is_cut_off_from_restart(overlap: &Overlap<'_>) -> bool {
     overlap.restarts_of_granting_server().any(|run| {
         let since = run.started.saturating_sub(CONNECT_INTERVAL);
-        let mut obstacles = overlap.victim.obstacles(run.node, since, overlap.until);
+        // Only the other nodes of a cluster can tell a new address.
+        let servers = overlap.victim.scenario.deployment.servers();
+        let needed = servers
+            .filter(|node| *node == run.node || (run.has_moved && overlap.victim.scenario.setup == Setup::Cluster));
+        let mut obstacles = needed.flat_map(|node| overlap.victim.obstacles(node, since, overlap.until));
         let is_cut_off = obstacles.any(|record| !matches!(record.fault, Fault::Down(..)) || record.began > run.started);
 
         let mut answers = overlap.victim.answers(run.started, overlap.until).into_iter();
@@ -297,9 +304,18 @@ fn idle_holder_has_silent_connections(overlap: &Overlap<'_>) -> bool {
 
 fn process_is_new_after_restart(overlap: &Overlap<'_>) -> bool {
     overlap.restarts_of_granting_server().any(|run| {
+        // The server may have restarted again before the holder could check.
+        let is_later = |later: &&Run| later.node == run.node && later.started <= overlap.from;
+        let run = overlap.victim.history.runs.iter().rfind(is_later).unwrap_or(run);
         let is_new = overlap.rival.handshakes(run.node).all(|time| time >= run.started);
         is_new && overlap.until <= run.loaded + NEW_PROCESS_AFTER_RESTART
     })
+}
+
+fn slot_moves_after_restart(overlap: &Overlap<'_>) -> bool {
+    overlap
+        .restarts_of_granting_server()
+        .any(|run| run.node != overlap.granting_server() && overlap.until <= run.loaded + NEW_PROCESS_AFTER_RESTART)
 }
 
 fn server_does_not_tell(overlap: &Overlap<'_>) -> bool {

@@ -26,7 +26,9 @@ pub(super) fn for_split(overlap: &Overlap<'_>) -> Option<Exception> {
     // The keeper then has to check its holds.
     let end = overlap.until.saturating_sub(TIME_TO_CHECK);
     match overlap.victim.scenario.setup {
-        Setup::HostName if are_related(&split, overlap.from) => behind_host_name(&split, end),
+        Setup::HostName if are_related(&split, overlap.from) && are_related(&split, end) => {
+            behind_host_name(&split, end)
+        }
         Setup::HostName => (!have_settled(&split, end)).then_some(Exception::MastersLookUnrelated),
         Setup::Proxy => proxy_hides_the_move(&split, end).then_some(Exception::ProxyKeepsItsAddress),
         _ => None,
@@ -105,12 +107,18 @@ fn have_settled(split: &Split<'_>, end: Duration) -> bool {
     })
 }
 
-/// Only until the keeper has reached the promoted master. Without confirmation, it cannot keep its ids up to date.
+/// Only until the keeper could check its holds on the promoted master. Without confirmation, it cannot keep its ids up to date.
 fn proxy_hides_the_move(split: &Split<'_>, end: Duration) -> bool {
     let case = split.on_old;
-    let reached = case.first_question_to(split.new_master, split.promoted);
+    let could_check = |time| {
+        case.obstacles(split.new_master, time, time + TIME_TO_CHECK)
+            .next()
+            .is_none()
+    };
+    let mut handshakes = case.handshakes(split.new_master);
+    let has_reached = handshakes.any(|time| (split.promoted..=end).contains(&time) && could_check(time));
     let is_unconfirmed = case.scenario.confirmation == Confirmation::Off;
-    reached > end || is_unconfirmed || !are_related(split, end)
+    !has_reached || is_unconfirmed || !are_related(split, end)
 }
 
 /// The latest moment at which the keeper's resolver has given such answers for `length`, while it could reach `server`.

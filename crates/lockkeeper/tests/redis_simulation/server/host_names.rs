@@ -91,24 +91,53 @@ async fn a_new_master_that_refuses_a_connection_is_not_left() {
     assert!(!waiter.is_finished());
 }
 
+/// The name may have been rolled back, so that new processes lock on the old master.
 #[test(paused)]
-async fn a_stale_resolver_leads_back_only_once_the_new_master_is_gone() {
+async fn a_name_that_leads_back_to_an_unrelated_master_is_a_standoff() {
     let site = unrelated_masters();
     let client = keeper_on(&site, OLD).await;
     site.point_name(&[NEW]);
     wait_for_move(&site, &client, NEW).await;
+    let guard = client.mutex("held").lock().await.unwrap();
 
     site.point_name(&[OLD]);
-    wait_for_verdict(&site).await;
-    assert!(locks_on(&site, &client, NEW).await);
-
-    site.kill_clients(NEW);
-    assert!(locks_on(&site, &client, NEW).await, "new connections stay too");
+    timeout(secs(8), guard.lost()).await.unwrap();
+    let error = client.mutex("name").max_wait(secs(60)).lock().await.unwrap_err();
+    assert!(error.to_string().contains("demote one"), "{error}");
 
     site.crash(NEW);
-    let (guard, took) = timed(client.mutex("name").max_wait(secs(60)).lock()).await;
+    let guard = client.mutex("name").max_wait(secs(30)).lock().await;
     assert!(guard.is_ok() && site.has(OLD, "name"), "{guard:?}");
-    assert!((secs(15)..secs(25)).contains(&took), "{took:?}");
+}
+
+#[test(paused)]
+async fn a_master_that_freezes_briefly_is_not_left_for_one_that_is_listed_beside_it() {
+    let site = unrelated_masters();
+    let client = keeper_on(&site, OLD).await;
+    site.point_name(&[OLD, NEW]);
+
+    let frozen = site.begin(Fault::Frozen(OLD));
+    drop(client.mutex("name").max_wait(secs(10)).lock().await.unwrap_err());
+    site.end(frozen);
+
+    assert!(locks_on(&site, &client, OLD).await);
+}
+
+#[test(paused)]
+async fn a_silent_address_delays_no_lookup_and_gets_few_connections() {
+    for parameters in ["", "connect-timeout=10s"] {
+        let site = unrelated_masters();
+        site.point_name(&[OLD]);
+        let client = site.connect(parameters).await.unwrap();
+        site.begin(Fault::Frozen(NEW));
+        site.point_name(&[OLD, NEW]);
+
+        sleep(secs(60)).await;
+
+        assert!(site.lookups() >= 30, "{parameters}: {}", site.lookups());
+        let attempts = site.attempts(&client, Entrance::Node(NEW));
+        assert!((1..=12).contains(&attempts), "{parameters}: {attempts}");
+    }
 }
 
 #[test(paused)]
@@ -248,6 +277,22 @@ async fn a_standoff_ends_with_a_pause_once_only_one_master_is_left() {
         assert!(guard.is_ok() && site.has(master, "name"), "{end:?} {guard:?}");
         assert!(seconds.contains(&took.as_secs()), "{end:?} {took:?}");
     }
+}
+
+/// The restart gives the old master another replication id, so only the keeper's memory links the two.
+#[test(paused)]
+async fn a_promoted_master_that_was_given_up_is_followed_again() {
+    let site = Site::new(Setup::HostName, 1);
+    let client = moved_keeper(&site).await;
+    site.restart(OLD, DataKept::All);
+    site.point_name(&[OLD]);
+    let frozen = site.begin(Fault::Frozen(NEW));
+    drop(client.mutex("name").max_wait(secs(60)).lock().await.unwrap());
+
+    site.end(frozen);
+    site.point_name(&[NEW]);
+
+    wait_for_move(&site, &client, NEW).await;
 }
 
 #[test(paused)]

@@ -91,7 +91,14 @@ fn in_slot(
         let result = 'redirects: {
             for _ in 0..MAX_REDIRECTS {
                 let timeout = until.saturating_duration_since(Instant::now());
-                let result = engine.perform(origin, step.clone(), timeout).await;
+                let result = tokio::select! {
+                    biased;
+                    result = engine.perform(origin, step.clone(), timeout) => result,
+                    successor = shards.successor_of(&engine, slot) => {
+                        (engine, may_have_run) = (successor, true);
+                        continue;
+                    }
+                };
 
                 // A redirect is normally the error of the whole step. But a step that renews several holds has a result
                 // for each of them, so a redirect may also be inside its reply.

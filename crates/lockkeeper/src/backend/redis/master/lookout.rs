@@ -11,6 +11,8 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use redis::Value;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -24,6 +26,7 @@ use crate::backend::redis::refusal::not_connected;
 use crate::backend::redis::reply::{Role, info_field};
 use crate::base::random::HashMap;
 use crate::base::task::join_all;
+use crate::base::timeouts::CONNECT_INTERVAL;
 use crate::connect::ask_resolver;
 use crate::engine::StepError;
 
@@ -42,16 +45,21 @@ pub(in crate::backend::redis) struct Lookout {
     rounds: u32,
     rounds_since_hint: u32,
     /// The servers that the last round has asked. A replica is asked in each, because it may be promoted.
-    connections: HashMap<SocketAddr, DriverConnection>,
+    watched: HashMap<SocketAddr, Watch>,
     /// The addresses that need no watching, and whether each leads to the current master.
     settled: HashMap<SocketAddr, bool>,
     /// The number of the [`Master`] for which they were settled.
     settled_for: u64,
 }
 
-/// A server's reply, and the connection on which it can be asked again.
+enum Watch {
+    Idle(DriverConnection),
+    /// A slow server's question goes on in the next round. A fleet that began again each time could keep it silent.
+    Asking(BoxFuture<'static, Result<(DriverConnection, Role, ReportedRun), StepError>>),
+}
+
+/// A server's reply, and whether the rule has admitted it.
 struct Answer<'a> {
-    connection: DriverConnection,
     contact: Contact<'a>,
     is_admitted: bool,
 }
@@ -62,7 +70,7 @@ impl Lookout {
             current,
             rounds: 0,
             rounds_since_hint: u32::MAX,
-            connections: HashMap::default(),
+            watched: HashMap::default(),
             settled: HashMap::default(),
             settled_for: 0,
         }
@@ -107,35 +115,37 @@ impl Lookout {
             (state.rule.misses, is_rival_at_home)
         });
 
-        let mut open = std::mem::take(&mut self.connections);
+        let mut open = std::mem::take(&mut self.watched);
         let is_due = |address| (misses > 0 && misses % MISSES_TO_MOVE == 0) || !self.settled.contains_key(&address);
         let others: Vec<_> = listed
             .iter()
             .copied()
             .filter(|other| *other != home && is_due(*other))
             .collect();
-        let ask_other = |other: &SocketAddr| self.propose(&master, *other, &listed, open.remove(other));
+        let ask_other = |other: &SocketAddr| propose(&self.current, &master, *other, &listed, open.remove(other));
         let answers = join_all(others.iter().map(ask_other)).await;
 
         // The master's own history may have changed since its last handshake, so a rejection is not final yet.
         let needs_new_connection = is_rival_at_home || ROUNDS_AFTER_HINT.contains(&self.rounds_since_hint);
-        let has_rejected = answers.iter().flatten().any(|answer| !answer.is_admitted);
-        if (has_rejected || needs_new_connection) && !master.retired.initialized() {
-            let connection = open.remove(&home).filter(|_| !needs_new_connection);
-            if let Ok(answer) = self.propose(&master, home, &listed, connection).await
-                && has_rejected
-            {
-                self.connections.insert(home, answer.connection);
-            }
+        let has_rejected = answers
+            .iter()
+            .flat_map(|(answer, _)| answer)
+            .any(|answer| !answer.is_admitted);
+        let watch = (open.remove(&home)).filter(|watch| !needs_new_connection || watch.is_asking());
+        let is_due = has_rejected || needs_new_connection || watch.as_ref().is_some_and(Watch::is_asking);
+        if is_due && !master.retired.initialized() {
+            let (_, watch) = propose(&self.current, &master, home, &listed, watch).await;
+            let watch = watch.filter(|watch| has_rejected || watch.is_asking());
+            self.watched.extend(watch.map(|watch| (home, watch)));
         }
 
-        for (address, answer) in others.into_iter().zip(answers) {
+        for (address, (answer, watch)) in others.into_iter().zip(answers) {
+            self.watched.extend(watch.map(|watch| (address, watch)));
             match answer {
                 Ok(mut answer) => {
                     answer.is_admitted = answer.is_admitted || self.current.admit(&master, &answer.contact).is_ok();
-                    if self.needs_watching(&answer) {
-                        self.connections.insert(address, answer.connection);
-                    } else {
+                    if !self.needs_watching(&answer) {
+                        self.watched.remove(&address);
                         self.settled.insert(address, answer.is_admitted);
                     }
                 }
@@ -152,31 +162,49 @@ impl Lookout {
         *role == Role::Replica
             || (!answer.is_admitted && run.as_ref().is_ok_and(|run| is_related(run) || run.uptime < RECENT))
     }
+}
 
-    /// Asks a server who it is, and has it judged.
-    async fn propose<'a>(
-        &self,
-        master: &Master,
-        address: SocketAddr,
-        listed: &'a [SocketAddr],
-        connection: Option<DriverConnection>,
-    ) -> Result<Answer<'a>, StepError> {
-        let limit = master.config.options.connect_timeout.max(LOOKUP_INTERVAL);
-        let result = timeout(limit, ask(&master.config, address, connection)).await;
-        let result = result.unwrap_or_else(|_| Err(StepError::no_answer(address, limit)));
-        let (connection, role, run) = result.inspect_err(|error| self.current.note_failure(Some(address), error))?;
+/// Asks a server who it is, and has it judged. Also returns how to ask it in the next round.
+async fn propose<'a>(
+    current: &CurrentMaster,
+    master: &Master,
+    address: SocketAddr,
+    listed: &'a [SocketAddr],
+    watch: Option<Watch>,
+) -> (Result<Answer<'a>, StepError>, Option<Watch>) {
+    let mut question = match watch {
+        Some(Watch::Asking(question)) => question,
+        Some(Watch::Idle(connection)) => ask_in_time(master.config.clone(), address, Some(connection)).boxed(),
+        None => ask_in_time(master.config.clone(), address, None).boxed(),
+    };
+    let (reply, watch) = match timeout(LOOKUP_INTERVAL, &mut question).await {
+        Ok(Ok((connection, role, run))) => (Ok((role, run)), Some(Watch::Idle(connection))),
+        Ok(Err(error)) => (Err(error), None),
+        Err(_) => (
+            Err(StepError::no_answer(address, LOOKUP_INTERVAL)),
+            Some(Watch::Asking(question)),
+        ),
+    };
 
+    let reply = reply.inspect_err(|error| current.note_failure(Some(address), error));
+    let answer = reply.map(|(role, run)| {
         let contact = Contact {
             address: Some(address),
             listed,
             role,
             run: Ok(run),
         };
-        Ok(Answer {
-            is_admitted: self.current.admit(master, &contact).is_ok(),
-            connection,
+        Answer {
+            is_admitted: current.admit(master, &contact).is_ok(),
             contact,
-        })
+        }
+    });
+    (answer, watch)
+}
+
+impl Watch {
+    const fn is_asking(&self) -> bool {
+        matches!(self, Self::Asking(_))
     }
 }
 
@@ -187,6 +215,20 @@ async fn look_up(master: &Master) -> Option<Vec<SocketAddr>> {
     };
     // This has no timeout, because the system's lookup would go on, and each further one would block a thread.
     ask_resolver(host, port).await.ok().filter(|listed| !listed.is_empty())
+}
+
+async fn ask_in_time(
+    config: RedisConfig,
+    address: SocketAddr,
+    open: Option<DriverConnection>,
+) -> Result<(DriverConnection, Role, ReportedRun), StepError> {
+    // A connection that has fallen silent is replaced soon.
+    let limit = match open {
+        Some(_) => LOOKUP_INTERVAL,
+        None => config.options.connect_timeout.max(CONNECT_INTERVAL),
+    };
+    let result = timeout(limit, ask(&config, address, open)).await;
+    result.unwrap_or_else(|_| Err(StepError::no_answer(address, limit)))
 }
 
 async fn ask(

@@ -4,12 +4,11 @@
 //! |---|---|
 //! | a replica of the master that was promoted | at once |
 //! | another one that was promoted from the same old master | once the name no longer lists the master |
-//! | the master's *predecessor*, from which it was promoted | after a [standoff](Standoff) |
+//! | a *predecessor*: the master was promoted from it, or the keeper has left it | after a [standoff](Standoff) |
 //! | another run at the master's address | if it is younger, or the keeper has lost a connection there |
-//! | an unrelated one at another address | after three lookups without the master, or if that is silent |
-//! | an unrelated one that the keeper has left | after five minutes of such lookups |
+//! | an unrelated one at another address | after three lookups without the master, or one if that is silent |
 //!
-//! The last two, and a predecessor, also take over from a master that was demoted or is gone.
+//! The last, and a predecessor, also take over from a master that was demoted or is gone.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -122,6 +121,8 @@ pub(super) struct MasterRule {
     former_address: Option<(SocketAddr, Moment)>,
     /// The ids of the masters that the keeper has moved away from.
     left: HashSet<Arc<str>>,
+    /// The id of the master from which it has moved back to a predecessor. If that restarts, no history links the two.
+    successor: Option<Arc<str>>,
 }
 
 impl MasterRule {
@@ -135,6 +136,11 @@ impl MasterRule {
     fn is_predecessor(&self, address: Option<SocketAddr>, found: &ReportedRun) -> bool {
         (found.history.as_ref()).is_some_and(|history| self.predecessors.contains(history))
             || self.former_address.is_some_and(|(former, _)| Some(former) == address)
+            || self.left.contains(&found.id)
+    }
+
+    fn is_promoted(&self, found: &ReportedRun, current: &ReportedRun) -> bool {
+        found.was_replica_of(current) || self.successor.as_ref() == Some(&found.id)
     }
 
     /// Whether a master is a predecessor, or was promoted from one.
@@ -183,7 +189,7 @@ impl MasterRule {
         let is_at_same_address = contact.listed.is_empty() || contact.address == self.address;
         let is_current_listed = contact.lists(self.address);
         let is_younger = current.is_older_than(found, now);
-        let is_promoted = found.was_replica_of(&current.reported);
+        let is_promoted = self.is_promoted(found, &current.reported);
         let is_related = is_promoted || self.is_related(contact.address, found);
 
         // Some proxies report another id on each connection.
@@ -206,9 +212,7 @@ impl MasterRule {
         }
 
         match self.health {
-            _ if self.left.contains(&found.id) => SECOND_MASTER,
             _ if self.misses >= MISSES_TO_MOVE => MOVE,
-            Health::Silent { since, until } if is_current_listed && until.since(since) >= LOOKUP_INTERVAL => RESTART,
             _ if is_current_listed => SECOND_MASTER,
             Health::Silent { .. } if is_younger && found.uptime < RECENT => RESTART,
             // The keepers that still reach the master need their three lookups.
@@ -266,17 +270,18 @@ impl MasterRule {
 
     /// Remembers the `old` master, which the keeper leaves for the one that it has `found` at `address`.
     fn leave(&mut self, old: &ReportedRun, address: Option<SocketAddr>, found: &ReportedRun, now: Moment) {
-        self.left.insert(Arc::clone(&old.id));
-        self.left.remove(&found.id);
-
-        let is_promoted = found.was_replica_of(old);
+        let is_promoted = self.is_promoted(found, old);
+        self.successor = None;
         if !is_promoted && self.is_predecessor(address, found) {
+            self.successor = Some(Arc::clone(&old.id));
             self.predecessors.clear();
         } else if is_promoted || self.is_related(address, found) {
             self.predecessors.extend(old.history.clone());
             self.former_address = self.address.map(|address| (address, now));
         }
         self.former_address.take_if(|(former, _)| Some(*former) == address);
+        self.left.insert(Arc::clone(&old.id));
+        self.left.remove(&found.id);
     }
 
     /// Notes a master that is not admitted. A predecessor in place of the current one is a standoff.
