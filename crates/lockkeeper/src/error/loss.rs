@@ -21,7 +21,8 @@ pub enum LossReason {
     /// hold also ends this way if the outcome of its upgrade is unknown.
     #[error("the server has no record of it")]
     GoneOnServer,
-    /// The hold reached its [maximum hold time](crate::Mutex::max_hold).
+    /// The hold reached its [maximum hold time](crate::Mutex::max_hold), or a [view](crate::HoldView) has kept it for
+    /// five minutes after its work was told to stop.
     #[error("its maximum hold time was reached")]
     MaxHoldReached,
     /// This process is a forked child of the holder. The hold stays with the parent.
@@ -34,8 +35,8 @@ pub enum LossReason {
     /// [`Job::repeat`](crate::Job::repeat).
     #[error("its holder has resigned")]
     Resigned,
-    /// The guard was unlocked, dropped, upgraded, downgraded or left to expire. Only a [view](crate::HoldView) that
-    /// outlives its guard reports this.
+    /// The guard was unlocked, dropped, upgraded, downgraded or left to expire, or its work has returned. Only a
+    /// [view](crate::HoldView) that outlives its guard reports this.
     #[error("it was released")]
     Released,
 }

@@ -10,7 +10,7 @@ use futures_util::future::{BoxFuture, join_all};
 
 use crate::base::lease::Lease;
 use crate::error::Error;
-use crate::object::hold_view::{HoldView, remaining, worst};
+use crate::object::hold_view::{loss_of, remaining, worst};
 use crate::service::hold::{HoldState, Unlocked};
 use crate::service::wait_queue::GuardInner;
 
@@ -82,7 +82,7 @@ pub(crate) fn extend(inner: &Arc<GuardInner>, duration: Duration) -> BoxFuture<'
             biased;
             // During an outage, both branches end at the guard's deadline. The loss comes first, because it tells the
             // caller more than the error of the request.
-            reason = HoldView::new(inner.parts(), ()).lost() => Err(inner.lost_error(reason)),
+            reason = loss_of(inner.parts()) => Err(inner.lost_error(reason)),
             extended = inner.extend(terms) => extended,
         }
     })

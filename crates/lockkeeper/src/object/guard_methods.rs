@@ -87,7 +87,8 @@ macro_rules! hold_methods {
 
             /// Completes when the hold is lost, no later than the deadline.
             ///
-            /// The future is cancel safe. It does not borrow the guard, so it can move to another task.
+            /// The future is cancel safe. It does not borrow the guard, so it can move to another task. It
+            /// keeps no lock once the guard is dropped.
             ///
             /// # Examples
             /// ```
@@ -111,10 +112,11 @@ macro_rules! hold_methods {
             /// ```
             #[inline]
             pub fn lost(&self) -> impl Future<Output = $crate::LossReason> + Send + use<> {
-                self.view().lost()
+                $crate::object::hold_view::loss_of($crate::object::guard::Holds::parts(&self.0))
             }
 
-            /// Returns a read-only view of the hold that does not delay an ordinary release.
+            /// Returns a read-only view of the hold. If the guard is dropped instead of unlocked, the view
+            /// [keeps the lock](crate::HoldView).
             #[must_use]
             pub fn view(&self) -> $crate::HoldView<$token> {
                 $crate::HoldView::new($crate::object::guard::Holds::parts(&self.0), $token_of(self))
@@ -167,7 +169,7 @@ macro_rules! hold_methods {
                 $crate::object::guard::extend_all($crate::object::guard::Holds::parts(&self.0), duration).await
             }
 
-            /// Releases the hold and returns the outcome.
+            /// Releases the hold and returns the outcome. This says that the work is done, so no view keeps the lock.
             ///
             /// If the reply is lost, the release is retried. If the first request had succeeded, the retry finds
             /// nothing and the result is [`Unlocked::Ended`].

@@ -15,18 +15,20 @@ use crate::base::token::Token;
 use crate::error::LossReason;
 use crate::service::Core;
 use crate::service::hold::{Hold, HoldState};
+use crate::service::hold_users::Viewer;
 use crate::service::wait_queue::GuardInner;
 
 /// A read-only view of a hold, for work that runs under a lock.
 ///
 /// It is cheap to clone and can be sent to other tasks. None of its methods sends a request.
 ///
-/// **Work that outlives its future, as in `spawn_blocking`, should keep a view until it has stopped.** After a
-/// resignation, [`close`](crate::Keeper::close) or the cancellation of `run` or `carry`, the lock is released only when
-/// all views are dropped. It is no longer renewed, so a forgotten view keeps it for the rest of the lease. After a
-/// loss, the release waits for at most the [`margin`](Self::margin).
+/// **A view keeps its lock.** So work that outlives its future, as in `spawn_blocking`, should keep a view until it has
+/// stopped. Only an `unlock`, or work that returns `Ok`, releases the lock in spite of a view. If the work fails, panics
+/// or is cancelled, the guard is dropped, the leader resigns or the keeper closes, the lock is renewed until all views
+/// are dropped. [`state`](Self::state) then tells the work to stop, and the keeper gives up after five minutes. After a
+/// real loss, the release waits for at most the [`margin`](Self::margin).
 ///
-/// Otherwise a view does not delay the release: not if you unlock or drop the guard, nor if the work returns.
+/// To only watch a lock, keep the future of [`lost`](Self::lost), and drop the view.
 ///
 /// # Examples
 /// ```
@@ -90,7 +92,7 @@ impl From<HoldView> for HoldView<()> {
 
 impl<T> HoldView<T> {
     pub(super) fn new(guards: &[Arc<GuardInner>], only_token: T) -> Self {
-        let holds = guards.iter().map(SingleView::of).collect();
+        let holds = guards.iter().map(|guard| SingleView::of(guard, Viewer::View)).collect();
         Self { holds, only_token }
     }
 
@@ -121,7 +123,9 @@ impl<T> HoldView<T> {
         self.holds.iter().map(SingleView::remaining).min().unwrap_or_default()
     }
 
-    /// The state of the hold by the local clock. A released hold is reported as lost, with [`LossReason::Released`].
+    /// The state of the hold by the local clock. `Lost` tells the work to stop, even if this view still keeps the lock.
+    ///
+    /// After an unlock, a dropped guard or an error of the work, the reason is [`LossReason::Released`].
     #[must_use]
     pub fn state(&self) -> HoldState {
         worst(self.holds.iter().map(SingleView::state))
@@ -138,23 +142,13 @@ impl<T> HoldView<T> {
 
     /// Completes when the hold is lost, no later than the deadline.
     ///
-    /// It also completes when the keeper is closed, the candidate resigns, or `run` or `carry` is cancelled, but never
-    /// if the lock is released normally. The future is cancel safe, and counts as a view until it completes.
+    /// It also completes when the keeper is closed, the candidate resigns, or `run` or `carry` is cancelled or panics.
+    /// The release then waits for it, as for a view. After an unlock, it never completes. After an error of the work or
+    /// a dropped guard, it keeps no lock, and completes only if the lock is really lost while a view is left.
+    ///
+    /// The future is cancel safe.
     pub fn lost(&self) -> impl Future<Output = LossReason> + Send + use<T> {
-        let holds = Arc::clone(&self.holds);
-        async move {
-            select_all(holds.iter().map(SingleView::ended).map(Box::pin)).await;
-            if let HoldState::Lost(reason) = worst(holds.iter().map(SingleView::state))
-                && reason != LossReason::Released
-            {
-                return reason;
-            }
-
-            // The hold was released normally, so this future never completes. Drop the views first, because they would
-            // keep the keeper's thread and connections alive.
-            drop(holds);
-            std::future::pending().await
-        }
+        first_loss(self.holds.iter().map(SingleView::watcher).collect())
     }
 
     /// Each hold, with the current time on its keeper's clock.
@@ -182,27 +176,57 @@ impl<T> fmt::Debug for HoldView<T> {
     }
 }
 
+/// Like [`HoldView::lost`], without making a view first.
+pub(super) fn loss_of(guards: &[Arc<GuardInner>]) -> impl Future<Output = LossReason> + Send + use<> {
+    let watch = |guard: &Arc<GuardInner>| SingleView::of(guard, Viewer::Watcher);
+    first_loss(guards.iter().map(watch).collect())
+}
+
+async fn first_loss(watchers: Vec<SingleView>) -> LossReason {
+    select_all(watchers.iter().map(SingleView::ended).map(Box::pin)).await;
+    if let HoldState::Lost(reason) = worst(watchers.iter().map(SingleView::state))
+        && reason != LossReason::Released
+    {
+        return reason;
+    }
+
+    // The hold was released normally, so this future never completes. Drop the watchers first, because they would keep
+    // the keeper's thread and connections alive.
+    drop(watchers);
+    std::future::pending().await
+}
+
 /// The view of a single hold.
 struct SingleView {
     hold: Arc<Hold>,
     core: Arc<Core>,
     token: Token,
+    viewer: Viewer,
 }
 
 impl Drop for SingleView {
     fn drop(&mut self) {
-        self.hold.users.remove_view(self.token, &self.core.flush);
+        self.hold.users.remove_viewer(self.token, self.viewer);
     }
 }
 
 impl SingleView {
-    fn of(guard: &Arc<GuardInner>) -> Self {
-        guard.hold.users.add_view(guard.token);
+    fn new(hold: &Arc<Hold>, core: &Arc<Core>, token: Token, viewer: Viewer) -> Self {
+        hold.users.add_viewer(token, viewer);
         Self {
-            hold: Arc::clone(&guard.hold),
-            core: Arc::clone(guard.core()),
-            token: guard.token,
+            hold: Arc::clone(hold),
+            core: Arc::clone(core),
+            token,
+            viewer,
         }
+    }
+
+    fn of(guard: &GuardInner, viewer: Viewer) -> Self {
+        Self::new(&guard.hold, guard.core(), guard.token, viewer)
+    }
+
+    fn watcher(&self) -> Self {
+        Self::new(&self.hold, &self.core, self.token, Viewer::Watcher)
     }
 
     fn name(&self) -> &str {
@@ -235,7 +259,8 @@ impl SingleView {
             // Register for changes before reading the state, so that no change in between is missed.
             let mut changed = pin!(self.hold.changes().notified());
             changed.as_mut().enable();
-            if let HoldState::Lost(_) = self.state() {
+            let has_ended = matches!(self.state(), HoldState::Lost(_));
+            if has_ended && (!self.hold.is_left_to_views() || !self.hold.is_of_this_process()) {
                 return;
             }
 

@@ -78,7 +78,8 @@ run_and_carry! {
         /// type can also hold Lockkeeper's [`Error`], such as `anyhow::Error`. `Ok` means that the work succeeded and
         /// that no loss of the lock was detected. In an HTTP handler, use [`carry`](Self::carry) instead.
         ///
-        /// The lock is released only after the work's future is dropped. If the server does not confirm the release
+        /// The lock is released only after the work's future is dropped. Unless the work returns `Ok`, the release also
+        /// waits for its [views](HoldView), but the call does not. If the server does not confirm the release
         /// within the response timeout, the call still returns the work's result, and leaves the release to the keeper.
         /// If the lock then turns out to be gone, the loss is not reported to the caller.
         ///

@@ -41,8 +41,8 @@ pub enum Unlocked {
     Freed,
     /// The lock was handed off to the next caller in this process, without a release.
     HandedOff,
-    /// After re-entry, another guard of the same hold still exists, or a view of work that was cancelled. No loss is
-    /// known, but the server was not asked.
+    /// After re-entry, another guard of the same hold still exists, or a view of work that has failed or was cancelled.
+    /// No loss is known, but the server was not asked.
     StillHeld,
     /// The hold has ended on the server. A reply was lost, so it is unknown whether this call ended it.
     Ended,
@@ -88,6 +88,8 @@ pub(crate) struct Hold {
     pub(crate) users: HoldUsers,
     /// If a release and a loss race, the one that sets this first counts.
     end: OnceLock<HoldEnd>,
+    /// How the hold has really ended, if `end` is only an [interruption](HoldEnd::is_interruption).
+    later_end: OnceLock<HoldEnd>,
     changed: Notify,
     lost: Notify,
 }
@@ -126,6 +128,7 @@ impl Hold {
             longest_lease_ms: AtomicU64::new(grant.attempt.step.lease_ms),
             users: HoldUsers::new(),
             end: OnceLock::new(),
+            later_end: OnceLock::new(),
             changed: Notify::new(),
             lost: Notify::new(),
             grant,
@@ -157,7 +160,7 @@ impl Hold {
     pub(crate) fn state(&self, now: Moment) -> HoldState {
         if self.max_deadline().is_some_and(|end| now >= end) {
             self.end(&HoldEnd::Expired(LossReason::MaxHoldReached));
-        } else if now >= self.deadline() && self.is_live() {
+        } else if now >= self.deadline() && self.is_kept() {
             self.end(&HoldEnd::Expired(self.why_expired(now)));
         }
 
@@ -171,6 +174,7 @@ impl Hold {
         }
 
         match self.end.get() {
+            Some(end @ HoldEnd::LeftToViews) => HoldState::Lost(self.later_end.get().unwrap_or(end).reason()),
             Some(end) => HoldState::Lost(end.reason()),
             None if now >= doubtful_from => HoldState::Doubtful,
             None => HoldState::Held,
@@ -206,6 +210,11 @@ impl Hold {
         matches!(self.state(now), HoldState::Lost(_))
     }
 
+    /// Like [`is_kept`](Self::is_kept), but first marks the hold as lost if its deadline has passed.
+    pub(crate) fn is_kept_at(&self, now: Moment) -> bool {
+        !self.is_lost(now) || self.is_kept()
+    }
+
     /// Until when the holder may rely on both its lease and its session.
     pub(crate) fn deadline(&self) -> Moment {
         match &self.grant.session {
@@ -238,12 +247,12 @@ impl Hold {
         of_session.fold(self.spec().terms.effective_margin(), Ord::min)
     }
 
-    /// Until when the server certainly keeps the hold without another renewal.
+    /// When the lease ends without another renewal. A session can end earlier.
     pub(super) fn end_of_lease(&self) -> Moment {
-        self.deadline().plus(self.margin())
+        self.deadline.get().plus(self.margin())
     }
 
-    pub(super) fn is_of_this_process(&self) -> bool {
+    pub(crate) fn is_of_this_process(&self) -> bool {
         !self.users.are_inherited()
     }
 
@@ -264,6 +273,20 @@ impl Hold {
         self.end.get().is_none()
     }
 
+    /// Whether the keeper still keeps the hold on the server: it is live, or is healthy and waits for its work to stop.
+    pub(crate) fn is_kept(&self) -> bool {
+        self.last_end().is_none_or(HoldEnd::is_interruption)
+    }
+
+    /// Whether only its views keep the hold, and nobody has told their `lost` futures.
+    pub(crate) fn is_left_to_views(&self) -> bool {
+        self.last_end() == Some(&HoldEnd::LeftToViews)
+    }
+
+    fn last_end(&self) -> Option<&HoldEnd> {
+        self.later_end.get().or_else(|| self.end.get())
+    }
+
     pub(super) fn is_released(&self) -> bool {
         self.end.get() == Some(&HoldEnd::Released)
     }
@@ -274,13 +297,19 @@ impl Hold {
     }
 
     fn time_left(&self) -> Option<TimeLeft> {
-        self.end.get().map(|end| end.rules().time_left)
+        self.last_end().map(|end| end.rules().time_left)
     }
 
-    /// Ends the hold, unless it has already ended.
-    pub(super) fn end(&self, why: &HoldEnd) {
+    /// Marks the hold as lost, unless it has already ended. An interruption does not hide the loss.
+    pub(super) fn end(&self, loss: &HoldEnd) {
+        if !self.end_first(loss) {
+            self.end_later(loss);
+        }
+    }
+
+    fn end_first(&self, why: &HoldEnd) -> bool {
         if self.end.set(why.clone()).is_err() {
-            return;
+            return false;
         }
 
         self.changed.notify_waiters();
@@ -289,6 +318,14 @@ impl Hold {
         }
         self.log_end_of_term(why);
         self.report(why);
+        true
+    }
+
+    fn end_later(&self, why: &HoldEnd) {
+        if self.is_kept() && self.later_end.set(why.clone()).is_ok() {
+            self.changed.notify_waiters();
+            self.report(why);
+        }
     }
 
     /// Counts a loss that only the release has found, by a reply that arrives at `now`.
@@ -334,11 +371,14 @@ impl Hold {
         self.is_provisional && self.deadline.get() <= self.grant.since.plus(self.grant.trusted)
     }
 
-    /// Tells the holder to stop. A hold whose deadline has passed by `now` is lost for that reason instead.
-    pub(super) fn interrupt(&self, why: &HoldEnd, now: Moment) {
-        if !self.is_lost(now) {
-            self.end(why);
-        }
+    /// Tells the holder to stop. Returns false if the hold has ended otherwise, as by its deadline.
+    pub(super) fn interrupt(&self, why: &HoldEnd, now: Moment) -> bool {
+        !self.is_lost(now) && self.end_first(why)
+    }
+
+    /// Ends a hold that has wound down, just before its release.
+    pub(super) fn stop_keeping(&self) {
+        self.end_later(&HoldEnd::Released);
     }
 
     /// Marks the hold as released, or returns why it is lost by `now`.
@@ -347,7 +387,7 @@ impl Hold {
             return Err(reason);
         }
 
-        self.end(&HoldEnd::Released);
+        self.end_first(&HoldEnd::Released);
         match self.end.get() {
             Some(HoldEnd::Released) | None => Ok(()),
             Some(loss) => Err(loss.reason()),
@@ -358,7 +398,7 @@ impl Hold {
     ///
     /// The deadline never moves back. A lost hold stays lost, because its holder may already have been told.
     pub(crate) fn confirm(&self, sent: Moment, trusted: Duration, now: Moment) {
-        if !self.is_lost(now) {
+        if self.is_kept_at(now) {
             let deadline = sent.plus(trusted).or_earlier(self.max_deadline());
             self.deadline.raise(deadline);
             self.doubtful_from.set(renewal_overdue(self.spec(), sent));

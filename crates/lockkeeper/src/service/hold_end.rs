@@ -2,11 +2,13 @@
 
 use crate::error::LossReason;
 
-/// Why a hold has ended.
+/// Why the users of a hold must no longer rely on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum HoldEnd {
-    /// Its guard was unlocked, dropped or forgotten.
+    /// Its holder is done, or nothing is left of its work.
     Released,
+    /// Its guard was dropped or its work has failed, and a view is left.
+    LeftToViews,
     /// Its leader has resigned, or its work was cut short.
     Resigned,
     KeeperClosed,
@@ -40,9 +42,14 @@ pub(super) struct EndRules {
 }
 
 impl HoldEnd {
+    /// Whether this only tells the work to stop. The hold stays, and is renewed, while it winds down.
+    pub(super) const fn is_interruption(&self) -> bool {
+        matches!(self, Self::LeftToViews | Self::Resigned | Self::KeeperClosed)
+    }
+
     pub(super) const fn rules(&self) -> EndRules {
         let (report, time_left) = match self {
-            Self::Released | Self::Resigned => (Report::Silent, TimeLeft::RestOfLease),
+            Self::Released | Self::LeftToViews | Self::Resigned => (Report::Silent, TimeLeft::RestOfLease),
             Self::KeeperClosed => (Report::Info, TimeLeft::RestOfLease),
             Self::Expired(_) => (Report::Warning, TimeLeft::Margin),
             Self::GoneOnServer => (Report::Warning, TimeLeft::Nothing),
@@ -54,7 +61,7 @@ impl HoldEnd {
     /// What the guard and its views report.
     pub(super) fn reason(&self) -> LossReason {
         match self {
-            Self::Released => LossReason::Released,
+            Self::Released | Self::LeftToViews => LossReason::Released,
             Self::Resigned => LossReason::Resigned,
             Self::KeeperClosed => LossReason::KeeperClosed,
             Self::Expired(reason) => reason.clone(),

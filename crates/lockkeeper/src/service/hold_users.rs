@@ -1,27 +1,35 @@
 //! Tracks who still uses a hold, so that the keeper does not release it under work that is still running.
 
-use std::sync::{Arc, Mutex};
+use std::fmt;
+use std::sync::Mutex;
 
 use tokio::sync::Notify;
 
-use super::flush::{Flush, Unflushed};
 use super::lock;
 use super::meters::Label;
 use crate::base::Locked;
 use crate::base::task::notified_until;
 use crate::base::token::Token;
 
-/// The newest guard of a hold, and its views.
+/// The newest guard of a hold, and its viewers.
 ///
-/// The views of a guard that has handed the hold off do not count. Their holder has released the lock.
-#[derive(Debug)]
+/// The viewers of a guard that has handed the hold off do not count. Their holder has released the lock.
 pub(crate) struct HoldUsers {
     state: Mutex<Users>,
     changed: Notify,
     fork: forkguard::Guard,
 }
 
-#[derive(Debug, Default)]
+/// What can read a hold without being its guard. A later variant is a stronger sign that work is running.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Viewer {
+    /// A pending `lost` future.
+    #[default]
+    Watcher,
+    View,
+}
+
+#[derive(Default)]
 struct Users {
     /// The token of the newest guard. Each local hand-off changes it.
     token: Option<Token>,
@@ -29,30 +37,54 @@ struct Users {
     label: Label,
     has_guard: bool,
     views: usize,
+    watchers: usize,
     is_writing_mark: bool,
     wait: Wait,
-    /// Makes the thread of the last user wait for the release, if it ends before that.
-    unflushed: Option<Unflushed>,
+    /// The weakest viewer for which a hold that winds down is kept.
+    awaited: Viewer,
+    /// Starts the release. The last user calls it, so that its next call finds the release in flight.
+    release: Option<Box<dyn FnOnce() + Send>>,
 }
 
 /// How far a hold that winds down has got with waiting for its users.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Wait {
     #[default]
     NotBegun,
     WithinMargin,
-    /// The margin has passed, but the hold is kept for its users until its lease ends.
+    /// The margin has passed, but the hold is kept for its users.
     Overdue,
+    /// The rest of its lease has passed too, so `close` and `resign` wait no longer.
+    Outlasted,
     /// The release has begun.
     Over,
 }
 
 impl Users {
-    const fn are_gone(&self) -> bool {
-        !self.has_guard && self.views == 0
+    const fn strongest_viewer(&self) -> Option<Viewer> {
+        match (self.views, self.watchers) {
+            (0, 0) => None,
+            (0, _) => Some(Viewer::Watcher),
+            _ => Some(Viewer::View),
+        }
     }
 
-    const fn is_awaited(&self) -> bool {
+    fn has_awaited_viewer(&self) -> bool {
+        self.strongest_viewer() >= Some(self.awaited)
+    }
+
+    fn are_gone(&self) -> bool {
+        !self.has_guard && !self.has_awaited_viewer()
+    }
+
+    const fn count_of(&mut self, viewer: Viewer) -> &mut usize {
+        match viewer {
+            Viewer::Watcher => &mut self.watchers,
+            Viewer::View => &mut self.views,
+        }
+    }
+
+    const fn keeps_callers_waiting(&self) -> bool {
         matches!(self.wait, Wait::WithinMargin | Wait::Overdue)
     }
 }
@@ -80,7 +112,7 @@ impl HoldUsers {
     pub(super) fn add_guard(&self, token: Token, label: Label) {
         let mut users = lock(&self.state);
         (users.token, users.label) = (Some(token), label);
-        (users.has_guard, users.views) = (true, 0);
+        (users.has_guard, users.views, users.watchers) = (true, 0, 0);
     }
 
     /// The label under which the events of the hold are counted now.
@@ -88,30 +120,38 @@ impl HoldUsers {
         self.of_this_process()?.label
     }
 
-    pub(super) fn remove_guard(&self, flush: &Arc<Flush>) {
-        self.remove(flush, |users| users.has_guard = false);
+    /// Returns the strongest viewer that is left.
+    pub(super) fn remove_guard(&self) -> Option<Viewer> {
+        let mut users = self.of_this_process()?;
+        users.has_guard = false;
+        let left = users.strongest_viewer();
+        self.note_departure(users);
+        left
     }
 
-    pub(crate) fn add_view(&self, token: Token) {
+    pub(crate) fn add_viewer(&self, token: Token, viewer: Viewer) {
         if let Some(mut users) = self.of_this_process().filter(|users| users.token == Some(token)) {
-            users.views += 1;
+            *users.count_of(viewer) += 1;
         }
     }
 
-    pub(crate) fn remove_view(&self, token: Token, flush: &Arc<Flush>) {
-        self.remove(flush, |users| users.views -= usize::from(users.token == Some(token)));
+    pub(crate) fn remove_viewer(&self, token: Token, viewer: Viewer) {
+        if let Some(mut users) = self.of_this_process().filter(|users| users.token == Some(token)) {
+            *users.count_of(viewer) -= 1;
+            self.note_departure(users);
+        }
     }
 
-    fn remove(&self, flush: &Arc<Flush>, change: impl FnOnce(&mut Users)) {
-        let Some(mut users) = self.of_this_process() else {
+    fn note_departure(&self, users: Locked<'_, Users>) {
+        if users.wait == Wait::NotBegun {
             return;
-        };
-        change(&mut users);
-        if users.views == 0 && users.is_awaited() {
-            if !users.has_guard {
-                users.unflushed = flush.begin();
-            }
-            drop(users);
+        }
+
+        let are_gone = users.are_gone();
+        drop(users);
+        if are_gone {
+            self.release();
+        } else {
             self.changed.notify_waiters();
         }
     }
@@ -119,19 +159,6 @@ impl HoldUsers {
     /// Whether the guard with this token has handed the hold off to another local caller.
     pub(crate) fn has_handed_off(&self, token: Token) -> bool {
         self.of_this_process().is_some_and(|users| users.token != Some(token))
-    }
-
-    pub(super) fn has_views(&self) -> bool {
-        self.of_this_process().is_some_and(|users| users.views > 0)
-    }
-
-    pub(super) fn are_gone(&self) -> bool {
-        lock(&self.state).are_gone()
-    }
-
-    /// Waits until no guard or view is left. Call [`begin_wait`](Self::begin_wait) first.
-    pub(super) async fn gone(&self) {
-        notified_until(&self.changed, || self.are_gone()).await;
     }
 
     pub(super) fn begin_mark_write(&self) {
@@ -152,39 +179,64 @@ impl HoldUsers {
         lock(&self.state).wait
     }
 
-    /// Announces the wait for the users. Returns true the first time.
-    pub(super) fn begin_wait(&self) -> bool {
+    /// Has `release` called when the guard and all viewers from `awaited` on are gone.
+    ///
+    /// Returns whether that has yet to happen. Only the first call has an effect, and later ones return false.
+    pub(super) fn begin_wait(&self, awaited: Viewer, release: Box<dyn FnOnce() + Send>) -> bool {
         let mut users = lock(&self.state);
-        let is_first = users.wait == Wait::NotBegun;
-        if is_first {
-            users.wait = Wait::WithinMargin;
+        if users.wait != Wait::NotBegun {
+            drop(users);
+            return false;
         }
-        is_first
+
+        (users.wait, users.awaited, users.release) = (Wait::WithinMargin, awaited, Some(release));
+        let are_gone = users.are_gone();
+        self.note_departure(users);
+        !are_gone
     }
 
-    pub(super) fn mark_overdue(&self) {
-        lock(&self.state).wait = Wait::Overdue;
-    }
-
-    /// Ends the wait. The caller keeps the result until the release is answered.
-    pub(super) fn end_wait(&self) -> Option<Unflushed> {
+    pub(super) fn advance_wait(&self, wait: Wait) {
         let mut users = lock(&self.state);
-        users.wait = Wait::Over;
-        let unflushed = users.unflushed.take();
+        users.wait = users.wait.max(wait);
         drop(users);
-
         self.changed.notify_waiters();
-        unflushed
+    }
+
+    /// Starts the release of a hold that winds down, whoever still uses it. Returns false if that has been done.
+    pub(super) fn release(&self) -> bool {
+        let Some(release) = lock(&self.state).release.take() else {
+            return false;
+        };
+        release();
+        self.advance_wait(Wait::Over);
+        true
+    }
+
+    /// Whether the hold is kept for a guard or a viewer that has outlasted its margin.
+    pub(super) fn are_overdue(&self) -> bool {
+        let users = lock(&self.state);
+        matches!(users.wait, Wait::Overdue | Wait::Outlasted) && !users.are_gone()
     }
 
     /// Waits until the release of a hold that winds down has begun.
     pub(crate) async fn wait_ended(&self) {
-        notified_until(&self.changed, || !lock(&self.state).is_awaited()).await;
+        notified_until(&self.changed, || matches!(self.wait(), Wait::NotBegun | Wait::Over)).await;
     }
 
-    /// Like [`wait_ended`](Self::wait_ended), but also returns if only the guard is left.
+    /// Like [`wait_ended`](Self::wait_ended), but at most for the rest of the lease.
+    pub(super) async fn wait_ended_or_outlasted(&self) {
+        notified_until(&self.changed, || !lock(&self.state).keeps_callers_waiting()).await;
+    }
+
+    /// Like [`wait_ended_or_outlasted`](Self::wait_ended_or_outlasted), but also returns if only the guard is left.
     pub(super) async fn views_gone(&self) {
-        let are_gone = |users: &Users| users.views == 0 || !users.is_awaited();
+        let are_gone = |users: &Users| !users.has_awaited_viewer() || !users.keeps_callers_waiting();
         notified_until(&self.changed, || are_gone(&lock(&self.state))).await;
+    }
+}
+
+impl fmt::Debug for HoldUsers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HoldUsers").finish_non_exhaustive()
     }
 }

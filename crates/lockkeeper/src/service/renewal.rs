@@ -131,7 +131,7 @@ impl Renewal {
                 // - It is a read hold that is being upgraded to a write hold (`is_converting`), which is expected to
                 //   remove it. If the upgrade fails without effect, it calls `add` again, which repeats this check.
                 if let Some(hold) = hold.upgrade()
-                    && !hold.is_lost(Moment::of(&*clock))
+                    && hold.is_kept_at(Moment::of(&*clock))
                     && !hold.is_converting.load(Ordering::Acquire)
                 {
                     hold.end(&HoldEnd::GoneOnServer);
@@ -231,9 +231,9 @@ impl Renewal {
 
         let mut schedule = lock(&self.schedule);
         // A hold may end while its renewal is in flight, and the reply must not put it back on the schedule. Ending a
-        // hold first makes `is_live` false, and then calls `remove`, which takes this lock. So either this check fails,
+        // hold first makes `is_kept` false, and then calls `remove`, which takes this lock. So either this check fails,
         // or `remove` runs after the insertion below.
-        if !hold.is_live() {
+        if !hold.is_kept() {
             return;
         }
 
@@ -274,7 +274,7 @@ impl Renewal {
         }
         drop(schedule);
 
-        due.retain(|hold| !hold.is_lost(now));
+        due.retain(|hold| hold.is_kept_at(now));
         for hold in due.extract_if(.., |hold| !hold.is_picked_up.load(Ordering::Acquire)) {
             self.schedule(&hold, now.plus(retry_pause(&hold, now)));
         }

@@ -6,7 +6,7 @@ use crate::HoldView;
 use crate::engine::SEMAPHORE;
 use crate::service::hold::Hold;
 
-/// A hold on which its holder may still rely.
+/// A hold that its keeper still keeps, also for work that was told to stop.
 #[derive(Debug)]
 pub struct ValidHold {
     pub(super) name: String,
@@ -21,7 +21,7 @@ pub struct ValidHold {
 /// The view's own methods mark a hold as lost once its deadline has passed. This function does not, so a test that
 /// calls it still shows what happens to a holder that never looks at its guard.
 pub fn valid_holds<T>(view: &HoldView<T>) -> Vec<ValidHold> {
-    let holds = view.holds().filter(|(hold, _)| hold.is_live());
+    let holds = view.holds().filter(|(hold, _)| hold.is_kept());
     let holds = holds.map(|(hold, now)| ValidHold {
         name: hold.target().name.as_str().to_owned(),
         ids: ids_of(hold),

@@ -1,18 +1,23 @@
-//! A healthy hold stays on the server while its guard or a view exists, but never for longer than its lease.
+//! A healthy hold is renewed while its guard or a view exists, but for at most five minutes once its work must stop.
 
+use std::assert_matches;
 use std::future::pending;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use lockkeeper::{Error, HoldState, HoldView, Keeper, Lease, LossReason, MutexGuard, Scope, Unlocked};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::fixture::fleet::{Fleet, SESSION_STORES, STORES, Store};
-use crate::fixture::{Warnings, duration_of, locking, ms, secs, spawn, timed};
+use crate::fixture::{Warnings, duration_of, hourly, locking, ms, secs, spawn, timed, within_an_hour};
 use crate::winding_down::{assert_just_after, stop_slowly};
 
 const LEASE: Duration = secs(30);
 const BATCH: Duration = secs(5);
+const LONG_BATCH: Duration = secs(45);
+const LONGEST: Duration = secs(300);
+const MARGIN: Duration = secs(1);
 const FOR_EVER: Duration = secs(3_600);
 
 const KEEPING: &str = "keeping a lock until its work stops";
@@ -24,7 +29,16 @@ async fn endless(hold: impl Into<HoldView<()>>, time_to_stop: Duration) -> Resul
     pending().await
 }
 
-/// Asserts that a lock was released when its lease ended. The lease was renewed at most a third of it earlier.
+/// Stands for a thread that keeps its view for `length`, and never looks at it.
+fn work_blindly(hold: impl Into<HoldView<()>>, length: Duration) -> JoinHandle<()> {
+    let hold = hold.into();
+    spawn(async move {
+        sleep(length).await;
+        drop(hold);
+    })
+}
+
+/// Asserts that a wait has ended with a lease, which was renewed at most a third of it earlier.
 #[track_caller]
 fn assert_within_the_lease(took: Duration) {
     assert!((LEASE * 2 / 3 - secs(1)..LEASE).contains(&took), "{took:?}");
@@ -69,7 +83,7 @@ async fn closing_waits_only_the_margin_for_the_guard_of_a_campaign(store: Store)
     let (report, took) = timed(keeper.close()).await;
     assert_just_after(took, secs(1));
     assert_eq!(report.unconfirmed, ["a"]);
-    assert_within_the_lease(duration_of(standby.election("a").campaign()).await);
+    assert_just_after(duration_of(standby.election("a").campaign()).await, LONGEST);
 }
 
 #[test(paused, model = STORES)]
@@ -94,7 +108,7 @@ enum Interruption {
 }
 
 #[test(paused, model = STORES)]
-async fn a_forgotten_view_costs_a_lease(store: Store) {
+async fn a_forgotten_view_costs_five_minutes_but_no_caller_waits_that_long(store: Store) {
     use Interruption::*;
     for interruption in [Close, Resignation, CancelledRun] {
         let fleet = Fleet::on(store);
@@ -113,13 +127,14 @@ async fn a_forgotten_view_costs_a_lease(store: Store) {
             began += secs(100);
             stop_slowly(candidacy.hold().unwrap(), FOR_EVER);
             match interruption {
-                Close => assert_eq!(keeper.close().await.unconfirmed, [""; 0]),
-                _ => candidacy.resign().await.unwrap(),
+                Close => assert_eq!(keeper.close().await.unconfirmed, ["a"]),
+                _ => assert_matches!(candidacy.resign().await, Err(Error::ReleaseUnconfirmed { .. })),
             }
+            assert_within_the_lease(began.elapsed());
         }
 
         let _next = standby.election("a").campaign().await.unwrap();
-        assert_within_the_lease(began.elapsed());
+        assert_just_after(began.elapsed(), LONGEST + MARGIN);
         assert_eq!(warnings.count(GIVING_UP), 1, "{interruption:?}");
     }
 }
@@ -194,7 +209,7 @@ async fn a_cancelled_run_without_a_view_of_its_own_hands_its_lock_off(store: Sto
 }
 
 #[test(paused, model = STORES)]
-async fn work_that_has_returned_releases_its_lock_in_spite_of_a_view(store: Store) {
+async fn work_that_has_succeeded_releases_its_lock_in_spite_of_a_view(store: Store) {
     let fleet = Fleet::on(store);
     let [keeper, other] = [(); 2].map(|()| fleet.keeper());
     let mutex = keeper.mutex("a");
@@ -276,4 +291,202 @@ async fn closing_releases_a_guard_that_was_never_picked_up(store: Store) {
 
     assert_eq!(keeper.close().await.freed, ["a"]);
     drop(other.mutex("a").try_lock().await.unwrap());
+}
+
+/// Where a program puts a timeout of two seconds on work that cannot be cancelled.
+#[derive(Clone, Copy, Debug)]
+enum Timeout {
+    InsideRun,
+    InsideCarry,
+    InsideJob,
+    AroundRun,
+    AroundGuard,
+}
+
+#[test(paused, model = STORES)]
+async fn no_timeout_takes_the_lock_from_blocking_work(store: Store) {
+    use Timeout::*;
+    for place in [InsideRun, InsideCarry, InsideJob, AroundRun, AroundGuard] {
+        let fleet = Fleet::on(store);
+        let warnings = Warnings::collect();
+        let [keeper, other] = [(); 2].map(|()| fleet.keeper());
+        let mutex = keeper.mutex("a");
+        let work = async |hold: HoldView| anyhow::Ok(work_blindly(hold, LONG_BATCH).await?);
+        let limited = async move |hold| timeout(secs(2), work(hold)).await?;
+
+        let has_failed = match place {
+            InsideRun => mutex.run(limited).await.is_err(),
+            InsideCarry => mutex.carry(limited).await.is_err(),
+            InsideJob => hourly(&keeper, "a")
+                .run(|run| limited(run.hold().clone()))
+                .await
+                .is_err(),
+            AroundRun => timeout(secs(2), mutex.lock().await.unwrap().run(work)).await.is_err(),
+            AroundGuard => {
+                let guard = mutex.lock().await.unwrap();
+                timeout(secs(2), async move { work(guard.view()).await }).await.is_err()
+            }
+        };
+
+        assert!(has_failed, "{place:?}");
+        assert_just_after(duration_of(other.mutex("a").lock()).await, LONG_BATCH - secs(2));
+        assert_eq!((warnings.count(KEEPING), warnings.total()), (1, 1), "{place:?}");
+    }
+}
+
+/// On Redis, such a hold has only a part of its lease until its first renewal.
+#[test(paused, model = STORES)]
+async fn a_run_that_is_cancelled_right_after_a_hand_off_keeps_its_lock(store: Store) {
+    let fleet = Fleet::on(store);
+    let [first, second, third] = [(); 3].map(|()| fleet.keeper());
+    let guard = first.mutex("a").lock().await.unwrap();
+    let waiter = locking(&second.mutex("a"));
+    sleep(secs(1)).await;
+    drop(guard);
+
+    let (guard, _) = waiter.await.unwrap().unwrap();
+    assert!(guard.run(|hold| endless(hold, LONG_BATCH)).now_or_never().is_none());
+
+    assert_just_after(duration_of(third.mutex("a").lock()).await, LONG_BATCH);
+}
+
+#[test(paused, model = STORES)]
+async fn a_closed_keeper_renews_for_a_view(store: Store) {
+    let fleet = Fleet::on(store);
+    let [keeper, other] = [(); 2].map(|()| fleet.keeper());
+    spawn(
+        keeper
+            .mutex("a")
+            .lock()
+            .await
+            .unwrap()
+            .run(|hold| endless(hold, secs(100))),
+    );
+    sleep(secs(1)).await;
+
+    assert_just_after(duration_of(keeper.close()).await, MARGIN);
+    drop(keeper);
+
+    assert_just_after(duration_of(other.mutex("a").lock()).await, secs(100) - MARGIN - ms(50));
+}
+
+#[test(paused, model = STORES)]
+async fn a_dropped_guard_hands_nothing_off_under_its_view(store: Store) {
+    let fleet = Fleet::on(store);
+    let keeper = fleet.keeper();
+    let (_earlier, guard, waiter) = in_a_local_queue(&keeper).await;
+    let view = guard.view();
+
+    drop(guard);
+
+    assert_eq!(view.state(), HoldState::Lost(LossReason::Released));
+    work_blindly(view, LONG_BATCH);
+    assert_just_after(duration_of(waiter).await, LONG_BATCH);
+}
+
+#[test(paused, model = STORES)]
+async fn a_try_right_after_the_last_view_finds_the_lock_free(store: Store) {
+    let fleet = Fleet::on(store);
+    let mutex = fleet.keeper().mutex("a");
+    let guard = mutex.lock().await.unwrap();
+    let view = guard.view();
+
+    drop((guard, view));
+
+    drop(mutex.try_lock().await.unwrap());
+}
+
+#[test(paused, model = STORES)]
+async fn a_watcher_neither_keeps_the_lock_nor_gets_an_alarm(store: Store) {
+    let fleet = Fleet::on(store);
+    let warnings = Warnings::collect();
+    let [keeper, other] = [(); 2].map(|()| fleet.keeper());
+
+    let guard = keeper.mutex("dropped").lock().await.unwrap();
+    let mut watchers = vec![spawn(guard.lost()), spawn(guard.view().lost())];
+    drop(guard);
+    let failing = keeper.mutex("failed").lock().await.unwrap().run(async |hold| {
+        watchers.push(spawn(hold.lost()));
+        work_blindly(hold, ms(500));
+        Err::<(), _>(Error::Closed)
+    });
+    failing.await.unwrap_err();
+
+    assert_just_after(duration_of(other.mutex("failed").lock()).await, ms(500));
+    drop(other.mutex("dropped").try_lock().await.unwrap());
+    sleep(FOR_EVER).await;
+    assert!(!watchers.iter().any(JoinHandle::is_finished));
+    assert_eq!(warnings.total(), 0);
+}
+
+#[test(paused, model = STORES)]
+async fn a_watcher_learns_when_the_lock_really_ends_under_a_view(store: Store) {
+    let fleet = Fleet::on(store);
+    let [keeper, other] = [(); 2].map(|()| fleet.keeper());
+    let mutex = |name| keeper.mutex(name);
+
+    for (mutex, reason, within) in [
+        (mutex("forced"), LossReason::GoneOnServer, secs(0)..LEASE / 2),
+        (
+            mutex("fixed").lease(Lease::fixed(LEASE)),
+            LossReason::DeadlinePassed,
+            LEASE - secs(2)..LEASE,
+        ),
+        (
+            mutex("limited").max_hold(secs(60)),
+            LossReason::MaxHoldReached,
+            secs(59)..secs(61),
+        ),
+        (
+            mutex("forgotten"),
+            LossReason::MaxHoldReached,
+            LONGEST - MARGIN..LONGEST + MARGIN,
+        ),
+    ] {
+        let view = mutex.lock().await.unwrap().view();
+        if view.name() == "forced" {
+            other.force_unlock("forced").await.unwrap();
+        }
+
+        let (found, took) = timed(within_an_hour(view.lost())).await;
+        assert!(
+            found == reason && within.contains(&took),
+            "{view:?}: {found:?} after {took:?}"
+        );
+        assert_just_after(duration_of(other.mutex(view.name()).lock()).await, view.margin());
+    }
+}
+
+#[test(paused, model = STORES)]
+async fn an_outer_unlock_leaves_the_lock_to_the_view_of_a_failed_inner_run(store: Store) {
+    let fleet = Fleet::on(store);
+    let [keeper, other] = [(); 2].map(|()| fleet.keeper());
+    let (scope, mutex) = (Scope::new(), keeper.mutex("a"));
+    let outer = scope.lock(&mutex).await.unwrap();
+
+    let inner = scope.lock(&mutex).await.unwrap().run(async |hold| {
+        work_blindly(hold, BATCH);
+        Err::<(), _>(Error::Closed)
+    });
+    inner.await.unwrap_err();
+
+    assert_eq!(outer.unlock().await.unwrap(), Unlocked::StillHeld);
+    assert_just_after(duration_of(other.mutex("a").lock()).await, BATCH);
+}
+
+#[test(paused, model = STORES)]
+async fn a_leader_that_is_cut_off_starts_no_work_but_keeps_its_term(store: Store) {
+    let fleet = Fleet::on(store);
+    let (link, keeper) = fleet.process(Keeper::builder());
+    let mut candidacy = keeper.election("a").stand().unwrap();
+    let term = candidacy.changed().await.unwrap();
+
+    link.partition();
+    sleep(LEASE / 2 + secs(1)).await;
+    assert!(!candidacy.is_leader() && candidacy.hold().is_none());
+    assert_eq!(candidacy.term(), term);
+
+    link.heal();
+    timeout(secs(10), candidacy.changed()).await.unwrap_err();
+    assert!(candidacy.is_leader());
 }

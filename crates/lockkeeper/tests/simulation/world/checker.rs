@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use lockkeeper::simulation::{Link, valid_holds};
-use lockkeeper::{HoldState, HoldView};
+use lockkeeper::{HoldState, HoldView, LossReason};
 
 use super::scenario::{EXTENDED_LEASE, PERMITS};
 use super::stores::Servers;
@@ -66,11 +66,16 @@ struct Holding {
     is_excused: bool,
     /// Whether the deadline has passed during a suspend.
     has_expired: bool,
+    /// Whether the work relies on its view alone, which reports a loss from then on.
+    has_dropped_guard: bool,
 }
 
 impl Holding {
     fn is_valid(&self) -> bool {
-        let is_lost = |view: &HoldView<()>| matches!(view.state(), HoldState::Lost(_));
+        let is_lost = |view: &HoldView<()>| match view.state() {
+            HoldState::Lost(LossReason::Released) => !self.has_dropped_guard,
+            state => matches!(state, HoldState::Lost(_)),
+        };
         !self.link.is_crashed() && !self.view.as_ref().is_some_and(is_lost)
     }
 }
@@ -96,6 +101,15 @@ pub(crate) struct Reliance<'a> {
 }
 
 impl Reliance<'_> {
+    pub(crate) fn go_on_without_guard(&self) {
+        self.checker
+            .state()
+            .holdings
+            .get_mut(&self.grant)
+            .unwrap()
+            .has_dropped_guard = true;
+    }
+
     /// Checks that a hold which has expired is lost.
     pub(crate) fn check_loss(&self) -> Result<(), Finding> {
         let holding = &self.checker.state().holdings[&self.grant];
@@ -128,6 +142,7 @@ impl Checker {
         let holding = Holding {
             is_excused: view.is_some() && state.excuses_now(link),
             has_expired: false,
+            has_dropped_guard: false,
             link: link.clone(),
             names,
             view,
@@ -175,7 +190,7 @@ impl Checker {
             if let Some(view) = &holding.view
                 && holding.link.number() == link.number()
             {
-                holding.has_expired |= view.remaining() <= length;
+                holding.has_expired |= !holding.has_dropped_guard && view.remaining() <= length;
             }
         }
     }

@@ -11,7 +11,7 @@ use lockkeeper::{Error, HoldState};
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
-use super::checker::{Finding, Violation};
+use super::checker::{Finding, Reliance, Violation};
 use super::guard::{Guard, NAMES};
 use super::scenario::{EXTENDED_LEASE, LEASE, ms};
 use super::state::{Client, World};
@@ -118,7 +118,17 @@ async fn take_turn(world: &World, client: &Client, turn: &Turn) -> Result<TurnOu
         _ => Ok(()),
     };
 
-    work(world, client, &guard, turn, judge).await?;
+    let reliance = work(world, client, &guard, turn, judge).await?;
+    if let (End::LeftToView(time), Some(_)) = (turn.end, guard.view()) {
+        reliance.go_on_without_guard();
+        drop(guard);
+        world.delays_others(time);
+        sleep(time).await;
+        world.check_stored_holds();
+        return Ok(TurnOutcome::Granted);
+    }
+
+    drop(reliance);
     let releasing = end_turn(world, client, guard, turn.end, judge);
     world.within_bound(client, "releasing", releasing).await??;
     Ok(TurnOutcome::Granted)
@@ -183,13 +193,13 @@ async fn acquire(world: &World, client: &Client, turn: &Turn) -> Option<Result<G
 }
 
 /// Registers the hold with the checker, and keeps it for the work of a turn. A loss meanwhile goes to `judge`.
-async fn work(
-    world: &World,
+async fn work<'a>(
+    world: &'a World,
     client: &Client,
     guard: &Guard,
     turn: &Turn,
     judge: impl Fn(Result<(), Error>) -> Result<(), Finding>,
-) -> Result<(), Finding> {
+) -> Result<Reliance<'a>, Finding> {
     let names = guard.names();
     let view = guard.view();
     world.note(client, format_args!("holds {names:?}"));
@@ -225,5 +235,5 @@ async fn work(
     if let Some(HoldState::Lost(reason)) = state {
         judge(Err(lockkeeper::simulation::lost_error(reason)))?;
     }
-    Ok(())
+    Ok(reliance)
 }

@@ -30,6 +30,8 @@ impl Wait {
 pub(crate) enum End {
     Unlock,
     Drop,
+    /// The guard is dropped, and the work goes on under a view for this long.
+    LeftToView(Duration),
     /// The future of `unlock` is dropped after its first poll.
     CancelledUnlock,
     /// A reader upgrades and a writer downgrades, to work again. Others unlock.
@@ -92,6 +94,7 @@ impl Turn {
             0..=2 => turn.work = ms(one_of([1_100, 2_500, 6_000])),
             3 => turn.wait = Wait::Stalled(ms(one_of([700, 1_500, 4_000]))),
             4 => turn = Self::extending(),
+            5 | 6 if turn.lease.is_renewed() => turn.end = End::LeftToView(ms(one_of([5, 1_100, 6_000]))),
             _ => {}
         }
         turn

@@ -112,3 +112,22 @@ async fn carried_work_keeps_its_lock_for_its_view_when_its_runtime_shuts_down(st
     drop(view);
     drop(soon("the release", other.mutex("a").lock()).await.unwrap());
 }
+
+#[test(on = STORES.core())]
+async fn failed_work_and_a_dropped_guard_leave_their_lock_to_the_view(store: StoreUnderTest) {
+    let (keeper, other) = (store.keeper().await, store.keeper().await);
+    let [failed, dropped] = ["failed", "dropped"].map(|name| keeper.mutex(name).margin(MARGIN));
+    let mut views = vec![dropped.lock().await.unwrap().view()];
+    let failing = failed.run(async |hold| {
+        views.push(hold);
+        Err::<(), _>(Error::Closed)
+    });
+    failing.await.unwrap_err();
+
+    for view in views {
+        let (name, _watcher) = (view.name().to_owned(), view.lost());
+        assert_outlasts_the_margin(&other, &name).await;
+        drop(view);
+        drop(soon("the release", other.mutex(name).lock()).await.unwrap());
+    }
+}

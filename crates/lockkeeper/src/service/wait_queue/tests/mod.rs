@@ -363,8 +363,16 @@ fn a_hold_is_released_once() {
     assert_eq!(hold.mark_released(queue.now()), Err(LossReason::KeeperClosed));
 
     // Only the first caller gets to wait for the hold's users.
-    assert!(hold.users.begin_wait());
-    assert!(!hold.users.begin_wait());
+    hold.users.add_guard(Token::new(1), None);
+    assert!(
+        hold.users
+            .begin_wait(crate::service::hold_users::Viewer::View, Box::new(|| {}))
+    );
+    assert!(
+        !hold
+            .users
+            .begin_wait(crate::service::hold_users::Viewer::View, Box::new(|| {}))
+    );
 }
 
 /// A release frees the lock. A second one, which revokes a waiter's owner id, then finds nothing.
