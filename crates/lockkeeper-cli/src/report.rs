@@ -5,6 +5,7 @@
 use lockkeeper::{Holder, Inspection, Layout, ObjectKind};
 use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
+use std::fmt;
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
@@ -122,8 +123,26 @@ pub(crate) struct LockReport {
     /// For a job without a mark, the first scheduled time since it was deployed. Only `show` reads it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) first_due: Option<String>,
+    /// The failed tries of a job's scheduled time whose run is not recorded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) failed_tries: Option<FailedTriesReport>,
     /// The last fencing token given out, if it is still known.
     pub(crate) token: Option<u64>,
+}
+
+/// How often a job has failed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct FailedTriesReport {
+    /// The scheduled time, as an RFC 3339 time in UTC.
+    due: String,
+    count: u32,
+}
+
+impl fmt::Display for FailedTriesReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let noun = if self.count == 1 { "try" } else { "tries" };
+        write!(f, "{} failed {noun} for {}", self.count, self.due)
+    }
 }
 
 impl LockReport {
@@ -213,6 +232,10 @@ pub(crate) fn report(found: &Inspection) -> LockReport {
         counts: counts_of(found),
         mark: found.mark.map(in_utc),
         first_due: None,
+        failed_tries: found.failed_tries.map(|tries| FailedTriesReport {
+            due: in_utc(tries.due),
+            count: tries.count,
+        }),
         token: found.token.map(lockkeeper::Token::get),
     }
 }

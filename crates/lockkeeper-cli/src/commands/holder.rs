@@ -266,6 +266,7 @@ async fn hold_until_told(
     let held = Held {
         environment: HoldEnvironment {
             names: acquired.names,
+            try_number: acquired.try_number,
             deadline: Moment::now().after(acquired.view.remaining()),
         },
         hold: SupervisedHold(acquired.view.clone()),

@@ -14,7 +14,7 @@ use futures_util::future::join_all;
 use lockkeeper::{Error, Inspection, Keeper};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 /// How long a scrape waits for the scans. Prometheus gives a scrape ten seconds by default.
 const SCAN_WAIT: Duration = Duration::from_secs(5);
@@ -81,8 +81,9 @@ const GAUGES: [Gauge; 6] = [
     ),
 ];
 
-/// The library's gauge has the same name, so one alert serves both.
+/// The library's gauges have the same names, so one alert serves both.
 const MARK_GAUGE: &str = "lockkeeper_job_mark_timestamp_seconds";
+const TRIES_GAUGE: &str = "lockkeeper_job_failed_tries";
 
 /// Responds to the scrapes of Prometheus.
 #[derive(Debug)]
@@ -94,7 +95,7 @@ pub(super) struct Metrics {
     every: Duration,
     totals: Cache<BTreeMap<String, Totals>>,
     jobs: BTreeSet<String>,
-    marks: Cache<BTreeMap<String, SystemTime>>,
+    job_states: Cache<BTreeMap<String, Inspection>>,
 }
 
 impl Metrics {
@@ -116,14 +117,14 @@ impl Metrics {
             every: arguments.every,
             totals: Cache::new(BTreeMap::new()),
             jobs: arguments.metrics_jobs.iter().cloned().collect(),
-            marks: Cache::new(BTreeMap::new()),
+            job_states: Cache::new(BTreeMap::new()),
         }))
     }
 
     pub(super) async fn respond(self: &Arc<Self>) -> Response {
-        let (totals, marks) = tokio::join!(
+        let (totals, jobs) = tokio::join!(
             self.totals.get(SCAN_WAIT, Arc::clone(self).scan_all()),
-            self.marks.get(SCAN_WAIT, Arc::clone(self).read_marks()),
+            self.job_states.get(SCAN_WAIT, Arc::clone(self).read_jobs()),
         );
 
         let mut text = String::new();
@@ -137,9 +138,15 @@ impl Metrics {
         }
 
         text += &heading(MARK_GAUGE, "the latest scheduled time that has run, in Unix time");
-        for (job, mark) in &marks {
+        for (job, mark) in jobs.iter().filter_map(|(job, found)| Some((job, found.mark?))) {
             let seconds = mark.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
             text += &format!("{MARK_GAUGE}{{name=\"{}\"}} {seconds}\n", escaped(job));
+        }
+
+        text += &heading(TRIES_GAUGE, "the failed tries of a scheduled time that has not run");
+        for (job, found) in &jobs {
+            let count = found.failed_tries.map_or(0, |tries| tries.count);
+            text += &format!("{TRIES_GAUGE}{{name=\"{}\"}} {count}\n", escaped(job));
         }
 
         (
@@ -149,17 +156,17 @@ impl Metrics {
             .into_response()
     }
 
-    /// Returns the marks that exist and could be read, and the pause before the next round.
-    async fn read_marks(self: Arc<Self>) -> (BTreeMap<String, SystemTime>, Duration) {
+    /// Returns the jobs that could be read, and the pause before the next round.
+    async fn read_jobs(self: Arc<Self>) -> (BTreeMap<String, Inspection>, Duration) {
         let inspections: Vec<_> = self.jobs.iter().map(|job| self.keeper.inspect(job)).collect();
-        let mut marks = BTreeMap::new();
+        let mut jobs = BTreeMap::new();
         for (found, job) in join_all(inspections).await.into_iter().zip(&self.jobs) {
             match found {
-                Ok(found) => marks.extend(found.mark.map(|mark| (job.clone(), mark))),
+                Ok(found) => drop(jobs.insert(job.clone(), found)),
                 Err(error) => print_error(format_args!("cannot read the mark of \"{job}\" for /metrics: {error}")),
             }
         }
-        (marks, self.every)
+        (jobs, self.every)
     }
 
     /// Scans the patterns in turn. Returns the totals of those that succeeded, and the pause before the next round.

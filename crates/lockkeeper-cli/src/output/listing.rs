@@ -177,13 +177,14 @@ fn rows(lock: &LockReport, is_narrow: bool) -> Vec<Vec<Cell>> {
         .collect()
 }
 
-/// The holders, followed by the object's counts and its mark.
+/// The holders, followed by the object's counts, its mark and its failed tries.
 fn held_by_lines(lock: &LockReport, is_narrow: bool) -> Vec<String> {
     let holders = lock.holders.iter().map(|holder| holder_text(holder, is_narrow));
     let mut lines = first_entries(holders, lock.holder_count());
 
     lines.extend(lock.counts.iter().map(|(what, number)| format!("{number} {what}")));
     lines.extend(lock.mark.iter().map(|mark| format!("has run for {mark}")));
+    lines.extend(lock.failed_tries.iter().map(ToString::to_string));
     lines
 }
 
@@ -361,6 +362,7 @@ mod tests {
             counts: BTreeMap::new(),
             mark: None,
             first_due: None,
+            failed_tries: None,
             token: Some(7),
         };
         let snapshot = Snapshot {

@@ -10,6 +10,8 @@ pub struct HoldEnvironment {
     pub names: Vec<HeldName>,
     /// When the first lock is lost unless it is renewed.
     pub deadline: Moment,
+    /// For a job, which try of its scheduled time this is.
+    pub try_number: Option<u32>,
 }
 
 /// One name that is held.
@@ -39,6 +41,10 @@ impl HoldEnvironment {
         let mut variables = vec![
             ("LOCKKEEPER_DEADLINE".to_owned(), Some(deadline.to_string())),
             ("LOCKKEEPER_REMAINING".to_owned(), Some(remaining.to_string())),
+            (
+                "LOCKKEEPER_TRY".to_owned(),
+                self.try_number.map(|number| number.to_string()),
+            ),
         ];
 
         for (index, held) in self.names.iter().enumerate() {

@@ -124,6 +124,11 @@ impl Name {
         Self::from_parts(self.prefix(), &[self.as_str(), MARK_SUFFIX].concat())
     }
 
+    /// The reserved name whose mark counts this job's tries (`engine/tries.rs`).
+    pub(crate) fn of_tries(&self) -> Self {
+        self.with_mark_suffix().with_mark_suffix()
+    }
+
     /// The name as its user knows it, without the prefix.
     pub(crate) fn as_str(&self) -> &str {
         &self.stored[self.prefix_bytes..]

@@ -14,7 +14,7 @@ pub enum InvalidInput {
     Prefix,
     /// A lease, its [margin](crate::Mutex::margin), or a [maximum hold time](crate::Mutex::max_hold).
     Lease,
-    /// The period, cron expression or time zone of a job, or the time at which it is due.
+    /// The period, cron expression or time zone of a job, the time at which it is due, or its number of tries.
     Schedule,
     /// The text for [`parse_duration`](crate::parse_duration).
     Duration,

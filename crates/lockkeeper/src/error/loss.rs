@@ -31,8 +31,7 @@ pub enum LossReason {
     /// The keeper was closed.
     #[error("the keeper was closed")]
     KeeperClosed,
-    /// The leader of an election resigned, work under the lock was cancelled or panicked, or a job failed under
-    /// [`Job::repeat`](crate::Job::repeat).
+    /// The leader of an election resigned, or work under the lock was cancelled or panicked.
     #[error("its holder has resigned")]
     Resigned,
     /// The guard was unlocked, dropped, upgraded, downgraded or left to expire, or its work has returned. Only a

@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 
 use super::Keeper;
 use crate::base::kind::ObjectKind;
-use crate::base::name::Name;
+use crate::base::name::{MARK_SUFFIX, Name};
 use crate::base::pattern::Pattern;
 use crate::base::random::HashSet;
 use crate::base::task::join_all;
@@ -64,7 +64,7 @@ impl Keeper {
     /// Other strings are *foreign*: they may be another library's locks, or just the application's data. They are
     /// listed only [on request](Scan::include_foreign). The scan skips helper keys (tokens, queues, idempotency keys)
     /// and invalid names. It does not read hashes that are too large to be locks. A free lock has no key, so it is not
-    /// listed. A job with a mark is listed between its runs too.
+    /// listed. A job with a mark or failed tries is listed between its runs too.
     ///
     /// The Redis user needs `+scan`, which reveals all key names regardless of the user's key patterns. The scan fails
     /// if it matches a key that the user may not read. See the guide's chapter on [security](crate::guide::security).
@@ -186,7 +186,9 @@ impl Scan {
             self.cursor = next;
 
             for name in names {
-                if self.pattern.matches(&name)
+                // A job that has never succeeded has nothing but the record of its tries.
+                let name = name.trim_end_matches(MARK_SUFFIX);
+                if self.pattern.matches(name)
                     && let Some(name) = name.strip_prefix(core.settings.prefix.as_str())
                     && let Ok(name) = core.name(name)
                     && self.seen.insert(name.clone())

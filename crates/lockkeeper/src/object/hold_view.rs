@@ -253,14 +253,18 @@ impl SingleView {
         self.hold.margin()
     }
 
+    /// Whether the views of this very guard keep the hold, in this process.
+    fn is_left_to_views(&self) -> bool {
+        self.hold.is_left_to_views() && self.hold.is_of_this_process() && !self.hold.users.has_handed_off(self.token)
+    }
+
     /// Waits until the hold is lost or released.
     async fn ended(&self) {
         loop {
             // Register for changes before reading the state, so that no change in between is missed.
             let mut changed = pin!(self.hold.changes().notified());
             changed.as_mut().enable();
-            let has_ended = matches!(self.state(), HoldState::Lost(_));
-            if has_ended && (!self.hold.is_left_to_views() || !self.hold.is_of_this_process()) {
+            if matches!(self.state(), HoldState::Lost(_)) && !self.is_left_to_views() {
                 return;
             }
 

@@ -8,6 +8,7 @@ use super::hold_view::HoldView;
 #[derive(Clone, Debug)]
 pub struct JobRun {
     pub(super) due: SystemTime,
+    pub(super) try_number: u32,
     pub(super) hold: HoldView,
 }
 
@@ -17,6 +18,14 @@ impl JobRun {
     #[must_use]
     pub const fn due(&self) -> SystemTime {
         self.due
+    }
+
+    /// Which try of its scheduled time this is, counted from 1 on all replicas together.
+    ///
+    /// It can exceed [`Job::tries`](crate::Job::tries), because a single call and a loop that starts each add one.
+    #[must_use]
+    pub const fn try_number(&self) -> u32 {
+        self.try_number
     }
 
     /// The view of the job's lock, with its fencing token.

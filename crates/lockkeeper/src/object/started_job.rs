@@ -1,6 +1,7 @@
 //! The steps before and after the work of a job that holds its lock.
 //!
-//! The mark is written after successful work and before the release, or with `at_most_once` before the work.
+//! The mark is written after successful work and before the release, or with `at_most_once` before the work. Any other
+//! try is counted before its work.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -16,6 +17,7 @@ use crate::base::schedule::length;
 use crate::error::{Effect, Error, LossReason, in_utc};
 use crate::service::drain::{RunningWork, WorkKind};
 use crate::service::job::JobCall;
+use crate::service::job_tries::Try;
 use crate::service::wait_queue::GuardInner;
 
 /// When the mark of a run is written.
@@ -36,6 +38,7 @@ pub(super) enum MarkRetries {
 pub(super) struct StartedJob {
     guard: Arc<GuardInner>,
     due: SystemTime,
+    pub(super) try_number: u32,
     /// The call, if its mark has yet to be written.
     unrecorded: Option<(JobCall, MarkRetries)>,
     pub(super) running: RunningWork,
@@ -43,10 +46,11 @@ pub(super) struct StartedJob {
 
 impl StartedJob {
     /// Begins the run of a call that has got the lock, and has found no mark of its time.
-    pub(super) async fn begin(call: JobCall, guard: Arc<GuardInner>, recording: Recording) -> Result<Self, Error> {
+    pub(super) async fn begin(call: JobCall, next: Try, recording: Recording) -> Result<Self, Error> {
         // With `at_most_once`, a run that was rejected after the write of its mark would be lost.
-        let running = RunningWork::admit(WorkKind::JobRun, std::slice::from_ref(&guard))?;
-        let due = call.due();
+        let running = RunningWork::admit(WorkKind::JobRun, std::slice::from_ref(&next.guard))?;
+        call.count(&next).await;
+        let (guard, try_number, due) = (next.guard, next.number, call.due());
 
         // The lock may have been lost while the mark was read or written. Another replica may then have found the old
         // mark and started the work, so this call must not start it too.
@@ -56,10 +60,11 @@ impl StartedJob {
         };
 
         let name = &guard.hold.target().name;
-        tracing::info!(%name, due = %in_utc(due), "a run of a job is starting");
+        tracing::info!(%name, due = %in_utc(due), try_number, "a run of a job is starting");
         Ok(Self {
             guard,
             due,
+            try_number,
             unrecorded,
             running,
         })
@@ -68,6 +73,7 @@ impl StartedJob {
     pub(super) fn run(&self) -> JobRun {
         JobRun {
             due: self.due,
+            try_number: self.try_number,
             hold: HoldView::of(&self.guard),
         }
     }

@@ -219,7 +219,7 @@ impl HoldUsers {
     }
 
     /// Waits until the release of a hold that winds down has begun.
-    pub(crate) async fn wait_ended(&self) {
+    pub(super) async fn wait_ended(&self) {
         notified_until(&self.changed, || matches!(self.wait(), Wait::NotBegun | Wait::Over)).await;
     }
 

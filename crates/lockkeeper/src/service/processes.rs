@@ -134,24 +134,23 @@ impl Core {
         let engine = Arc::clone(&self.engine);
         let has_process_record = self.process_record_task.exists.swap(false, Ordering::AcqRel);
 
-        // An engine with sessions closes them, which also deletes the process record. Any other engine returns `None`,
-        // and needs a request to remove it.
-        if let Some(closed) = self.engine.close() {
-            let task = Arc::clone(&self.process_record_task);
-            return Some(Box::pin(async move {
-                task.has_closed_engine.store(true, Ordering::Release);
-                closed.await;
-            }));
-        }
-        if !has_process_record {
+        let closed = self.engine.close();
+        if closed.is_none() && !has_process_record {
             return None;
         }
 
-        // Rewriting the process record with a TTL of 1 ms removes it, and needs no permission to delete. The timeout is
-        // short, because the process record expires anyway.
-        let request = ProcessRequest::Write(Duration::from_millis(1));
+        let task = Arc::clone(&self.process_record_task);
         Some(Box::pin(async move {
-            drop(engine.processes(request, NO_REPLY_AFTER).await);
+            // Rewriting the process record with a TTL of 1 ms removes it, and needs no permission to delete. The timeout
+            // is short, because the record expires anyway. An engine with sessions ignores this, and ends them below.
+            if has_process_record {
+                let request = ProcessRequest::Write(Duration::from_millis(1));
+                drop(engine.processes(request, NO_REPLY_AFTER).await);
+            }
+            if let Some(closed) = closed {
+                task.has_closed_engine.store(true, Ordering::Release);
+                closed.await;
+            }
         }))
     }
 

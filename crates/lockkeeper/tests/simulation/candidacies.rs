@@ -13,9 +13,9 @@ fn stand(keeper: &Keeper) -> Candidacy {
     keeper.election("jobs").stand().unwrap()
 }
 
-/// Checks the candidates every 50 ms. Returns whether one of them leads at the end.
+/// Checks the candidates every 50 ms. Returns whether one of them has a term at the end.
 async fn has_leader_after(seconds: u32, candidates: &[Candidacy]) -> bool {
-    let leaders = || candidates.iter().filter(|one| one.is_leader()).count();
+    let leaders = || candidates.iter().filter(|one| one.term().is_some()).count();
     for _ in 0..seconds * 20 {
         sleep(ms(50)).await;
         assert!(leaders() <= 1, "two holders: {candidates:?}");
@@ -66,7 +66,7 @@ async fn each_candidate_outlasts_an_outage(store: Store) {
         // Each candidate leads in turn, when the one before it is dropped.
         while !candidates.is_empty() {
             assert!(has_leader_after(40, &candidates).await, "{fault:?} for {seconds} s");
-            candidates.retain(|candidate| !candidate.is_leader());
+            candidates.retain(|candidate| candidate.term().is_none());
         }
     }
 }
@@ -103,10 +103,9 @@ async fn the_clock_alone_ends_a_term(store: Store) {
     candidacy.changed().await.unwrap();
 
     clock.put_forward(candidacy.hold().unwrap().remaining() - ms(1));
-    assert!(candidacy.is_leader());
+    assert!(candidacy.term().is_some());
 
     clock.put_forward(ms(1));
-    assert!(!candidacy.is_leader());
     assert_eq!(candidacy.term(), None);
 }
 

@@ -83,7 +83,10 @@ async fn closing_waits_only_the_margin_for_the_guard_of_a_campaign(store: Store)
     let (report, took) = timed(keeper.close()).await;
     assert_just_after(took, secs(1));
     assert_eq!(report.unconfirmed, ["a"]);
-    assert_just_after(duration_of(standby.election("a").campaign()).await, LONGEST);
+    assert_just_after(
+        took + duration_of(standby.election("a").campaign()).await,
+        LONGEST + MARGIN,
+    );
 }
 
 #[test(paused, model = STORES)]
@@ -347,7 +350,9 @@ async fn a_run_that_is_cancelled_right_after_a_hand_off_keeps_its_lock(store: St
     let (guard, _) = waiter.await.unwrap().unwrap();
     assert!(guard.run(|hold| endless(hold, LONG_BATCH)).now_or_never().is_none());
 
-    assert_just_after(duration_of(third.mutex("a").lock()).await, LONG_BATCH);
+    // After a hand-off, Redis yields to other libraries for a tenth of a second.
+    let took = duration_of(third.mutex("a").lock()).await;
+    assert!((LONG_BATCH..LONG_BATCH + ms(200)).contains(&took), "{took:?}");
 }
 
 #[test(paused, model = STORES)]
@@ -364,10 +369,11 @@ async fn a_closed_keeper_renews_for_a_view(store: Store) {
     );
     sleep(secs(1)).await;
 
-    assert_just_after(duration_of(keeper.close()).await, MARGIN);
+    let closing = duration_of(keeper.close()).await;
+    assert_just_after(closing, MARGIN);
     drop(keeper);
 
-    assert_just_after(duration_of(other.mutex("a").lock()).await, secs(100) - MARGIN - ms(50));
+    assert_just_after(duration_of(other.mutex("a").lock()).await, secs(100) - closing);
 }
 
 #[test(paused, model = STORES)]

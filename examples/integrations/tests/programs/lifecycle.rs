@@ -100,15 +100,14 @@ impl Trial<'_> {
         self.stop(replicas).await;
     }
 
-    /// Each replica tries the due job, logs its panic and stays alive. The job remains due for a replica that joins.
+    /// A replica tries the due job, logs its panic and stays alive. After the first pause, another one does the same.
     async fn assert_replicas_survive_a_panic(&self) {
         self.make_job_due().await;
-        let mut replicas = self.start_three().await;
-        self.wait_for_log(3, "it panicked: the report is empty").await;
+        let replicas = self.start_three().await;
+        self.wait_for_log(2, "it panicked: the report is empty").await;
 
-        replicas.push(self.start());
-        self.wait_for_log(4, "it panicked: the report is empty").await;
-
+        let starts = self.starts_and_finishes();
+        assert!(matches!(&*starts, [first, second] if first != second), "{starts:?}");
         self.stop(replicas).await;
     }
 

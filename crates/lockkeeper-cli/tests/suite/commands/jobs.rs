@@ -396,6 +396,22 @@ async fn show_confirms_a_deployed_job_that_has_not_run() {
 }
 
 #[test(wire)]
+fn the_command_knows_its_try_and_show_counts_the_failed_ones() {
+    let server = RedisServer::start();
+    let try_ending_with = |code| outcome(&call(&server, &[], &format!("echo $LOCKKEEPER_TRY; exit {code}"))).printed;
+
+    assert_eq!([1, 1, 1].map(try_ending_with), ["1\n", "2\n", "3\n"]);
+    assert_eq!(show(&server, "job")["failed_tries"]["count"], 3);
+    for command in [&["show", "job"][..], &["ls"]] {
+        let printed = outcome(&run(&server, command)).printed;
+        assert!(printed.contains("3 failed tries for"), "{printed}");
+    }
+
+    assert_eq!(try_ending_with(0), "4\n");
+    assert!(show(&server, "job")["failed_tries"].is_null());
+}
+
+#[test(wire)]
 async fn one_machine_runs_the_job_after_the_memory_was_full() {
     let server = RedisServer::builder().config("maxmemory", "1").start();
     let end_outage = async {

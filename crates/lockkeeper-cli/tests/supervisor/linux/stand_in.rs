@@ -156,6 +156,7 @@ pub(crate) fn main(words: &[OsString]) -> Exit {
 /// The description of the hold that the command gets in its environment.
 fn environment(deadline: Moment) -> HoldEnvironment {
     HoldEnvironment {
+        try_number: None,
         names: vec![HeldName {
             name: "jobs:nightly".into(),
             token: Some(TOKEN),

@@ -399,7 +399,7 @@ impl Engine for SessionEngine {
 
             // A job's mark is stored as a name of its own: the job's name plus a suffix. List it under the job's name.
             for name in &mut names {
-                name.truncate(name.strip_suffix(MARK_SUFFIX).unwrap_or(name).len());
+                name.truncate(name.trim_end_matches(MARK_SUFFIX).len());
             }
 
             // Hide the reserved names, under which keepers store their process records and receipts.

@@ -42,6 +42,7 @@ impl JobMeters {
         for result in RunResult::ALL {
             meters.add_runs(result, 0);
         }
+        meters.set_failed_tries(0);
         meters
     }
 
@@ -54,6 +55,12 @@ impl JobMeters {
         let unix_time = length(&(UNIX_EPOCH..mark));
         #[cfg(feature = "metrics-0_25")]
         metrics::gauge!("lockkeeper_job_mark_timestamp_seconds", "name" => name).set(unix_time);
+    }
+
+    pub(crate) fn set_failed_tries(&self, count: u32) {
+        let name = self.0.to_string();
+        #[cfg(feature = "metrics-0_25")]
+        metrics::gauge!("lockkeeper_job_failed_tries", "name" => name).set(count);
     }
 
     fn add_runs(&self, result: RunResult, count: u64) {

@@ -296,6 +296,20 @@ async fn a_promoted_master_that_was_given_up_is_followed_again() {
 }
 
 #[test(paused)]
+async fn a_closed_keeper_follows_the_name_while_a_view_keeps_its_lock() {
+    let site = Site::new(Setup::HostName, 1);
+    let client = keeper_on(&site, OLD).await;
+    let _view = client.mutex("kept").lock().await.unwrap().view();
+    client.close().await;
+
+    site.promote(NEW);
+    site.point_name(&[NEW]);
+    sleep(secs(100)).await;
+
+    assert!(site.has(NEW, "kept"));
+}
+
+#[test(paused)]
 async fn a_closed_keeper_looks_nothing_up() {
     let site = Site::new(Setup::HostName, 0);
     let client = keeper_on(&site, OLD).await;

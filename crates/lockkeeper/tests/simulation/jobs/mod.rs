@@ -9,13 +9,14 @@ mod random;
 mod recording;
 mod repeating;
 mod schedules;
+mod tries;
 mod waiting;
 
 use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockkeeper::simulation::{Fault, Link, Matcher};
+use lockkeeper::simulation::{Call, CallKind, Fault, Link, Matcher};
 use lockkeeper::{Error, Job, Keeper, Refusal};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -45,10 +46,20 @@ fn working(job: &Job, length: Duration) -> JoinHandle<Result<bool, Error>> {
     spawn(async move { Ok(job.run(|_| succeeding(sleep(length))).await?.is_some()) })
 }
 
-/// Matches the requests that write a mark.
+/// Whether a request reads or writes the record of a job's tries.
+fn is_for_tries(call: &Call) -> bool {
+    // A store with sessions keeps each mark under one more suffix.
+    let suffix = ":lockkeeper_mark".repeat(if call.kind == CallKind::Operate { 2 } else { 3 });
+    call.names.iter().any(|name| name.ends_with(&suffix))
+}
+
+/// Matches the requests that write a mark, other than the record of tries.
 pub(crate) fn mark_writes() -> Matcher {
-    Matcher::requests()
-        .when(|call| call.detail.contains("RaiseMark") || call.kind == lockkeeper::simulation::CallKind::Mark)
+    Matcher::requests().when(|call| is_mark_write(call) && !is_for_tries(call))
+}
+
+fn is_mark_write(call: &Call) -> bool {
+    call.detail.contains("RaiseMark") || call.kind == CallKind::Mark
 }
 
 /// Asserts that no replica fails, and that one runs the job while `outage` passes.

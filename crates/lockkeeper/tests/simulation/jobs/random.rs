@@ -3,7 +3,10 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
 
+use futures_util::FutureExt;
+use lockkeeper::simulation::valid_holds;
 use lockkeeper::{HoldState, HoldView, JobRun, Lease, Token};
 use lockkeeper_testkit::{first_seed, repetitions, run_length};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -22,8 +25,8 @@ const FAULTY_PERIODS: u32 = 6;
 #[derive(Default)]
 struct History {
     is_at_most_once: bool,
-    /// The work that is running.
-    holders: Vec<HoldView>,
+    /// The work that is running. It keeps its view to its end, even if its call is cancelled.
+    holders: Vec<Weak<HoldView>>,
     last_token: Option<Token>,
     started: BTreeSet<u32>,
     /// The periods whose work has returned `Ok` under the lock.
@@ -40,9 +43,9 @@ struct History {
 
 impl History {
     /// Notes that work starts, and asserts that it may.
-    fn start(&mut self, period: u32, hold: &HoldView) {
+    fn start(&mut self, period: u32, hold: &Arc<HoldView>) {
         self.holders
-            .retain(|other| !matches!(other.state(), HoldState::Lost(_)));
+            .retain(|other| other.upgrade().is_some_and(|other| !valid_holds(&other).is_empty()));
         assert!(self.holders.is_empty(), "two runs at once in period {period}");
 
         assert!(
@@ -56,7 +59,7 @@ impl History {
         let is_repeat = self.started.last() >= Some(&period);
         assert!(!(self.is_at_most_once && is_repeat), "period {period} started twice");
 
-        self.holders.push(hold.clone());
+        self.holders.push(Arc::downgrade(hold));
         self.started.insert(period);
     }
 
@@ -112,9 +115,10 @@ async fn call(replica: &Replica, history: &RefCell<History>, period: u32) {
         let hold = run.hold();
         assert_eq!(run.due(), due_time(period));
         assert!(skipped_before < Some(period), "period {period} ran after a skip");
-        history.borrow_mut().start(period, hold);
+        let (view, length) = (Arc::new(hold.clone()), random_work_length(is_faulty));
+        history.borrow_mut().start(period, &view);
 
-        sleep(random_work_length(is_faulty)).await;
+        spawn(sleep(length).map(|()| drop(view))).await.unwrap();
         if is_faulty && fastrand::u8(..4) == 0 {
             return Err(RunError::Work);
         }
@@ -179,7 +183,7 @@ async fn follow_schedule(fleet: &Fleet, history: &RefCell<History>, began: Insta
 }
 
 /// Strikes a random share of the messages during the faulty periods.
-fn inject_random_faults(fleet: &Fleet) {
+pub(super) fn inject_random_faults(fleet: &Fleet) {
     let one_in = fastrand::u8(3..30);
     fleet.network.keep_log(false);
 

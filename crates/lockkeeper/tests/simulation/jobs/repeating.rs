@@ -313,9 +313,9 @@ async fn a_panic_is_a_failed_run_whose_tasks_get_time_to_stop(store: Store) {
     sleep(secs(60) + ms(100)).await;
     assert_just_after(duration_of(standby.keeper.mutex("job").lock()).await, ms(400));
 
-    // The run for 09:10 panics too.
+    // So do the other four tries, and the first for 09:10.
     sleep(secs(300)).await;
-    assert_eq!(warnings.count("it panicked: no rows in job"), 2);
+    assert_eq!(warnings.count("it panicked: no rows in job"), 6);
     assert_eq!(standby.keeper.inspect("job").await.unwrap().mark, None);
     stop((replica, repeating)).await;
 }
@@ -380,7 +380,7 @@ async fn a_long_run_is_not_cancelled_and_then_only_the_latest_time_counts(store:
 }
 
 #[test(paused, model = STORES)]
-async fn each_replica_tries_failing_or_overlong_work_once(store: Store) {
+async fn overlong_work_counts_as_a_failed_try(store: Store) {
     let service = Service::on(store);
     let warnings = Warnings::collect();
     let job = || service.replica(EVERY_FIVE_MINUTES).job;
@@ -388,12 +388,9 @@ async fn each_replica_tries_failing_or_overlong_work_once(store: Store) {
     service.repeat(job().max_hold(secs(5)), secs(60), Ok(()));
     service.repeat(job().lease(Lease::fixed(secs(5))), secs(60), Ok(()));
 
-    // Each of the three replicas has had its turn before 09:10, and has another after it.
-    assert_eq!(service.starts_within(359).await, "09:05 09:05 09:05");
-    assert_eq!(warnings.count("does not retry"), 3);
-    assert_eq!(warnings.count("the disk is full"), 1);
-
-    assert_eq!(service.starts_within(60).await, "09:10 09:10 09:10");
+    assert_eq!(service.starts_within(359).await, "09:05 09:05 09:05 09:05 09:05");
+    assert_eq!(warnings.count("a run of a job has failed"), 5);
+    assert_eq!(warnings.count("the disk is full"), 2);
 }
 
 /// The deadline passes as at the end of a fixed lease, but the work is not to blame.

@@ -150,9 +150,9 @@ async fn short_processes_and_short_sessions_sweep_what_earlier_ones_have_left(fl
             sleep(secs(630)).await;
         }
 
-        // Only what the last run has left may remain.
+        // Only what the last run has left may remain: its mark, its tries and its permits.
         let left = store.model.names();
-        assert!(left.len() <= 2, "{left:?}");
+        assert!(left.len() <= 3, "{left:?}");
     }
 }
 
@@ -210,9 +210,9 @@ async fn guards_that_outlive_their_closed_keeper_leave_no_task(flavour: Flavour)
         process.semaphore("permits").permits(1).acquire().await.unwrap(),
     );
 
-    // Their leases end meanwhile.
+    // The keeper gives them up meanwhile.
     assert!(!process.close().await.timed_out);
-    sleep(secs(31)).await;
+    sleep(secs(302)).await;
 
     // If a task had stayed alive for one of the guards, dropping them would end it.
     let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();

@@ -7,7 +7,7 @@ use std::assert_matches;
 use std::future::pending;
 use std::time::{Duration, UNIX_EPOCH};
 
-use lockkeeper::{Error, InvalidInput, Job, Keeper, Lease, ObjectKind};
+use lockkeeper::{Error, InvalidInput, Job, JobRun, Keeper, Lease, ObjectKind};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -302,4 +302,27 @@ async fn the_rarest_cron_schedule_keeps_its_mark(store: StoreUnderTest) {
         .layout(store.layout());
     assert!(runs(&job).await.unwrap());
     assert!(!runs(&job).await.unwrap());
+}
+
+#[test(on = STORES.core())]
+async fn the_store_counts_the_tries_of_each_time(store: StoreUnderTest) {
+    let (keeper, other) = (store.keeper().await, store.keeper().await);
+    // The record's name is longer than the job's, which must not matter.
+    let name = "n".repeat(512 - "shop:".len());
+    let [one, other] = [&keeper, &other].map(|keeper| hourly(keeper, &name).layout(store.layout()));
+    let failed_tries = async || {
+        let failed = keeper.inspect(&name).await.unwrap().failed_tries;
+        failed.map(|tries| (tries.due, tries.count))
+    };
+
+    for (job, due, number) in [(&one, hour(0), 1), (&other, hour(0), 2), (&one, hour(1), 1)] {
+        let failing = async |run: JobRun| Err::<(), _>(anyhow::anyhow!("try {}", run.try_number()));
+        let error = job.clone().due(due).run(failing).await.unwrap_err();
+        assert_eq!(error.to_string(), format!("try {number}"));
+        assert_eq!(failed_tries().await, Some((due, number)));
+    }
+
+    assert!(runs(&other.due(hour(1))).await.unwrap());
+    assert_eq!(failed_tries().await, None);
+    assert_invalid_input(runs(&one.tries(0)).await, InvalidInput::Schedule);
 }

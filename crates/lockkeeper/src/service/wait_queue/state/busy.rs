@@ -42,6 +42,7 @@ impl QueueState {
         now: Moment,
     ) {
         self.note_busy_reply(waiter, busy, settings, now);
+        self.last_wait = Some(now);
 
         // `waiter` may have left while its request was in flight. The reply need not apply to the new head, which may
         // want fewer permits, for example. That head then gets its own attempt without a pause.

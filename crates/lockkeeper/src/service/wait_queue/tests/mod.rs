@@ -28,6 +28,7 @@ use crate::service::attempt::{Attempt, Request};
 use crate::service::executor::Executor;
 use crate::service::hold::Hold;
 use crate::service::hold_end::HoldEnd;
+use crate::service::hold_users::Viewer;
 use crate::service::retry::FailureStreak;
 use crate::service::waiting::Polling;
 use crate::service::{Core, Settings};
@@ -363,16 +364,9 @@ fn a_hold_is_released_once() {
     assert_eq!(hold.mark_released(queue.now()), Err(LossReason::KeeperClosed));
 
     // Only the first caller gets to wait for the hold's users.
-    hold.users.add_guard(Token::new(1), None);
-    assert!(
-        hold.users
-            .begin_wait(crate::service::hold_users::Viewer::View, Box::new(|| {}))
-    );
-    assert!(
-        !hold
-            .users
-            .begin_wait(crate::service::hold_users::Viewer::View, Box::new(|| {}))
-    );
+    hold.users.add_guard(crate::Token::new(1), None);
+    assert!(hold.users.begin_wait(Viewer::View, Box::new(|| {})));
+    assert!(!hold.users.begin_wait(Viewer::View, Box::new(|| {})));
 }
 
 /// A release frees the lock. A second one, which revokes a waiter's owner id, then finds nothing.
