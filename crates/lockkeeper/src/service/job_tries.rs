@@ -20,8 +20,6 @@ use crate::base::timeouts::RetryDeadline;
 use crate::engine::{Action, Freshness, JOB, Operation, Outcome, Target, TryRecord};
 use crate::error::Error;
 
-pub(crate) const DEFAULT_TRIES: u32 = 5;
-
 /// The pauses after the first tries. Any further ones are as long as the last.
 const PAUSES: [Duration; 4] = [
     Duration::from_secs(10),

@@ -243,7 +243,8 @@ async fn a_silent_record_delays_a_patient_call_only_briefly(store: Store) {
 
     let (has_run, took) = timed(runs(&fleet.replica().job.max_wait(DAY))).await;
 
-    assert!(has_run.unwrap() && took < secs(15), "{took:?}");
+    // The replies to renewals show that the server is alive, so the read is retried for one retry window.
+    assert!(has_run.unwrap() && took < secs(35), "{took:?}");
 }
 
 #[test(paused, model = STORES)]

@@ -141,6 +141,9 @@ async fn the_loss_of_one_member_cancels_carried_work(store: StoreUnderTest) {
     assert!(other.force_unlock("b").await.unwrap());
     assert_lost!(soon("the loss", work).await.unwrap(), GONE);
     assert_matches!(hold.state(), HoldState::Lost(_));
+    assert!(!is_free(&other, "a").await, "the view keeps the healthy members");
+
+    drop(hold);
     for name in NAMES {
         wait_until_free(&other, name).await;
     }
