@@ -125,5 +125,10 @@ async fn metrics_have_the_marks_of_the_named_jobs() {
 
     // The mark is the time at which the run was due: two hours after the epoch. The job "new" has none.
     let marks: Vec<_> = text.lines().filter(|line| line.starts_with("lockkeeper_job")).collect();
-    assert_eq!(marks, [r#"lockkeeper_job_mark_timestamp_seconds{name="report"} 7200"#]);
+    let expected = [
+        r#"lockkeeper_job_mark_timestamp_seconds{name="report"} 7200"#,
+        r#"lockkeeper_job_failed_tries{name="new"} 0"#,
+        r#"lockkeeper_job_failed_tries{name="report"} 0"#,
+    ];
+    assert_eq!(marks, expected);
 }

@@ -94,7 +94,7 @@ impl TokenPrinter {
 
     /// The user whose program runs `first` before it prints.
     fn user(&self, first: &str) -> Value {
-        let script = format!(r#"cd "$0"; echo >>runs; {first}; cat credential"#);
+        let script = format!(r#"cd "$0" || exit; echo >>runs; {first}; cat credential"#);
         user_with_script(&script, self.0.path())
     }
 

@@ -115,14 +115,21 @@ async fn a_success_counts_only_once_the_replicas_have_the_mark() {
     let group = ReplicatedGroup::builder().sentinels(0).proxied_links().start().await;
     let keeper = Keeper::connect(&format!("{}?replicas=2", group.nodes()[0].url())).await;
     let job = hourly(&keeper.unwrap(), "job");
-    let () = group.nodes()[0].query(cmd("CONFIG").arg("RESETSTAT")).await;
+    let is_cut = tokio::sync::Notify::new();
 
     // The work cuts a replica off, so the write of the mark is retried until the link is restored.
-    let call = job.run(|_| succeeding(async { group.cut_link(1) }));
+    let call = job.run(|_| {
+        succeeding(async {
+            let () = group.nodes()[0].query(cmd("CONFIG").arg("RESETSTAT")).await;
+            group.cut_link(1);
+            is_cut.notify_one();
+        })
+    });
     let restore_after_a_retry = async {
-        // One `WAIT` has confirmed the grant, and each attempt to write the mark adds one.
+        is_cut.notified().await;
+        // Each attempt to write the mark calls `WAIT` once.
         wait_until("a second write of the mark", SOON, async || {
-            calls_of_wait(&group.nodes()[0]).await >= 3
+            calls_of_wait(&group.nodes()[0]).await >= 2
         })
         .await;
         group.restore_link(1).await;

@@ -146,9 +146,9 @@ async fn clients_in_different_time_zones_agree() {
         assert!(!runs(&hourly(other, name)).await.unwrap());
     }
 
-    // The marks of both hourly jobs last for three hours.
+    // The marks of both hourly jobs, and the counts of their tries, last for three hours.
     let lasts = "SELECT expires_at - now() BETWEEN '170 min' AND '180 min' FROM lockkeeper.entry WHERE role = 'mark'";
-    assert_eq!(namespace.sql(lasts).await, ["t", "t"]);
+    assert_eq!(namespace.sql(lasts).await, ["t"; 4]);
 }
 
 /// From lukas-krecan/ShedLock#27.
