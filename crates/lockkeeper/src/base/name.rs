@@ -27,6 +27,9 @@ const REDISSON_HELPERS: [&str; 4] = [
 /// Follows the name of a job to form a reserved one (see [`Name::with_mark_suffix`]).
 pub(crate) const MARK_SUFFIX: &str = ":lockkeeper_mark";
 
+/// The last part of the helper key with a detached hold's note.
+pub(crate) const NOTE_SUFFIX: &str = "lockkeeper_note";
+
 /// The advice in the error for an invalid name.
 ///
 /// A corrected name is a different lock. If one client kept the old spelling, that client and the others could hold
@@ -201,11 +204,14 @@ pub(crate) fn check_unreserved(key: &str) -> Result<(), Error> {
         return Err(Error::invalid(InvalidInput::Name, why));
     }
 
-    // Two of Redisson's helper keys have no reserved start: `{name}:timeout` of a semaphore, and `{name}:<owner
-    // id>:rwlock_timeout:<number>` of a reader.
+    // Three helper keys have no reserved start: `{name}:timeout` of a semaphore, `{name}:<owner
+    // id>:rwlock_timeout:<number>` of a reader, and that of a note.
     let without_number = after.trim_end_matches(|letter: char| letter.is_ascii_digit());
-    if after.ends_with(":timeout") || without_number.ends_with(":rwlock_timeout:") {
-        let why = format!("{key:?} is reserved, because after braces, :timeout and :rwlock_timeout:N end helper keys");
+    let last_part = after.rsplit_once(':').map(|(_, last)| last);
+    if matches!(last_part, Some("timeout" | NOTE_SUFFIX)) || without_number.ends_with(":rwlock_timeout:") {
+        let why = format!(
+            "{key:?} is reserved, because after braces, :timeout, :rwlock_timeout:N and :{NOTE_SUFFIX} end helper keys"
+        );
         return Err(Error::invalid(InvalidInput::Name, format!("{why}; {RENAME}")));
     }
     Ok(())

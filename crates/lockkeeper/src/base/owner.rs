@@ -5,6 +5,7 @@
 //!
 //! - A lock's id is `uuid:number`. The UUID belongs to the keeper, and the number is new for each acquisition.
 //! - A writer of a read-write lock appends `:write` to that. A waiter of a fair mutex may append a TTL.
+//! - A detached hold of a mutex appends `:detached`.
 //! - A semaphore's permit has an id of 32 hexadecimal digits. A hold of several permits concatenates their ids.
 //!
 //! Each id also contains the keeper's [`ProcessId`], with which an inspection finds the description of the holder.
@@ -65,6 +66,15 @@ impl Owner {
         Self(format!("{}{WRITER_SUFFIX}", self.0).into())
     }
 
+    /// Turns a new id into that of a detached hold.
+    pub(crate) fn detached(&self) -> Self {
+        Self(format!("{}{DETACHED_SUFFIX}", self.0).into())
+    }
+
+    pub(crate) fn is_detached(&self) -> bool {
+        is_detached(&self.0)
+    }
+
     /// The reader's id that corresponds to this writer's id.
     #[cfg(test)]
     pub(crate) fn reading(&self) -> Self {
@@ -75,6 +85,11 @@ impl Owner {
 /// Whether `text` is a writer's owner id. Within one of its transactions, Redisson appends more text after `:write`.
 pub(crate) fn is_writing(text: &str) -> bool {
     text.ends_with(WRITER_SUFFIX) || text.contains(":write:")
+}
+
+/// Whether `text` is the owner id of a detached hold.
+pub(crate) fn is_detached(text: &str) -> bool {
+    text.ends_with(DETACHED_SUFFIX)
 }
 
 /// Whether `text` has the format of Redisson's and Lockkeeper's owner ids: a UUID, a colon and a suffix.
@@ -124,15 +139,20 @@ pub(crate) fn may_be_plain(text: &str, has_expiry: bool) -> bool {
 /// The suffix that Redisson appends to a writer's owner id.
 const WRITER_SUFFIX: &str = ":write";
 
+const DETACHED_SUFFIX: &str = ":detached";
+
+/// A hash that is the same in every process and version, so that operators can match logs with listings.
+pub(crate) fn checksum(text: &str) -> u32 {
+    static HASH: Crc<u32> = Crc::<u32>::new(&CRC_32_ISO_HDLC);
+    HASH.checksum(text.as_bytes())
+}
+
 impl fmt::Display for Owner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The hash must be the same in every process and version, so that operators can match logs with listings.
-        static HASH: Crc<u32> = Crc::<u32>::new(&CRC_32_ISO_HDLC);
-
         // An id without a colon consists of permit ids. An inspection lists each of those separately, so hashing only
         // the first makes the hash match one of the listed holders.
         let permit = self.permits().next().filter(|_| !self.0.contains(':'));
-        write!(f, "{:08x}", HASH.checksum(permit.unwrap_or(&self.0).as_bytes()))
+        write!(f, "{:08x}", checksum(permit.unwrap_or(&self.0)))
     }
 }
 

@@ -17,8 +17,13 @@ use crate::error::BusyCause;
 pub(crate) struct Acquire {
     pub(crate) target: Arc<Target>,
     pub(crate) owner: Owner,
-    /// For an upgrade or downgrade of a read-write lock: the hold that the new one replaces.
+    /// The hold that the new one replaces: in an upgrade or a downgrade of a read-write lock, or in a *transfer* of a
+    /// mutex (`service/wait_queue/transfer.rs`).
+    ///
+    /// A transfer never takes a free lock, and keeps the hold's tokens. Its reply reports none.
     pub(crate) from: Option<Owner>,
+    /// The note of a hold that this step detaches.
+    pub(crate) note: Option<Arc<str>>,
     /// The lease in milliseconds.
     pub(crate) lease_ms: u64,
     /// The part of `lease_ms` that was added for local hand-offs, or for the extension of the hold `from`.
@@ -50,6 +55,7 @@ impl Acquire {
             target: Arc::clone(target),
             owner: owner.clone(),
             from: None,
+            note: None,
             lease_ms,
             extra_ms: 0,
             block: 1,
@@ -67,7 +73,13 @@ impl Acquire {
         let IfBusy {
             entry, polls_for_ms, ..
         } = self.if_busy;
-        self.block <= 1 && entry.is_none() && polls_for_ms.is_none() && self.ticket_role.ticket().is_none()
+        let waits = entry.is_some() || polls_for_ms.is_some() || self.ticket_role.ticket().is_some();
+        self.block <= 1 && self.from.is_none() && !waits
+    }
+
+    /// Whether the step turns a detached hold into an ordinary one.
+    pub(crate) fn is_resume(&self) -> bool {
+        self.from.as_ref().is_some_and(Owner::is_detached) && !self.owner.is_detached()
     }
 
     /// The entry that this step adds to the server's queue if the mutex is busy. `None` without remote hand-offs.
@@ -267,7 +279,7 @@ pub(crate) enum Acquired {
 }
 
 impl Acquired {
-    /// The grant of a read hold or of permits. They do not exclude other holders, so they have no token.
+    /// The grant of a read hold, of permits or of a transfer, none of which gets a new token.
     ///
     /// The token 0 stands for none.
     pub(crate) const WITHOUT_TOKEN: Self = Self::granted(0, 1);

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use std::time::Duration;
 
 use super::RenewalStatus;
-use crate::base::clock::Moment;
+use crate::base::clock::{AtomicMoment, Moment};
 
 /// The time until which the servers are certain to keep a session. No hold in that session has a later deadline.
 ///
@@ -29,6 +29,8 @@ pub(crate) struct SessionProof {
     /// Whether the client has given the session up, although the servers may still have it (see
     /// [`abandon`](Self::abandon)).
     is_abandoned: AtomicBool,
+    /// When the last hold ends that was left to expire in this session. Closing the keeper must not end it earlier.
+    pub(crate) needed_until: AtomicMoment,
     /// Why the heartbeats are failing, if they are.
     pub(crate) heartbeats: RenewalStatus,
 }
@@ -40,6 +42,7 @@ impl SessionProof {
             since: AtomicU64::new(since.as_nanos()),
             is_gone: AtomicBool::new(false),
             is_abandoned: AtomicBool::new(false),
+            needed_until: AtomicMoment::default(),
             heartbeats: RenewalStatus::default(),
         }
     }

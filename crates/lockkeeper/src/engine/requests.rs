@@ -149,6 +149,11 @@ impl InFlightRequests {
         lock(&self.summary).is_retired = true;
     }
 
+    #[cfg(feature = "__sessions")]
+    pub(crate) fn is_retired(&self) -> bool {
+        lock(&self.summary).is_retired
+    }
+
     /// Whether the server may have, or may still make, a grant that no caller knows of.
     ///
     /// That is the case if some request is unanswered (in flight or abandoned), or after [`undo`](Self::undo).

@@ -28,6 +28,10 @@ pub enum InvalidInput {
     Permits,
     /// A number or a text that cannot be a fencing token.
     Token,
+    /// A [`DetachedHold`](crate::DetachedHold) of another name, or a text that is not that of one.
+    DetachedHold,
+    /// The note of a detached hold.
+    Note,
     /// The URL, or a keeper setting.
     Configuration,
     /// The call itself, which cannot succeed where it was made. Examples are a call that would deadlock, and a blocking
@@ -48,6 +52,8 @@ impl fmt::Display for InvalidInput {
             Self::Parties => "number of parties",
             Self::Permits => "semaphore argument",
             Self::Token => "fencing token",
+            Self::DetachedHold => "detached hold",
+            Self::Note => "note",
             Self::Configuration => "configuration",
             Self::Call => "call",
         })

@@ -21,6 +21,10 @@ pub enum LossReason {
     /// hold also ends this way if the outcome of its upgrade is unknown.
     #[error("the server has no record of it")]
     GoneOnServer,
+    /// The hold has ended, and another holds the lock now. Only the calls of a [`DetachedHold`](crate::DetachedHold)
+    /// report this.
+    #[error("another holder has the lock")]
+    HeldByAnother,
     /// The hold reached its [maximum hold time](crate::Mutex::max_hold), or a [view](crate::HoldView) has kept it for
     /// five minutes after its work was told to stop.
     #[error("its maximum hold time was reached")]
@@ -34,7 +38,7 @@ pub enum LossReason {
     /// The leader of an election resigned, or work under the lock was cancelled or panicked.
     #[error("its holder has resigned")]
     Resigned,
-    /// The guard was unlocked, dropped, upgraded, downgraded or left to expire, or its work has returned. Only a
+    /// The guard was unlocked, dropped, upgraded, downgraded, detached or left to expire, or its work has returned. Only a
     /// [view](crate::HoldView) that outlives its guard reports this.
     #[error("it was released")]
     Released,
@@ -76,6 +80,7 @@ labels! {
         KeeperClosed => "closed",
     }
     uncounted {
+        HeldByAnother => "held_by_another",
         Forked => "forked",
         Resigned => "resigned",
         Released => "released",

@@ -18,11 +18,10 @@ macro_rules! leave_to_expire_method {
             /// [`Scope`](crate::Scope). The keeper no longer counts it as held, and reports no loss. Its
             /// [views](crate::HoldView) report it as released.
             ///
-            /// On **Redis**, the hold outlives [`Keeper::close`](crate::Keeper::close) and the process. On
-            /// **PostgreSQL, etcd and ZooKeeper**, it is released when its lease expires, or when `close` ends the
-            /// sessions. If the process exits before that, the hold is released when its
-            /// [session](crate::guide::etcd_and_zookeeper#sessions) expires, which can be before or after the end of
-            /// the lease.
+            /// The hold outlives [`Keeper::close`](crate::Keeper::close) and the process. On **PostgreSQL, etcd and
+            /// ZooKeeper**, it then ends when its [session](crate::guide::etcd_and_zookeeper#sessions) expires. That
+            /// can double its time, and after a crash it can cut a sixth off. The session is shorter than the lease
+            /// after an extension, and on ZooKeeper usually above 40 seconds. The keeper then logs one warning.
             ///
             /// On Redis, an inspection names the hold's process only until that process calls `close`.
             ///

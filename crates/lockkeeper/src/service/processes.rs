@@ -90,6 +90,11 @@ pub(super) struct ProcessCache {
     checked: HashMap<ProcessId, Option<Process>>,
 }
 
+/// The keeper of a holder or a waiter. That which has detached a hold is no longer its keeper.
+fn process_id_of(holder: &Holder) -> Option<ProcessId> {
+    process_of(&holder.owner).filter(|_| !holder.is_detached())
+}
+
 impl Core {
     /// Starts the task that writes this keeper's process record, and waits briefly for the first write.
     pub(crate) async fn start_process_record(&self) {
@@ -163,7 +168,7 @@ impl Core {
         let undescribed = holders.iter().filter(|holder| holder.process.is_none());
         let mut seen = HashSet::default();
         let mut ids = Vec::new();
-        for id in undescribed.filter_map(|holder| process_of(&holder.owner)) {
+        for id in undescribed.filter_map(process_id_of) {
             if ids.len() < MAX_PROCESS_RECORD_READS && seen.insert(id) {
                 ids.push(id);
             }
@@ -171,7 +176,7 @@ impl Core {
 
         let described = self.read_process_records(ids).await;
         for holder in holders {
-            if let Some(known) = process_of(&holder.owner).and_then(|id| described.get(&id)) {
+            if let Some(known) = process_id_of(holder).and_then(|id| described.get(&id)) {
                 holder.process = Some(known.process.clone());
             }
         }
@@ -182,6 +187,9 @@ impl Core {
         if self.flush.is_inherited() {
             return;
         }
+
+        // A detached hold has no connection, and its session gets no heartbeats.
+        holders.retain(|holder| !holder.is_detached());
 
         // A store with sessions lists no connections, but may know when each session was last renewed.
         if holders.iter().any(|holder| holder.session.is_some()) {
@@ -199,7 +207,7 @@ impl Core {
                 .is_none_or(|process| process.connected.is_none())
         });
 
-        let ids: HashSet<_> = holders.iter().filter_map(|holder| process_of(&holder.owner)).collect();
+        let ids: HashSet<_> = holders.iter().filter_map(|holder| process_id_of(holder)).collect();
         let mut checked = self.process_cache().checked.clone();
         if !ids.iter().all(|id| checked.contains_key(id)) {
             checked = self.check_processes(ids).await;
@@ -207,7 +215,7 @@ impl Core {
         }
 
         for holder in holders {
-            if let Some(Some(process)) = process_of(&holder.owner).and_then(|id| checked.get(&id)) {
+            if let Some(Some(process)) = process_id_of(holder).and_then(|id| checked.get(&id)) {
                 holder.process = Some(process.clone());
             }
         }

@@ -63,6 +63,25 @@ async fn java_waits_and_is_woken_by_rust() {
 }
 
 #[tokio::test]
+async fn java_waits_for_a_detached_hold_and_notices_its_shorter_lease_after_a_resume() {
+    let redis = shared_redis();
+    let java = redis.thread("mutex-detached");
+    let mutex = redis.keeper().await.mutex("detached").lease(Lease::fixed(ms(1_000)));
+    let guard = mutex.clone().lease(Lease::fixed(LONG)).lock().await.unwrap();
+    let detached = guard.detach_with_note(10 * LONG, "a note").await.unwrap();
+
+    let waiting = java.start("mutex lock detached");
+    redis.wait_for_subscribers(&channel("detached"), 1).await;
+    redis.wait_until_asleep("mutex-detached").await;
+    mutex.extend(&detached, 10 * LONG).await.unwrap();
+    assert!(waiting.is_under_way());
+
+    mutex.resume(&detached).await.unwrap().leave_to_expire().unwrap();
+    soon("a grant after the expiry", waiting.value::<String>()).await;
+    java.tell("mutex unlock detached").await;
+}
+
+#[tokio::test]
 async fn re_entry_counts_agree() {
     let redis = shared_redis();
     let java = redis.thread("mutex-5");

@@ -38,6 +38,7 @@ pub(super) fn inspect(store: &mut Store<'_>, step: &Inspect) -> Inspection {
         reader_tickets: members(store, &target.readers_key(), max_waiters),
         parties: participants(store, &target, max_waiters),
         mark: store.text(&target.mark_key()).and_then(|text| parse_mark(text)),
+        note: store.text(&target.note_key()).cloned().unwrap_or_default(),
         content,
     };
     recipes::inspect(stored)

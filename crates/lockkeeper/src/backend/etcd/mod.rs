@@ -43,6 +43,7 @@ use std::time::Duration;
 use self::client::EtcdClient;
 use self::session::EtcdSession;
 use crate::backend::session::config::SessionConfig;
+use crate::backend::session::snapshot::Entry;
 use crate::backend::session::store::{Ensemble, NameAccess, Session, SessionFuture};
 use crate::base::clock::Clock;
 use crate::error::Error;
@@ -81,6 +82,13 @@ impl Ensemble for EtcdCluster {
         Box::pin(async {
             self.client.connection().await?;
             Ok(Some(Arc::clone(&self.client) as _))
+        })
+    }
+
+    fn close_session_of<'a>(&'a self, entry: &'a Entry) -> SessionFuture<'a, ()> {
+        Box::pin(async {
+            let Some(id) = keys::lease_of(entry) else { return Ok(()) };
+            lease::revoke(&self.client, id).await.map(drop)
         })
     }
 

@@ -243,6 +243,13 @@ impl Session for EtcdSession {
         keys::lease_of(entry) == Some(self.id)
     }
 
+    /// If this keeper waits for the name while the key still exists, `transact` switches to new keys.
+    fn note_detached(&self, entries: &[Entry]) {
+        for entry in entries {
+            self.client.slots.free(StoredKey::of(entry));
+        }
+    }
+
     fn tokens_at(&self, revision: u64) -> TokenBlock {
         TokenBlock::of_transaction(revision)
     }

@@ -78,7 +78,8 @@ pub(super) fn to_error(member: &str, status: &Status) -> StepError {
         }
         _ if needs_login(status) => StepError::none(refused(Refusal::NotReady, "the next request logs in again")),
         (Code::PermissionDenied, _) => denied(
-            "grant the user's role readwrite on the prefix in the URL, or else on the prefixes NAME/ and lockkeeper_",
+            "grant the user's role readwrite on the prefix in the URL, or else on the prefixes NAME/, \
+             NAME:lockkeeper_mark and lockkeeper_",
         ),
         // etcd's database has reached its size quota. The write that exceeded the quota may have been applied despite
         // this error.

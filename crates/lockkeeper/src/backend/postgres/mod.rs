@@ -39,9 +39,11 @@ use futures_util::future::BoxFuture;
 pub(crate) use self::config::PostgresConfig;
 #[cfg(test)]
 pub(crate) use self::config::parameters::OWN_PARAMETERS;
-use self::database::PostgresDatabase;
-use self::session::PostgresSession;
+use self::database::{PostgresDatabase, random_session_id};
+use self::rows::RowKey;
+use self::session::{PostgresSession, close_session};
 use crate::backend::session::config::SessionConfig;
+use crate::backend::session::snapshot::Entry;
 use crate::backend::session::store::{Ensemble, NameAccess, Session, SessionFuture};
 use crate::base::clock::Clock;
 
@@ -64,11 +66,23 @@ impl PostgresServers {
     }
 }
 
+impl PostgresServers {
+    fn open_as(&self, id: i64, timeout: Duration) -> SessionFuture<'static, Arc<dyn Session>> {
+        let opening = PostgresSession::open(Arc::clone(&self.database), Arc::clone(&self.clock), id, timeout);
+        Box::pin(async { Ok(Arc::new(opening.await?) as _) })
+    }
+}
+
 impl Ensemble for PostgresServers {
     fn open(self: Arc<Self>, timeout: Duration) -> SessionFuture<'static, Arc<dyn Session>> {
         self.database.pool.search.serve_session(timeout);
-        let opening = PostgresSession::open(Arc::clone(&self.database), Arc::clone(&self.clock), timeout);
-        Box::pin(async { Ok(Arc::new(opening.await?) as _) })
+        self.open_as(self.database.next_session.fetch_add(1, Ordering::Relaxed), timeout)
+    }
+
+    /// Expired sessions are found by the heartbeats of those just before them in the order of ids, and by each `open`.
+    /// With consecutive ids, a few unattended sessions would hide all later ones.
+    fn open_unattended(self: Arc<Self>, timeout: Duration) -> SessionFuture<'static, Arc<dyn Session>> {
+        self.open_as(random_session_id(), timeout)
     }
 
     fn without_session(&self) -> SessionFuture<'_, Option<Arc<dyn NameAccess>>> {
@@ -77,6 +91,10 @@ impl Ensemble for PostgresServers {
             self.database.reach().await?;
             Ok(Some(Arc::clone(&self.database) as _))
         })
+    }
+
+    fn close_session_of<'a>(&'a self, entry: &'a Entry) -> SessionFuture<'a, ()> {
+        Box::pin(close_session(&self.database, RowKey::numbers_of(entry).session))
     }
 
     fn disconnect(&self) -> BoxFuture<'_, ()> {

@@ -79,9 +79,9 @@ impl PostgresSession {
     pub(super) async fn open(
         database: Arc<PostgresDatabase>,
         clock: Arc<dyn Clock>,
+        id: i64,
         timeout: Duration,
     ) -> Result<Self, StepError> {
-        let id = database.next_session.fetch_add(1, Ordering::Relaxed);
         let sent = Moment::of(&*clock);
         let request = json!({ "ms": whole_milliseconds(timeout) });
 
@@ -451,12 +451,15 @@ impl Session for PostgresSession {
         Box::pin(async {
             // The server frees the session's locks before it replies, so no guard may rely on them from now on.
             self.proof.mark_gone();
-
-            match self.database.mark_as_expired(self.id, ExpiryReason::Closing).await {
-                Ok(_) => self.database.purge(self.id).await,
-                Err(error) if error == session_gone() => Ok(()),
-                Err(error) => Err(error),
-            }
+            close_session(&self.database, self.id).await
         })
+    }
+}
+
+pub(super) async fn close_session(database: &PostgresDatabase, id: i64) -> Result<(), StepError> {
+    match database.mark_as_expired(id, ExpiryReason::Closing).await {
+        Ok(_) => database.purge(id).await,
+        Err(error) if error == session_gone() => Ok(()),
+        Err(error) => Err(error),
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::{barrier, election, rwlock};
 use crate::backend::recipes::stored::{
     BARRIER_MODE, ELECTION_MODE, GrantRecord, KeyContent, LeasedPermits, READ_MODE, StoredKeys, WRITE_MODE,
-    grant_field, is_data, parse_counter,
+    grant_field, is_data, note_of, parse_counter,
 };
 use crate::base::kind::ObjectKind;
 use crate::base::owner::{has_owner_shape, is_writing, may_be_plain, process_of};
@@ -23,6 +23,7 @@ pub(crate) fn inspect(mut stored: StoredKeys) -> Inspection {
     let token = grant.map(GrantRecord::last).max(stored.peer_token).map(Token::new);
     let age = grant.and_then(|grant| stored.server_time.checked_sub(grant.since));
     let mark = stored.mark;
+    let note = std::mem::take(&mut stored.note);
     let ticket_holders = ticket_holders(&stored);
 
     let mut found = match &stored.content {
@@ -51,6 +52,7 @@ pub(crate) fn inspect(mut stored: StoredKeys) -> Inspection {
     // hold. Those holders therefore get no age.
     let is_shared = matches!(found.kind, Some(ObjectKind::RwLock | ObjectKind::Semaphore));
     for holder in &mut found.holders {
+        holder.note = note_of(holder, &note);
         // `process_of` recognises only Lockkeeper's owner ids.
         if (holder.writes || !is_shared) && process_of(&holder.owner).is_some() {
             holder.held_for = age.map(Duration::from_micros);

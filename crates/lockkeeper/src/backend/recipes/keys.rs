@@ -9,7 +9,7 @@
 use std::sync::OnceLock;
 
 use crate::base::kind::ObjectKind;
-use crate::base::name::{Name, check_unreserved};
+use crate::base::name::{NOTE_SUFFIX, Name, check_unreserved};
 use crate::base::owner::Owner;
 use crate::engine::{Layout, ObjectSpec, READER, Target, Topic};
 
@@ -152,6 +152,17 @@ impl Target {
         self.name.suffixed("timeout")
     }
 
+    /// The note of a detached hold. It cannot be a field of the lock's hash, because a release by another client would
+    /// leave that field, and so the lock.
+    pub(in crate::backend) fn note_key(&self) -> String {
+        self.name.suffixed(NOTE_SUFFIX)
+    }
+
+    /// The `note_key` if the hold of `owner` may have a note. Other holds need no permission for that key.
+    pub(in crate::backend) fn note_key_of(&self, owner: &Owner) -> Option<String> {
+        owner.is_detached().then(|| self.note_key())
+    }
+
     /// The kind record, which says whether a counter is a latch, a semaphore or a counting semaphore.
     pub(in crate::backend) fn kind_record_key(&self) -> String {
         self.name.prefixed("lockkeeper_number")
@@ -254,6 +265,7 @@ impl Target {
         let built = [
             self.result_key(&Owner::from_text("")),
             self.permits_key(),
+            self.note_key(),
             self.kind_record_key(),
             self.mark_key(),
             self.end_record_key(),

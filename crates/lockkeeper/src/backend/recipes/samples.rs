@@ -126,6 +126,24 @@ pub(crate) fn operations(spec: &ObjectSpec) -> Vec<Action> {
     }
 }
 
+/// The steps that detach the hold of `owner`, extend it and resume it. The last releases the detached id in vain.
+pub(crate) fn transfers(target: &Arc<Target>, owner: &Owner) -> [Step; 4] {
+    let detached = Owner::from_text("asker:2").detached();
+    let transfer = |from: &Owner, to: &Owner, lease_ms| {
+        Step::Acquire(Acquire {
+            from: Some(from.clone()),
+            note: (from == owner).then(|| "a note".into()),
+            ..Acquire::new(target, to, lease_ms)
+        })
+    };
+    [
+        transfer(owner, &detached, LEASE),
+        transfer(&detached, &detached, 2 * LEASE),
+        transfer(&detached, owner, LEASE),
+        Step::Release(Release::new(target, &detached)),
+    ]
+}
+
 /// One sample of each step that the object supports. They can run in this order, so an acquire precedes its release.
 pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
     let calls = calls_of(target.spec);
@@ -171,6 +189,9 @@ pub(crate) fn steps(target: &Arc<Target>, owner: &Owner) -> Vec<Step> {
                     ..Acquire::new(target, owner, LEASE)
                 }));
             }
+        }
+        if [&MUTEX, &PLAIN_MUTEX].contains(&target.spec) {
+            steps.extend(transfers(target, owner));
         }
         steps.push(Step::Release(Release::new(target, owner)));
     }
@@ -221,7 +242,8 @@ pub(crate) fn call_of(step: &Step) -> Option<(&'static Script, Cmd)> {
 /// - In Redisson's layout, the release is an `HDEL`. If there are waiters after all, a script then serves them.
 pub(crate) fn calls_around(step: &Step) -> Vec<(&'static Script, Cmd)> {
     let call = match step {
-        Step::Acquire(step) => {
+        Step::Release(step) if step.owner.is_detached() => None,
+        Step::Acquire(step) if step.from.is_none() => {
             let with_all_keys = Acquire {
                 ticket_role: TicketRole::Respects,
                 ..step.clone()

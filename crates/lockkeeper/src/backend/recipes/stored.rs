@@ -9,7 +9,7 @@ use std::fmt;
 use crate::base::kind::ObjectKind;
 use crate::base::random::HashMap;
 use crate::base::token::Token;
-use crate::engine::{Holder, MARK_LIMIT_MS, ObjectSpec, OwnerIds, WRITER, all_specs};
+use crate::engine::{Acquire, Holder, MARK_LIMIT_MS, ObjectSpec, OwnerIds, WRITER, all_specs};
 
 /// Tokens and counts stay below this bound, 2^53, so that they are exact in Lua and JavaScript too.
 pub(crate) const NUMBER_LIMIT: u64 = Token::LIMIT;
@@ -74,6 +74,17 @@ impl fmt::Display for GrantRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {} {}", self.first, self.size, self.since)
     }
+}
+
+/// The value of the note's key after a transfer: the hash of the owner id, a space, and the note.
+pub(crate) fn stored_note(step: &Acquire) -> Option<String> {
+    Some(format!("{} {}", step.owner, step.note.as_ref()?))
+}
+
+/// The note in a [`stored_note`], if it is that of this holder. A forced release leaves a note until it expires.
+pub(crate) fn note_of(holder: &Holder, stored: &str) -> Option<String> {
+    let (hash, note) = stored.split_once(' ')?;
+    (hash == holder.owner_hash()).then(|| note.to_owned())
 }
 
 /// Parses a number that has only digits and is below [`NUMBER_LIMIT`], such as a fencing token.
@@ -208,6 +219,8 @@ pub(crate) struct StoredKeys {
     pub(crate) parties: Vec<Holder>,
     /// The mark of a job.
     pub(crate) mark: Option<i64>,
+    /// The value of the key with a detached hold's note, or else empty.
+    pub(crate) note: String,
 }
 
 /// The leased permits of a semaphore.

@@ -20,6 +20,7 @@ use crate::backend::recipes::calls::{Window, return_ticket_call};
 use crate::backend::recipes::calls_of;
 use crate::backend::recipes::script::{ScriptCall, status};
 use crate::base::clock::Moment;
+use crate::base::owner::Owner;
 use crate::engine::{
     Acquire, Acquired, Answer, Busy, Cause, InFlightRequests, Operation, Rank, Release, Released, Reply, ReturnTicket,
     StepError, Target, UseBy,
@@ -57,8 +58,9 @@ pub(super) async fn acquire(
     until: Instant,
     wait: Option<&PipelinedWait<'_>>,
 ) -> Result<Answer, StepError> {
-    // An upgrade or a downgrade is exempt. It needs its hold on the server, and so finds out whether that is lost.
-    if connection.server.master.is_restricted() && step.from.is_none() {
+    // A holder that changes its own hold is exempt, because it finds out whether the server still has that. A detached
+    // hold is not: the new master may have missed its resume, whose holder must learn of that first.
+    if connection.server.master.is_restricted() && step.from.as_ref().is_none_or(Owner::is_detached) {
         Box::pin(check_pause(connection, step)).await?;
     }
 

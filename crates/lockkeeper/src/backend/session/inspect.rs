@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use futures_util::future::try_join;
 
+use super::deed::Deed;
 use super::mark::mark_in;
 use super::record::{self, RecordFields};
 use super::snapshot::{Entry, Role, Snapshot};
@@ -28,15 +29,22 @@ impl SessionEngine {
     pub(super) async fn inspect(self: &Arc<Self>, name: &Name) -> Result<Inspection, StepError> {
         let access = self.access().await?;
 
-        // The name may be that of a job, whose mark is stored under a separate name.
+        // The name may be that of a job, whose mark is stored under a separate name. So is a deed.
         let (snapshot, marks) = try_join(access.inspect(name), access.inspect(&name.with_mark_suffix())).await?;
-        let found = if record::has_expired(&snapshot, access.unix_time()) {
+        let mut found = if record::has_expired(&snapshot, access.unix_time()) {
             Inspection::default()
         } else {
             // If Lockkeeper cannot parse the name's record, it must be another application's data. It is reported as a
             // `string`, like such a value on Redis.
             inspect_snapshot(&snapshot).unwrap_or_else(|_| Inspection::of_kind(ObjectKind::Other("string")))
         };
+
+        for holder in &mut found.holders {
+            if let Some(deed) = Deed::for_entry(&marks, &Owner::from_text(&holder.owner)) {
+                holder.note = deed.note().map(str::to_owned);
+                deed.owner.as_str().clone_into(&mut holder.owner);
+            }
+        }
         Ok(found.with_mark(mark_in(&marks)))
     }
 
@@ -51,6 +59,9 @@ impl SessionEngine {
         target: &Target,
         owner: Option<&Owner>,
     ) -> Result<bool, StepError> {
+        if let Some(owner) = owner.filter(|owner| owner.is_detached()) {
+            return self.release_by_deed(&target.name, owner).await;
+        }
         let access = self.access().await?;
 
         // The role tells the read lock from the write lock, and gives the kind of object to expect.
@@ -65,6 +76,14 @@ impl SessionEngine {
         // touches only the entries of that id.
         if owner.is_none() || role == Role::Permit {
             snapshot.check_kind(role.kind())?;
+        }
+
+        // An entry that has a deed no longer belongs to the owner id under which it is stored.
+        if let Some(first) = snapshot.entries.first()
+            && let Some(deed) = Deed::read(&*access, &target.name, first).await?
+        {
+            let is_meant = owner.is_none_or(|owner| *owner == deed.owner);
+            return Ok(is_meant && self.release_by_deed(&target.name, &deed.owner).await?);
         }
 
         let meant = snapshot.entries.iter().filter(|entry| match owner {

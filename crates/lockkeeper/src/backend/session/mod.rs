@@ -11,12 +11,14 @@
 //!   (`contender/`).
 //! - An operation on a semaphore, a latch or a barrier goes to the *record writer* of the name. That task updates the
 //!   name's *record*, a short text with the object's state (`operation/`).
-//! - Inspections, forced releases and the marks of jobs each run as a short task of their own (`inspect.rs`,
-//!   `mark.rs`).
+//! - Inspections, forced releases, the marks of jobs and detached holds each run as a short task of their own
+//!   (`inspect.rs`, `mark.rs`, `detached.rs`).
 
 mod barrier;
 pub(crate) mod config;
 mod contender;
+mod deed;
+mod detached;
 mod draft;
 pub(super) mod grouping;
 mod heartbeat;
@@ -208,22 +210,14 @@ impl SessionEngine {
         Some(reply_of(reply))
     }
 
-    /// Sends an acquire to the contender of its owner id, and starts that task if necessary.
     async fn acquire(&self, step: Acquire) -> Result<Acquired, StepError> {
         // These stores stop a late request with `Session::settle` instead of a use-by.
         let request = step.requests.acquiring(self.now(), UseBy::Never)?;
 
-        let (sender, reply) = oneshot::channel();
-        let key = (step.target.name.clone(), step.owner.clone());
-        let acquire = ContenderStep::Acquire(sender);
-        drop(
-            lock(&self.contenders)
-                .entry(key)
-                .or_insert_with(|| self.start_contender(&step))
-                .steps
-                .send(acquire),
-        );
-        let result = reply_of(reply).await;
+        let result = match &step.from {
+            Some(from) if step.owner.is_detached() => Box::pin(self.keep_detached(&step, from)).await,
+            _ => self.contend(&step).await,
+        };
 
         // An error is *final* if the request cannot still run later: the server has replied, or the request certainly
         // had no effect. After any other error, `request` is only dropped, so it counts as unanswered.
@@ -233,6 +227,16 @@ impl SessionEngine {
             Err(_) => {}
         }
         result
+    }
+
+    /// Sends an acquire to the contender of its owner id, and starts that task if necessary.
+    fn contend(&self, step: &Acquire) -> SessionFuture<'static, Acquired> {
+        let (sender, reply) = oneshot::channel();
+        let key = (step.target.name.clone(), step.owner.clone());
+        let mut contenders = lock(&self.contenders);
+        let contender = contenders.entry(key).or_insert_with(|| self.start_contender(step));
+        drop(contender.steps.send(ContenderStep::Acquire(sender)));
+        reply_of(reply)
     }
 
     fn start_contender(&self, step: &Acquire) -> ContenderHandle {
@@ -469,6 +473,13 @@ impl Engine for SessionEngine {
             // uses that to keep its shards apart. This engine can renew any holds together, so all get the same number.
             renewal_group: 0,
         }
+    }
+
+    fn check_transfer(&self, _: &Acquire) -> Result<(), Error> {
+        let moves_entries = self.ensemble.max_waiting_timeout().is_some();
+        moves_entries.ok_or_else(|| {
+            Error::unsupported_transfer("ZooKeeper cannot move a lock to another session; keep the guard instead")
+        })
     }
 
     fn last_reply(&self) -> Option<Moment> {

@@ -313,15 +313,24 @@ impl SessionEngine {
             self.sweep_before_exit().await;
             let _ = self.closed.set(());
             let slots = take(&mut lock(&self.pool).slots);
-            join_all(slots.into_iter().map(close_slot)).await;
+            join_all(slots.iter().map(|slot| self.close_slot(slot))).await;
             self.ensemble.disconnect().await;
         };
         self.ended.get_or_init(end).await;
     }
-}
 
-async fn close_slot(slot: Arc<SessionSlot>) {
-    if let Ok(session) = slot.opened.wait().await {
-        drop(session.close().await);
+    /// Ends a session, unless it has a hold that was left to expire. Such a session is left to expire too.
+    async fn close_slot(&self, slot: &SessionSlot) {
+        let Ok(session) = slot.opened.wait().await else { return };
+        let proof = session.proof();
+        let needed_until = proof.needed_until.get();
+        if needed_until <= self.now() {
+            return drop(session.close().await);
+        }
+
+        // The last heartbeat may have come before the hold.
+        if proof.since().plus(proof.timeout) < needed_until {
+            drop(session.touch().await);
+        }
     }
 }

@@ -10,8 +10,8 @@
 //! - A contender owns the entries of one owner id.
 //! - A record writer owns the entries of one name's participants.
 //!
-//! Such a task starts before the first request for an entry, and ends only after the entry's removal. So an entry
-//! without a task can safely be removed.
+//! Such a task starts before the first request for an entry, and ends only after the entry's removal or its detach. So
+//! an entry without a task and without a [deed](super::deed) can safely be removed.
 //!
 //! If the store can detect a restore, a check lists the entries only after one. Otherwise every check lists them.
 
@@ -20,6 +20,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::SessionEngine;
+use super::deed::Deed;
 use super::snapshot::{Entry, Role};
 use super::store::Session;
 use crate::base::lock;
@@ -63,10 +64,21 @@ impl SessionEngine {
 
         // An entry may also lack a task because it was released, and its task ended, just after the servers listed it.
         // Removing it again is harmless, because a removal names the entry's key, and no later entry gets the same key.
-        let entries = self.without_task(session.entries().await?);
-        if !entries.is_empty()
-            && let count @ 1.. = session.remove(&entries).await?
-        {
+        let mut entries = self.without_task(session.entries().await?);
+        let deeds = entries.extract_if(.., |(_, entry)| entry.role == Role::Process);
+        let deeds: Vec<_> = deeds.map(|(_, deed)| deed).collect();
+        let mut count = remove_all(session, &deeds).await?;
+
+        // An entry that was detached since the listing may keep its key, and must stay.
+        let mut revived = Vec::new();
+        for (name, entry) in entries {
+            if Deed::read(session, &name, &entry).await?.is_none() {
+                revived.push(entry);
+            }
+        }
+
+        count += remove_all(session, &revived).await?;
+        if count > 0 {
             tracing::warn!(count, "removed released entries that had reappeared");
         }
 
@@ -76,24 +88,38 @@ impl SessionEngine {
 
     /// Returns those of the entries that should have a task, but have none.
     ///
-    /// The entry with the process record (`Role::Process`) never has a task. It stays as long as the session does.
-    fn without_task(&self, mut entries: Vec<(Name, Entry)>) -> Vec<Entry> {
+    /// The entry with the process record never has a task. It stays as long as the session does.
+    fn without_task(&self, mut entries: Vec<(Name, Entry)>) -> Vec<(Name, Entry)> {
         let owners: Vec<_> = lock(&self.contenders).keys().map(|(_, owner)| owner.clone()).collect();
 
         // An entry is normally stored under its owner id. But a semaphore has an entry for each permit, under that
         // permit's id, and the owner id is those ids joined together. So collect both forms.
         let ids = owners.iter().flat_map(|owner| owner.permits().chain([owner.as_str()]));
-        let ids: HashSet<_> = ids.collect();
+        let mut ids: HashSet<_> = ids.collect();
+
+        // A resumed hold is stored under an earlier owner id.
+        let mut deeds: Vec<_> = entries.iter().filter_map(|(_, entry)| Deed::of(entry)).collect();
+        deeds.retain(|deed| ids.contains(deed.owner.as_str()));
+        ids.extend(deeds.iter().map(|deed| deed.stored_owner.as_str()));
+
         let written: HashSet<_> = lock(&self.record_writers)
             .keys()
             .map(|(name, _)| name.clone())
             .collect();
 
         entries.retain(|(name, entry)| match entry.role {
-            Role::Process => false,
+            Role::Process => Deed::of(entry).is_some_and(|deed| !ids.contains(deed.owner.as_str())),
             Role::Participant => !written.contains(name),
             _ => !ids.contains(entry.owner.as_str()),
         });
-        entries.into_iter().map(|(_, entry)| entry).collect()
+        entries
     }
+}
+
+/// Returns how many of the entries existed. It sends no request for none.
+async fn remove_all(session: &dyn Session, entries: &[Entry]) -> Result<usize, StepError> {
+    if entries.is_empty() {
+        return Ok(0);
+    }
+    session.remove(entries).await
 }

@@ -130,7 +130,8 @@ pub(crate) enum Role {
     /// An entry that neither holds nor awaits anything. It is one of these:
     ///
     /// - a keeper's process record, with its host, program and pid;
-    /// - a receipt, from which a keeper learns the result of its write if the reply is lost.
+    /// - a receipt, from which a keeper learns the result of its write if the reply is lost;
+    /// - the [deed](super::deed) of a hold that was detached.
     Process,
 }
 

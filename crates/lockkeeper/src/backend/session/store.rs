@@ -38,6 +38,11 @@ pub(crate) trait Ensemble: fmt::Debug + Send + Sync + 'static {
     /// one, and the session's `proof` has the actual value.
     fn open(self: Arc<Self>, timeout: Duration) -> SessionFuture<'static, Arc<dyn Session>>;
 
+    /// Like [`open`](Self::open), for a session that gets no heartbeats and watches nothing.
+    fn open_unattended(self: Arc<Self>, timeout: Duration) -> SessionFuture<'static, Arc<dyn Session>> {
+        self.open(timeout)
+    }
+
     /// Connects to a member without opening a session. Returns `None` on ZooKeeper, where every connection has a
     /// session.
     fn without_session(&self) -> SessionFuture<'_, Option<Arc<dyn NameAccess>>> {
@@ -51,6 +56,11 @@ pub(crate) trait Ensemble: fmt::Debug + Send + Sync + 'static {
     /// `None` if the store cannot move entries between sessions.
     fn max_waiting_timeout(&self) -> Option<Duration> {
         Some(DEFAULT_LEASE)
+    }
+
+    /// Ends the session of any keeper that has added this entry. Only a store that can move entries needs it.
+    fn close_session_of<'a>(&'a self, _entry: &'a Entry) -> SessionFuture<'a, ()> {
+        Box::pin(async { Ok(()) })
     }
 
     /// Closes the connections that do not end with a session. The engine calls it when the keeper closes.
@@ -128,6 +138,11 @@ pub(crate) trait Session: NameAccess {
     /// them alive. With this note, the session recognises them and removes them.
     fn note_moved(&self, _entries: &[Entry]) {}
 
+    /// Like [`note_moved`](Self::note_moved), for entries that this keeper will not remove any more.
+    fn note_detached(&self, entries: &[Entry]) {
+        self.note_moved(entries);
+    }
+
     /// The fencing tokens of a grant at this revision of its name. They exceed all tokens of the name's earlier grants.
     fn tokens_at(&self, revision: u64) -> TokenBlock;
 
@@ -146,6 +161,11 @@ pub(crate) trait Session: NameAccess {
 
     /// Sends a heartbeat, and extends the session's proof as far as the reply allows.
     fn heartbeat(&self) -> SessionFuture<'_, ()>;
+
+    /// Starts the session's timeout anew, at once. Unlike a heartbeat, this need not extend the proof.
+    fn touch(&self) -> SessionFuture<'_, ()> {
+        self.heartbeat()
+    }
 
     /// Runs one transaction: applies all changes or none, and then reads their names.
     ///
@@ -310,7 +330,7 @@ impl NameChange {
         }
     }
 
-    /// A change that moves entries from another session of this keeper to the session that commits it.
+    /// A change that moves entries from another session to the session that commits it.
     ///
     /// The entries keep their positions in the queue. Whether they keep their keys depends on the store.
     ///

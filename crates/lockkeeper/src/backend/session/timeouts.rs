@@ -38,9 +38,14 @@ pub(super) fn rounded(lease: Duration) -> Duration {
     Duration::from_secs(whole_milliseconds(lease).div_ceil(1_000))
 }
 
+/// The shortest timeout to ask for that covers a lease.
+pub(super) fn shortest_for(lease: Duration) -> Duration {
+    rounded(lease).clamp(MIN_SESSION_TIMEOUT, MAX_LEASE)
+}
+
 pub(super) fn choose(sessions: impl ExactSizeIterator<Item = SessionTimeouts>, lease: Duration) -> SessionChoice {
     // Any timeout from `shortest` to `longest` will do. The two are equal until too many sessions are open.
-    let shortest = rounded(lease).clamp(MIN_SESSION_TIMEOUT, MAX_LEASE);
+    let shortest = shortest_for(lease);
     let mut longest = shortest;
     if sessions.len() >= MAX_EXACT_SESSIONS {
         let mut coarse = successors(Some(MIN_SESSION_TIMEOUT), |step| {

@@ -179,6 +179,10 @@ impl Session for ZooKeeperSession {
         Box::pin(async { self.connected().await?.heartbeat().await })
     }
 
+    fn touch(&self) -> SessionFuture<'_, ()> {
+        self.settle()
+    }
+
     fn commit<'a>(&'a self, changes: &'a [NameChange]) -> SessionFuture<'a, Committed> {
         Box::pin(async move {
             // `tree.commit` sends several requests: some reads, and the write. A request's error does not say whether

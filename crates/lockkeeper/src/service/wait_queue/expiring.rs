@@ -48,13 +48,22 @@ impl GuardInner {
         Error::invalid(what, format!("\"{name}\" cannot be left to expire, because {why}"))
     }
 
-    /// Keeps the keeper alive until the lease has expired. Dropping it would end its sessions, and so the lock.
+    /// Keeps the hold's session until the lease has expired, even if the keeper is dropped or closed.
     fn keep_session_open(&self) {
-        if self.hold.grant.session.is_none() {
+        let Some((session, _)) = &self.hold.grant.session else {
             return;
-        }
+        };
 
         let core = Arc::clone(self.core());
+        let end = self.hold.end_of_lease();
+        session.needed_until.raise(end);
+        if end.since(core.clock_now()) > session.timeout {
+            core.short_session_warning.call_once(|| {
+                let (name, timeout) = (&self.queue.target.name, session.timeout);
+                tracing::warn!(%name, ?timeout, "a hold that is left to expire ends with its shorter session if this process exits");
+            });
+        }
+
         let expiry = core.latest_expiry(self.hold.longest_lease_ms());
         self.core().executor.spawn(async move {
             core.timeout_at(expiry, core.closes()).await;

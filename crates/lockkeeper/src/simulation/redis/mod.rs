@@ -143,7 +143,7 @@ impl RedisModel {
                         name: format!("node {}", server.node()),
                     })
                     .collect();
-                QuorumEngine::of_nodes(nodes, options.quarantine.unwrap_or_default(), clock, runtime)
+                QuorumEngine::of_nodes(nodes, options.quarantine, clock, runtime)
             },
         )
     }

@@ -24,7 +24,8 @@ pub(super) struct Served {
 
 /// Describes a step for the network.
 ///
-/// The call's detail is the kind of object. For an upgrade, a downgrade or an operation, it also names the action.
+/// The call's detail is the kind of object. For a step that replaces a hold, and for an operation, it also names the
+/// action.
 pub(super) fn describe(step: &Step, node: usize) -> Call {
     let of = |kind, target: &Target| Call {
         names: vec![target.name.as_str().to_owned()],
@@ -42,8 +43,11 @@ pub(super) fn describe(step: &Step, node: usize) -> Call {
             call.owners.push(step.owner.as_str().to_owned());
             call.lease = Some(Duration::from_millis(step.lease_ms));
             if step.from.is_some() {
-                let is_upgrade = step.target.spec == &WRITER;
-                call.detail += if is_upgrade { " upgrade" } else { " downgrade" };
+                call.detail += match step.target.spec {
+                    spec if spec == &WRITER => " upgrade",
+                    spec if spec == &READER => " downgrade",
+                    _ => " transfer",
+                };
             }
             call
         }

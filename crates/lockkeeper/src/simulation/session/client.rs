@@ -93,6 +93,13 @@ impl ModelClient {
         })
     }
 
+    fn close_session(&self, id: u64) -> SessionFuture<'static, ()> {
+        self.call(Call::new(CallKind::Close, NODE), move |state| {
+            state.end_sessions(|other, _| other == id);
+            Ok(())
+        })
+    }
+
     /// The moment at which a reply proves the session to have been alive: when its request was sent.
     ///
     /// With the planted defect `ProofCountsFromTheReply`, this is wrongly the current time.
@@ -138,6 +145,10 @@ impl Ensemble for ModelClient {
 
     fn max_waiting_timeout(&self) -> Option<Duration> {
         (self.model.freedoms.entry_move != EntryMove::Impossible).then_some(self.options.max_waiting_timeout)
+    }
+
+    fn close_session_of<'a>(&'a self, entry: &'a Entry) -> SessionFuture<'a, ()> {
+        self.close_session(parts_of(entry).0)
     }
 
     fn round_trips(&self) -> u64 {
@@ -409,13 +420,7 @@ impl Session for ModelSession {
     }
 
     fn close(&self) -> SessionFuture<'_, ()> {
-        let call = Call::new(CallKind::Close, NODE);
-        let id = self.id;
-        let closed = self.client.call(call, move |state| {
-            state.end_sessions(|other, _| other == id);
-            Ok(())
-        });
-
+        let closed = self.client.close_session(self.id);
         Box::pin(async move {
             closed.await?;
             self.proof.mark_gone();

@@ -39,6 +39,7 @@ use crate::backend::session::store::Ensemble;
 use crate::backend::session::url::UrlSyntax;
 use crate::base::clock::Clock;
 use crate::base::lease::DEFAULT_LEASE;
+use crate::base::name::MARK_SUFFIX;
 use crate::base::{lock, task};
 use crate::error::Error;
 use crate::keeper::{Keeper, KeeperBuilder};
@@ -199,8 +200,18 @@ impl SessionModel {
     /// For how long the server keeps a hold if no further request arrives. Zero if it does not have the hold.
     pub fn time_left(&self, hold: &ValidHold) -> Duration {
         self.with(|state| {
+            // A resumed hold is stored under the owner id that its deed names.
+            let stored_id = |id: &String| {
+                let mut deeds = state
+                    .names
+                    .get(&format!("{}{MARK_SUFFIX}", hold.name))?
+                    .entries_at(LATEST);
+                deeds.find_map(|deed| deed.value.entry.owner.as_str().strip_prefix(id)?.strip_prefix('+'))
+            };
+
             // An id may also have an entry in an earlier session, which its keeper has given up.
             let expiry_of = |id: &String| {
+                let id = stored_id(id).unwrap_or(id);
                 let entries = state.names.get(&hold.name)?.entries_at(LATEST);
                 let own = entries.filter(|stored| stored.value.entry.owner.as_str() == id);
                 let sessions = own.filter_map(|stored| state.sessions.get(&stored.session?));

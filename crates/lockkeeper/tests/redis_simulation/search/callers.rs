@@ -8,7 +8,7 @@ use futures_util::future::{join, join_all};
 use lockkeeper_redis_model::ProcessId;
 use tokio::time::sleep;
 
-use super::calls::Turn;
+use super::calls::{Detour, Turn};
 use super::scenario::{CALM, Chance, Habit, LAST_FAULT, LAST_UNLOCK};
 use super::stage::Stage;
 use crate::fixture::{Client, secs};
@@ -74,6 +74,7 @@ async fn serve_requests(stage: &Stage, client: &Client, mut chance: Rng) {
             },
             work: chance.millis(if is_long { 8_000..=12_000 } else { 0..=100 }),
             unlocks: chance.bool(),
+            detour: None,
         };
         turns.push(async move {
             sleep(start - site.now()).await;
@@ -117,5 +118,10 @@ fn random_turn(habit: Habit, names: &[&str], time_left: Duration, chance: &mut R
         },
         work: work.min(time_left.saturating_sub(max_wait)),
         unlocks: chance.bool(),
+        detour: match chance.u8(..10) {
+            0 => Some(Detour::Detach),
+            1 | 2 => Some(Detour::Resume),
+            _ => None,
+        },
     }
 }

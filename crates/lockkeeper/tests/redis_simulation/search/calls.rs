@@ -1,16 +1,17 @@
 //! One call for an object of any kind, and the record of what came of it.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::mem::DropGuard;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use lockkeeper::simulation::valid_holds;
-use lockkeeper::{Error, HoldView, Keeper, Layout, Lease, LossReason};
+use lockkeeper::{DetachedHold, Error, HoldView, Keeper, Layout, Lease, LossReason};
 use lockkeeper_redis_model::{ProcessId, RedisWorld};
 use lockkeeper_testkit::history::Sharing;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::scenario::{Object, PERMITS, Scenario};
 use crate::fixture::Client;
@@ -29,6 +30,16 @@ pub(crate) struct Turn {
     pub(crate) work: Duration,
     /// Whether it unlocks, or only drops the guard.
     pub(crate) unlocks: bool,
+    pub(crate) detour: Option<Detour>,
+}
+
+/// How a caller uses a mutex's detached holds. It then locks in the usual way, unless it has resumed one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Detour {
+    /// It detaches a hold for the others. They may already be racing for it when this caller tries to resume it.
+    Detach,
+    /// It extends and resumes the latest hold, however often that was delivered before.
+    Resume,
 }
 
 /// A guard, from its grant until its holder stopped relying on it.
@@ -51,6 +62,8 @@ pub(crate) struct Hold {
 pub(crate) struct Journal {
     pub(crate) holds: RefCell<Vec<Hold>>,
     pub(crate) lines: RefCell<Vec<Line>>,
+    /// The latest detached hold of each name.
+    detached: RefCell<BTreeMap<String, DetachedHold>>,
 }
 
 /// A guard of any kind. Dropping it drops the guard.
@@ -87,6 +100,39 @@ async fn acquire(keeper: &Keeper, scenario: &Scenario, turn: &Turn) -> Result<Gr
 }
 
 impl Journal {
+    /// Returns `None` if the turn has no detour, or if that has found no hold to resume.
+    async fn take_detour(&self, keeper: &Keeper, scenario: &Scenario, turn: &Turn) -> Result<Option<Granted>, Error> {
+        let mutex = match (turn.detour, scenario.object) {
+            (Some(_), Object::Mutex) => keeper.mutex(&turn.name),
+            (Some(_), Object::PlainMutex) => keeper.mutex(&turn.name).layout(Layout::Plain),
+            (Some(_), Object::FairMutex) => keeper.fair_mutex(&turn.name),
+            _ => return Ok(None),
+        };
+        let mutex = mutex.lease(Lease::renewed(scenario.lease)).max_wait(turn.max_wait);
+
+        if let Some(Detour::Detach) = turn.detour {
+            let hold = mutex.lock().await?.detach(scenario.lease).await?;
+            self.detached.borrow_mut().insert(turn.name.clone(), hold);
+            sleep(turn.work.min(Duration::from_secs(1))).await;
+        }
+        let Some(hold) = self.detached.borrow().get(&turn.name).cloned() else {
+            return Ok(None);
+        };
+
+        let resumed = async { mutex.resume(&mutex.extend(&hold, scenario.lease).await?).await };
+        match resumed.await {
+            // Its token is not that of a new grant.
+            Ok(guard) => Ok(Some(Granted {
+                view: guard.view().into(),
+                token: None,
+                unlock: async move { drop(guard.unlock().await) }.boxed_local(),
+            })),
+            Err(Error::Lost { .. }) => Ok(None),
+            Err(Error::Unsupported { .. }) => mutex.release(&hold).await.map(|_| None),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Acquires, works until the end of the turn or a loss, and releases. Fails with the reason if it gets no guard.
     pub(crate) async fn take_turn(
         &self,
@@ -100,7 +146,13 @@ impl Journal {
             |event: String| (self.lines.borrow_mut()).push((world.now(), format!("keeper {} {event}", client.process)));
 
         let called = world.now();
-        let result = match timeout(turn.cancel_after, acquire(client, scenario, turn).boxed_local()).await {
+        let call = async {
+            match self.take_detour(client, scenario, turn).await? {
+                Some(resumed) => Ok(resumed),
+                None => acquire(client, scenario, turn).await,
+            }
+        };
+        let result = match timeout(turn.cancel_after, call.boxed_local()).await {
             Ok(result) => result.map_err(|error| error.to_string()),
             Err(_) => Err("the call is cancelled".to_owned()),
         };

@@ -78,6 +78,7 @@ async fn lock_all(
                 cancel_after: 2 * LOCKS_WITHIN,
                 work: Duration::ZERO,
                 unlocks: true,
+                detour: None,
             };
             let taken = stage.take_turn(client, &turn).await;
             if let Err(why) = taken {

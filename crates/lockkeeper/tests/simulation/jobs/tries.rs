@@ -380,7 +380,7 @@ async fn loops_outlast_a_fault_of_their_work_under_random_faults(store: Store) {
         let fault = secs(fastrand::u64(..35));
         let _replicas = [(); 4].map(|()| service.deploy(fault));
         sleep(UNTIL_DUE / 2).await;
-        super::random::inject_random_faults(&service.fleet);
+        random::inject_random_faults(&service.fleet);
 
         let starts = service.starts_within(secs(700)).await;
 

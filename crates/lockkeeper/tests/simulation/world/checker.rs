@@ -5,8 +5,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use lockkeeper::simulation::{Link, valid_holds};
-use lockkeeper::{HoldState, HoldView, LossReason};
+use lockkeeper::{DetachedHold, HoldState, HoldView, LossReason};
 
+use super::guard::NAMES;
 use super::scenario::{EXTENDED_LEASE, PERMITS};
 use super::stores::Servers;
 
@@ -85,6 +86,8 @@ struct CheckerState {
     grants: u64,
     holdings: BTreeMap<u64, Holding>,
     last_tokens: BTreeMap<String, u64>,
+    /// The token of the latest detached hold, and until when it excludes others.
+    detached: Option<(u64, Duration)>,
     /// Until when the grants of one client, or with `None` of all, are excused.
     excuses: BTreeMap<Option<usize>, Duration>,
 }
@@ -152,6 +155,7 @@ impl Checker {
             for held in &holding.names {
                 if !holding.is_excused {
                     state.check(held)?;
+                    state.check_detached(held, link.network().now())?;
                 }
                 let last = state.last_tokens.entry(held.name.clone()).or_default();
                 *last = held.token.max(*last);
@@ -162,6 +166,37 @@ impl Checker {
         let grant = state.grants;
         state.holdings.insert(grant, holding);
         Ok(Reliance { checker: self, grant })
+    }
+
+    /// Like [`granted`](Self::granted), for a hold that keeps the token of the latest grant.
+    pub(crate) fn resumed(
+        &self,
+        link: &Link,
+        names: Vec<HeldName>,
+        view: Option<HoldView<()>>,
+    ) -> Result<Reliance<'_>, Finding> {
+        let HeldName { name, token, .. } = &names[0];
+        if self.last_token(name) == *token {
+            self.state().last_tokens.insert(name.clone(), token - 1);
+        }
+        self.granted(link, names, view)
+    }
+
+    /// From now on, any grant before `until` is a violation. So is one that has come since the hold's own.
+    pub(crate) fn rely_on_detached(&self, hold: &DetachedHold, now: Duration, until: Duration) -> Result<(), Finding> {
+        let token = hold.token().get();
+        if now >= until {
+            return Ok(());
+        }
+        if !self.has_excuses() && self.last_token(NAMES[0]) > token {
+            return Err((Violation::TwoHolders, format!("{hold:?} after a later grant")));
+        }
+        self.state().detached = Some((token, until));
+        Ok(())
+    }
+
+    pub(crate) fn stop_relying_on_detached(&self, hold: &DetachedHold) {
+        self.state().detached.take_if(|(token, _)| *token == hold.token().get());
     }
 
     /// Checks that the servers keep each valid hold until its deadline.
@@ -220,6 +255,16 @@ impl CheckerState {
     fn excuses_now(&self, link: &Link) -> bool {
         let ends = [None, Some(link.number())].map(|client| self.excuses.get(&client));
         ends.into_iter().flatten().any(|end| link.network().now() <= *end)
+    }
+
+    fn check_detached(&self, new: &HeldName, now: Duration) -> Result<(), Finding> {
+        match self.detached {
+            Some((token, until)) if now < until && self.excuses.is_empty() => Err((
+                Violation::TwoHolders,
+                format!("{new:?} beside the detached token {token}"),
+            )),
+            _ => Ok(()),
+        }
     }
 
     fn check(&self, new: &HeldName) -> Result<(), Finding> {

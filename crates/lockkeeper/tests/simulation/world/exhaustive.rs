@@ -131,6 +131,25 @@ fn a_mutex_survives_every_single_fault(extent: Extent) {
     assert_survives_all(extent, &mixed_turns(Store::Redis, Object::Mutex), single_faults);
 }
 
+fn detaching_subjects(extent: Extent) -> [(Store, Extent); 4] {
+    [Store::Redis, Store::Quorum, Store::Etcd, Store::Postgres].map(|store| (store, extent))
+}
+
+#[test(model = detaching_subjects(Extent::Sample), long = detaching_subjects(Extent::Whole))]
+fn a_detached_hold_survives_every_single_fault((store, extent): (Store, Extent)) {
+    const DETACHES: Turn = Turn {
+        end: End::Detach,
+        ..Turn::working(ms(1))
+    };
+    let scenario = Scenario {
+        clients: 2,
+        callers_per_client: 1,
+        script: Some(|_, _, number| (number < 2).then_some(DETACHES)),
+        ..Scenario::new(store, Object::Mutex)
+    };
+    assert_survives_all(extent, &scenario, single_faults);
+}
+
 #[test(long)]
 fn a_mutex_in_a_session_survives_single_faults() {
     assert_survives_all(Extent::Sample, &mixed_turns(Store::Etcd, Object::Mutex), single_faults);

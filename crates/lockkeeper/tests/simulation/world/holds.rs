@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::{FutureExt, poll};
-use lockkeeper::{Error, HoldState};
+use lockkeeper::{DetachedHold, Error, HoldState};
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
 use super::checker::{Finding, Reliance, Violation};
+use super::detached;
 use super::guard::{Guard, NAMES};
 use super::scenario::{EXTENDED_LEASE, LEASE, ms};
 use super::state::{Client, World};
@@ -28,9 +29,10 @@ const LONG_WORK: Duration = LEASE.checked_div(3).unwrap();
 /// A turn is served if it has waited without a timeout and got a grant, and completes at least [`MIN_TURNS`].
 type LastServed = Rc<RefCell<Vec<Option<Duration>>>>;
 
-#[derive(Clone, Copy)]
 enum TurnOutcome {
     Granted,
+    /// The hold goes on without its process. Its detach was called at this time.
+    Detached(DetachedHold, Duration),
     /// The object was busy, the wait timed out or was cancelled, or a fault has failed the call.
     NotGranted,
 }
@@ -67,6 +69,11 @@ async fn take_turns(world: Rc<World>, caller: usize, served: LastServed) {
         let client = world.client(client_number);
         let began = world.now();
         match client.until_crash(take_turn(&world, &client, &turn)).await {
+            Some(Ok(TurnOutcome::Detached(hold, called))) => {
+                if let Err(finding) = detached::follow(&world, &hold, called).await {
+                    return world.report(finding);
+                }
+            }
             Some(Ok(TurnOutcome::Granted)) => {
                 if number + 1 >= MIN_TURNS && turn.wait.is_unbounded() {
                     served.borrow_mut()[caller] = Some(began);
@@ -130,8 +137,7 @@ async fn take_turn(world: &World, client: &Client, turn: &Turn) -> Result<TurnOu
 
     drop(reliance);
     let releasing = end_turn(world, client, guard, turn.end, judge);
-    world.within_bound(client, "releasing", releasing).await??;
-    Ok(TurnOutcome::Granted)
+    world.within_bound(client, "releasing", releasing).await?
 }
 
 /// Gives up a guard in the way that its turn has chosen. `judge` decides whether an error is a violation.
@@ -141,8 +147,21 @@ async fn end_turn(
     guard: Guard,
     end: End,
     judge: impl Fn(Result<(), Error>) -> Result<(), Finding>,
-) -> Result<(), Finding> {
-    match (end, guard) {
+) -> Result<TurnOutcome, Finding> {
+    let can_detach = world.scenario.object.can_be_detached_on(world.scenario.store);
+    let called = world.now();
+    let judged = match (end, guard) {
+        (End::Detach, Guard::Mutex(guard)) if can_detach => match guard.detach(detached::TIME).await {
+            Ok(hold) => return Ok(TurnOutcome::Detached(hold, called)),
+            Err(error) => judge(Err(error)),
+        },
+        (End::CancelledDetach(after), Guard::Mutex(guard)) if can_detach => {
+            match timeout(after, guard.detach(detached::TIME)).await {
+                Ok(Ok(hold)) => return Ok(TurnOutcome::Detached(hold, called)),
+                Ok(Err(error)) => judge(Err(error)),
+                Err(_cancelled) => Ok(()),
+            }
+        }
         (_, guard @ Guard::Counted(..)) => judge(guard.unlock().await),
         (End::Drop, _) => Ok(()),
         (End::CancelledUnlock, guard) => guard.unlock().now_or_never().map_or(Ok(()), judge),
@@ -154,7 +173,7 @@ async fn end_turn(
             let token = world.checker.last_token(NAMES[0]);
             let guard = match guard.convert(world).await {
                 Ok(guard) => guard,
-                Err(error) => return judge(Err(error)),
+                Err(error) => return judge(Err(error)).map(|()| TurnOutcome::Granted),
             };
 
             // A new token shows that a writer has come between the two holds.
@@ -169,7 +188,8 @@ async fn end_turn(
             judge(guard.unlock().await)
         }
         (_, guard) => judge(guard.unlock().await),
-    }
+    };
+    judged.map(|()| TurnOutcome::Granted)
 }
 
 /// Returns `None` if the call was cancelled.

@@ -5,6 +5,7 @@
 //!
 //! - **Exclusion and token order** at each grant ([`checker`]), and the rounds of a [`latch`] or [`barrier`].
 //! - **That the servers keep each valid hold until its deadline**, after each of their steps.
+//! - **That a [`detached`] hold excludes others for its time**, and is resumed only once.
 //! - **That a loss is final**, even if a reply from before a suspend is handled after it.
 //! - **That the error of a failed upgrade agrees with its guard** on whether the read lock is still held.
 //! - **Progress.** Each call ends within [`PROGRESS_BOUND`](state::PROGRESS_BOUND) of the last fault, while the other
@@ -19,6 +20,7 @@
 
 mod barrier;
 mod checker;
+mod detached;
 mod exhaustive;
 mod guard;
 mod holds;
@@ -73,6 +75,11 @@ fn survives_interleaved_steps((store, object): (Store, Object)) {
 #[test(model = subjects().filter(|(_, object)| object.can_be_extended()))]
 fn survives_racing_extensions((store, object): (Store, Object)) {
     soak(repetitions(30), || Scenario::extending(store, object));
+}
+
+#[test(model = subjects().filter(|(store, object)| object.can_be_detached_on(*store)))]
+fn survives_faults_around_detached_holds((store, object): (Store, Object)) {
+    soak(repetitions(100), || Scenario::detaching(store, object));
 }
 
 #[test(long = subjects())]

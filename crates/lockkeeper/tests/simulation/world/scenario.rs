@@ -94,6 +94,14 @@ impl Object {
         !matches!(self, Self::CountingSemaphore | Self::Latch | Self::Barrier)
     }
 
+    pub(crate) fn can_be_detached_on(self, store: Store) -> bool {
+        let is_mutex = matches!(
+            self,
+            Self::Mutex | Self::PlainMutex | Self::RedissonFencedMutex | Self::FairMutex
+        );
+        is_mutex && store != Store::ZooKeeper
+    }
+
     pub(crate) const fn is_supported_on(self, store: Store) -> bool {
         match store {
             Store::Redis => true,
@@ -183,6 +191,14 @@ impl Scenario {
             plan: one_of([Plan::default(), Plan::random(store, object)]),
             script: Some(|_, _, number| (number < 8).then(Turn::extending)),
             ..Self::interleaved(store, object)
+        }
+    }
+
+    /// Holders that mostly detach.
+    pub(crate) fn detaching(store: Store, object: Object) -> Self {
+        Self {
+            script: Some(|_, _, number| (number < 6).then(Turn::detaching)),
+            ..Self::random(store, object)
         }
     }
 

@@ -38,6 +38,10 @@ pub(crate) enum End {
     Convert,
     /// The future of an upgrade or downgrade is dropped after this time.
     CancelledConvert(Duration),
+    /// A mutex is detached, if its store can do that. Others unlock.
+    Detach,
+    /// The future of that is dropped after this time.
+    CancelledDetach(Duration),
 }
 
 /// How a holder extends its lease during its work.
@@ -95,9 +99,18 @@ impl Turn {
             3 => turn.wait = Wait::Stalled(ms(one_of([700, 1_500, 4_000]))),
             4 => turn = Self::extending(),
             5 | 6 if turn.lease.is_renewed() => turn.end = End::LeftToView(ms(one_of([5, 1_100, 6_000]))),
+            7 | 8 => turn = Self::detaching(),
             _ => {}
         }
         turn
+    }
+
+    pub(crate) fn detaching() -> Self {
+        let cancelled = End::CancelledDetach(ms(fastrand::u64(..12)));
+        Self {
+            end: one_of([End::Detach, End::Detach, End::Detach, cancelled, End::Unlock]),
+            ..Self::short()
+        }
     }
 
     /// A turn that leaves the object free for about half of the time. It mostly ends in a step of several requests.

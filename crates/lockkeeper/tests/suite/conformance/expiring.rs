@@ -41,7 +41,7 @@ async fn assert_waits_for_lease<G>(
 }
 
 #[test(on = STORES.core())]
-async fn the_lock_is_busy_for_all_and_outlasts_close_unless_it_has_a_session(store: StoreUnderTest) {
+async fn the_lock_is_busy_for_all_and_outlasts_close(store: StoreUnderTest) {
     let keeper = store.keeper().await;
     let own = store.mutex(&keeper, "lock").lease(FIXED);
     let other = store.mutex(&store.keeper().await, "lock");
@@ -56,14 +56,35 @@ async fn the_lock_is_busy_for_all_and_outlasts_close_unless_it_has_a_session(sto
 
     let report = keeper.close().await;
     assert_eq!(report.freed, [""; 0]);
-
-    // Closing ends the keeper's sessions, and with them the lock. On Redis, the lock stays.
-    let is_still_locked = other.is_locked().await.unwrap();
-    assert_eq!(is_still_locked, !store.has_sessions());
+    assert!(other.is_locked().await.unwrap());
 
     // The keeper counts the lock neither as held nor as lost.
     assert_eq!(keeper.stats().held, 0);
     assert_eq!(keeper.stats().lost, 0);
+}
+
+#[test(on = STORES.timed())]
+async fn closing_releases_only_the_other_locks(store: StoreUnderTest) {
+    let keeper = store.keeper().await;
+    let other = store.keeper().await;
+    let lock = async |name| {
+        store
+            .mutex(&keeper, name)
+            .lease(Lease::fixed(SHORT))
+            .lock()
+            .await
+            .unwrap()
+    };
+    let began = Instant::now();
+    lock("left").await.leave_to_expire().unwrap();
+    drop(lock("dropped").await);
+
+    keeper.close().await;
+    drop(keeper);
+
+    drop(store.mutex(&other, "dropped").try_lock().await.unwrap());
+    drop(soon("the expiry", store.mutex(&other, "left").lock()).await.unwrap());
+    assert!(began.elapsed() >= SHORT, "released early");
 }
 
 #[test(on = STORES)]

@@ -15,6 +15,7 @@ mod case;
 mod counting_semaphore;
 mod crowds;
 mod declared_permits;
+mod detached;
 mod dropped;
 mod election;
 mod exit;

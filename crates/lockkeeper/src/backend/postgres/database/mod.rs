@@ -67,17 +67,21 @@ pub(super) struct PostgresDatabase {
     listed: Mutex<Option<(Arc<TableCopy>, Instant)>>,
 }
 
+/// A session id has two parts:
+///
+/// - The upper 32 bits are the number of the keeper's notification channel, so all its sessions share them. To
+///   notify a waiter, the server takes that number from the session id of the waiter's entry.
+/// - The lower 32 bits count the keeper's sessions from a random start. Their top bit is cleared, so that
+///   counting up does not carry into the upper part.
+pub(super) fn random_session_id() -> i64 {
+    random_id() >> 1 & !(1 << 31)
+}
+
 impl PostgresDatabase {
     pub(super) fn new(config: PostgresConfig) -> Self {
         let pool = Arc::new(ConnectionPool::new(PrimarySearch::new(config)));
 
-        // A session id has two parts:
-        //
-        // - The upper 32 bits are the number of the keeper's notification channel, so all its sessions share them. To
-        //   notify a waiter, the server takes that number from the session id of the waiter's entry.
-        // - The lower 32 bits count the keeper's sessions from a random start. Their top bit is cleared, so that
-        //   counting up does not carry into the upper part.
-        let first_session = random_id() >> 1 & !(1 << 31);
+        let first_session = random_session_id();
         Self {
             flushed: CallQueue::new(&pool, CallKind::Flushed),
             marks: CallQueue::new(&pool, CallKind::Flushed),

@@ -55,6 +55,9 @@ pub(crate) fn end_hold(store: &mut Store<'_>, target: &Target, owner: &Owner) ->
     let is_holder = held_by(store, target, owner.as_str())? == HeldBy::Caller;
     if is_holder {
         token::remove_grant_record(store, target, owner.as_str());
+        if let Some(note_key) = target.note_key_of(owner) {
+            store.remove(&note_key);
+        }
         // A plain mutex is a string and has no field, so its whole key is removed.
         if !store.remove_field(target.key(), owner.as_str()) {
             store.remove(target.key());

@@ -5,6 +5,7 @@
 //!
 //! - `redis` builds the calls of the Lua scripts in this folder, and `embedded` has the same steps in Rust.
 //! - `key` reads and writes the hold, and `hand_off` manages the queue of waiting processes.
+//! - `transfer` detaches and resumes a hold.
 //! - `native` models the release that needs no script.
 //!
 //! The plain mutex, the fair mutex and the Redisson fenced mutex (`Keeper::redisson_fenced_mutex`, in the folder
@@ -17,11 +18,12 @@ mod key;
 pub(crate) mod native;
 #[cfg(feature = "redis")]
 mod redis;
+mod transfer;
 
 pub(crate) use self::hand_off::{grant_remotely, queued};
 pub(crate) use self::key::{MUTEX_LUA, busy, end_hold, signal};
 #[cfg(feature = "redis")]
-pub(crate) use self::redis::{FORCE_RELEASE, RELEASE, native_release, raise_call, serve_waiters_call};
+pub(crate) use self::redis::{FORCE_RELEASE, RELEASE, native_release, raise_call, serve_waiters_call, transfer_call};
 
 /// Implements the mutex's embedded steps and its script calls.
 pub(super) struct MutexSteps;

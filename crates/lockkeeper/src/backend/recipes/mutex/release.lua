@@ -8,6 +8,7 @@
 -- KEYS[5]  peer_token    Redisson's fencing token: if this key exists, new tokens exceed it and are written to it
 -- KEYS[6]  yield_record  says for which waiters a free object is kept (turns/record.rs)
 -- KEYS[7]  fair_queue    a list of owner ids, head first
+-- KEYS[8]  note          the note of a detached hold; left out for any other
 --
 -- ARGV[1]  owner         owner id
 -- ARGV[2]  entry         the owner's queue entry, "<ttl> <tokens> <owner id>", or empty
@@ -27,6 +28,10 @@ if has_entry and pcall('ZREM', KEYS.queue, ARGV.entry) == 1 then
 end
 
 local was_held, removed = end_hold(KEYS.lock, ARGV.owner)
+if was_held and KEYS.note then
+  call('UNLINK', KEYS.note)
+end
+
 local serves_waiters = was_held
 if not was_held and ARGV.has_ended == '1' then
   serves_waiters = call('EXISTS', KEYS.lock) == 0

@@ -2,14 +2,15 @@
 
 use super::PlainMutexSteps;
 use crate::backend::recipes::calls::{Calls, RETURN_TICKET, Window, grant_call, queue_arguments, uncontended_call};
-use crate::backend::recipes::mutex::raise_call;
+use crate::backend::recipes::library::library;
+use crate::backend::recipes::mutex::{raise_call, transfer_call};
 use crate::backend::recipes::number::NUMBER_LUA;
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
 use crate::backend::recipes::turns::yielding::yield_terms;
 use crate::engine::{Acquire, ObjectSpec, Operation, Release, StepError, Target};
 
 // The counter of a semaphore or latch is a string too. `NUMBER_LUA` reads the kind record, which tells it from a lock.
-scripts! { "plain_mutex" with [NUMBER_LUA];
+scripts! { "plain_mutex" with [NUMBER_LUA, library!("shared.lua")];
     ACQUIRE = "acquire";
     ACQUIRE_UNCONTENDED = "acquire_uncontended";
     RENEW = "renew";
@@ -17,6 +18,7 @@ scripts! { "plain_mutex" with [NUMBER_LUA];
     RELEASE_UNCONTENDED = "release_uncontended";
     FORCE_RELEASE = "force_release";
     RAISE_TOKEN = "raise_token";
+    TRANSFER = "transfer";
 }
 
 impl Calls for PlainMutexSteps {
@@ -26,6 +28,11 @@ impl Calls for PlainMutexSteps {
 
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let kind_record = step.target.kind_record_key();
+        if let Some(from) = &step.from {
+            let keys = [step.target.grant_key(), &kind_record];
+            return Ok(transfer_call(&TRANSFER, step, from, window, &keys));
+        }
+
         let keys = [
             &*kind_record,
             step.target.yield_key(),
@@ -73,7 +80,8 @@ impl Calls for PlainMutexSteps {
 fn release_call(script: &'static Script, step: &Release) -> ScriptCall {
     let target = &*step.target;
     let keys = [target.key(), target.channel(), target.yield_key(), target.grant_key()];
-    script.call(&keys, &[&step.owner])
+    let note = target.note_key_of(&step.owner);
+    script.call_joined(&keys, note.as_deref().as_slice(), &[&step.owner])
 }
 
 /// Builds the call of the cheap release script, which the engine tries first if the lock seems to have no waiters.

@@ -4,6 +4,7 @@
 -- KEYS[2]  channel       the signal channel
 -- KEYS[3]  yield_record  says for which waiters a free object is kept (turns/record.rs)
 -- KEYS[4]  grant_record  "<first token> <number of tokens> <time of the grant>"
+-- KEYS[5]  note          the note of a detached hold; left out for any other
 --
 -- ARGV[1]  owner         owner id
 --
@@ -15,6 +16,9 @@
 local holder = pcall('GETRANGE', KEYS.lock, '0', '255')
 if holder == ARGV.owner then
   call('DEL', KEYS.lock, KEYS.grant_record)
+  if KEYS.note then
+    call('DEL', KEYS.note)
+  end
   start_yield(KEYS.yield_record)
   return {${DONE}, now, publish(KEYS.channel, '${RELEASED}')}
 end

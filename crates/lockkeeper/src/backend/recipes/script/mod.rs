@@ -102,6 +102,7 @@ const COMMON: &[LuaLibrary] = &[
         MAX_PRUNED_BLOCKS
     ),
     library!("renewal.lua", ONLY_CHECK),
+    library!("transfer.lua"),
     library!("uncontended.lua", DECLINED, NAME_DECLINED),
     YIELD_RECORD_LUA,
     YIELD_LUA,

@@ -11,6 +11,7 @@ use std::slice::from_ref;
 use std::sync::Arc;
 
 use super::{Contender, Standing};
+use crate::backend::session::deed::Ownership;
 use crate::backend::session::snapshot::{Entry, Snapshot};
 use crate::backend::session::store::{Committed, NameChange};
 use crate::base::owner::Owner;
@@ -23,7 +24,16 @@ impl Contender {
     /// Returns whether all of the entries still existed.
     pub(in crate::backend::session) async fn leave(&mut self) -> Result<bool, StepError> {
         self.set_standing(Standing::Idle);
-        if self.is_unresolved {
+        if let Some(session) = &self.detaching_to {
+            session.close().await?;
+            self.detaching_to = None;
+        }
+
+        if self.is_unresolved && self.step.is_resume() {
+            self.session.settle().await?;
+            let found = Ownership::read(&*self.session, &self.step.target.name, &self.step.owner).await?;
+            self.note_ownership(&found);
+        } else if self.is_unresolved {
             self.session.settle().await?;
 
             // PostgreSQL commits a removal without waiting for the disk, so an ordinary read is not enough here:
@@ -36,7 +46,24 @@ impl Contender {
             self.is_unresolved = false;
         }
 
-        self.remove(self.entries.clone()).await
+        let all_existed = self.remove(self.entries_with_deed()).await?;
+        self.deed = None;
+        Ok(all_existed)
+    }
+
+    /// Whether the owner id has nothing on the servers, and no request of it can still add something.
+    pub(super) const fn is_finished(&self) -> bool {
+        self.entries.is_empty() && self.deed.is_none() && self.detaching_to.is_none() && !self.is_unresolved
+    }
+
+    pub(super) fn entries_with_deed(&self) -> Vec<Entry> {
+        let deed = self.deed.iter().map(|deed| &deed.entry);
+        self.entries.iter().chain(deed).cloned().collect()
+    }
+
+    /// The owner id under which the entries are stored.
+    fn stored_owner(&self) -> &Owner {
+        self.deed.as_ref().map_or(&self.step.owner, |deed| &deed.stored_owner)
     }
 
     /// Removes some entries of the owner id. Returns whether they all existed.
@@ -99,7 +126,7 @@ impl Contender {
 
     /// The change that only reads the entries that matter to this owner id.
     pub(super) fn reading(&self) -> NameChange {
-        NameChange::for_owner(&self.step.target.name, &self.step.owner)
+        NameChange::for_owner(&self.step.target.name, self.stored_owner())
     }
 
     pub(super) async fn read(&mut self, read: NameChange) -> Result<Snapshot, StepError> {
@@ -128,7 +155,7 @@ impl Contender {
     async fn commit_in_session(&mut self, change: &NameChange) -> Result<Committed, StepError> {
         let mut committed = self.session.commit(from_ref(change)).await?;
         for entry in &mut committed.snapshots[0].entries {
-            if entry.belongs_to(&self.step.owner) && !self.is_in_session(entry) {
+            if entry.belongs_to(self.stored_owner()) && !self.is_in_session(entry) {
                 entry.owner = Owner::from_text(&entry.key);
             }
         }
@@ -139,7 +166,7 @@ impl Contender {
         snapshot
             .entries
             .iter()
-            .filter(|entry| entry.belongs_to(&self.step.owner) && self.is_in_session(entry))
+            .filter(|entry| entry.belongs_to(self.stored_owner()) && self.is_in_session(entry))
             .cloned()
             .collect()
     }

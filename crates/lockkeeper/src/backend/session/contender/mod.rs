@@ -16,6 +16,7 @@
 //! The rules for acquiring are in `session/lock.rs` and `session/semaphore.rs`, as further methods of `Contender`.
 
 mod entries;
+mod transfer;
 mod waiting_session;
 
 use std::future::pending;
@@ -29,9 +30,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
 use super::SessionEngine;
+use super::deed::Deed;
 use super::pool::SessionUse;
 use super::snapshot::{Entry, TokenBlock};
-use super::store::{SessionFuture, WatchEvent};
+use super::store::{Session, SessionFuture, WatchEvent};
 use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
 use crate::base::lock;
@@ -64,6 +66,8 @@ pub(super) enum ContenderStep {
     /// Reads the entries, and extends the lease if they still exist.
     Renew(Duration, ReplySender<Renewed>),
     Release(ReplySender<Released>),
+    /// Detaches the hold. The reply is false if the contender has nothing left.
+    Detach(Box<Acquire>, ReplySender<bool>),
 }
 
 /// The engine's access to a contender.
@@ -131,6 +135,10 @@ pub(super) struct Contender {
     must_move: bool,
     /// The entries that the owner id is known to have on the servers.
     pub(super) entries: Vec<Entry>,
+    /// The deed of a hold that was resumed.
+    deed: Option<Deed>,
+    /// The session to which a detach may have moved the entries.
+    detaching_to: Option<Arc<dyn Session>>,
     /// The running watch. A waiter watches what it waits for, and a holder watches its own entries.
     pub(super) watch: Option<SessionFuture<'static, WatchEvent>>,
     standing: Standing,
@@ -180,6 +188,7 @@ pub(super) async fn run(
                 Ok(ContenderStep::Acquire(reply)) => drop(reply.send(Err(error))),
                 Ok(ContenderStep::Renew(.., reply)) => drop(reply.send(Ok(Renewed::Gone))),
                 Ok(ContenderStep::Release(reply)) => drop(reply.send(Ok(Released::NotThere))),
+                Ok(ContenderStep::Detach(.., reply)) => drop(reply.send(Ok(false))),
                 Err(_) => {}
             },
         }
@@ -203,6 +212,8 @@ impl Contender {
             session,
             must_move: false,
             entries: Vec::new(),
+            deed: None,
+            detaching_to: None,
             watch: None,
             standing: Standing::Idle,
             confirmed: engine.now(),
@@ -225,7 +236,8 @@ impl Contender {
         loop {
             let left = self.expires.map(|expires| expires.since(self.engine.now()));
             let until_check = self.next_check.since(self.engine.now());
-            let is_unwatched = self.watch.is_none() && matches!(self.standing, Standing::Holding(_));
+            let is_holding = matches!(self.standing, Standing::Holding(_)) && self.detaching_to.is_none();
+            let is_unwatched = is_holding && self.watch.is_none();
             let watched = async {
                 let Some(watch) = &mut self.watch else {
                     return pending().await;
@@ -260,7 +272,7 @@ impl Contender {
 
             // Keep a missed busy reply only for a retry that is already in the channel.
             self.has_unread_busy &= !steps.is_empty();
-            if self.entries.is_empty() && !self.is_unresolved && !self.has_unread_busy {
+            if self.is_finished() && !self.has_unread_busy {
                 return;
             }
 
@@ -294,6 +306,8 @@ impl Contender {
             ContenderStep::Renew(.., reply) if reply.is_closed() => {}
             ContenderStep::Renew(lease, reply) => drop(reply.send(self.renew(lease).await)),
             ContenderStep::Release(reply) => drop(reply.send(self.release().await)),
+            ContenderStep::Detach(.., reply) if reply.is_closed() => {}
+            ContenderStep::Detach(step, reply) => drop(reply.send(Box::pin(self.detach(&step)).await)),
         }
     }
 
@@ -309,8 +323,10 @@ impl Contender {
             Standing::Holding(_) => is_fresh || self.check_entries().await?,
         };
 
-        if !is_known {
-            self.contend().await?;
+        match self.step.from.clone() {
+            _ if is_known => {}
+            Some(from) if from.is_detached() => Box::pin(self.resume(&from)).await?,
+            _ => self.contend().await?,
         }
         if matches!(self.standing, Standing::Holding(_)) && self.must_move {
             Box::pin(self.move_to_lease_session()).await?;

@@ -33,7 +33,7 @@ impl Tally {
         *self.replies.entry(what).or_default() += 1;
     }
 
-    /// Counts a reply by its type. That of a read-write lock also counts as its own case.
+    /// Counts a reply by its type. That of a read-write lock or a transfer also counts as its own case.
     pub(super) fn count(&mut self, step: &Step, outcome: &Result<Reply, StepError>) {
         if let Some(what) = rwlock_case(step, outcome) {
             *self.replies.entry(what).or_default() += 1;
@@ -134,6 +134,8 @@ impl Tally {
             "upgraded",
             "not upgraded",
             "downgraded",
+            "transferred",
+            "not transferred",
             "not held",
             "reader released",
             "writer released",
@@ -172,12 +174,14 @@ impl Tally {
     }
 }
 
-/// The case of a read-write lock that this reply covers, if any.
+/// The case of a read-write lock or a transfer that this reply covers, if any.
 fn rwlock_case(step: &Step, outcome: &Result<Reply, StepError>) -> Option<&'static str> {
     match (step, outcome) {
         (Step::Acquire(acquire), Ok(Reply::Acquired(acquired))) if acquire.from.is_some() => {
             match (acquire.target.spec, acquired) {
                 (_, Acquired::InSession { .. }) => unreachable!("neither engine has sessions"),
+                (spec, Acquired::Granted { .. }) if spec.kind == ObjectKind::Mutex => Some("transferred"),
+                (spec, Acquired::Busy(_)) if spec.kind == ObjectKind::Mutex => Some("not transferred"),
                 (spec, Acquired::Granted { .. }) if spec == &READER => Some("downgraded"),
                 (_, Acquired::Granted { .. }) => Some("upgraded"),
                 (_, Acquired::Busy(_)) => Some("not upgraded"),

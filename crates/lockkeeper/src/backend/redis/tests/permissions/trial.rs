@@ -312,6 +312,12 @@ impl Trial {
         match kind {
             spec if [&MUTEX, &PLAIN_MUTEX].contains(&spec) => {
                 self.raise_token_and_meet_poller(&target, &first, &second).await;
+
+                let detached = self.target(kind, "detached");
+                self.acquire(&detached, &first, 5_000, IfBusy::GIVE_UP).await;
+                for step in samples::transfers(&detached, &first) {
+                    self.step(step).await;
+                }
             }
             spec if spec == &FAIR_MUTEX => self.meet_unusual_fair_waiters(&target, &first, &second).await,
             spec if spec == &READER => self.mix_readers_and_writers(&target, &first, &second).await,

@@ -168,7 +168,7 @@ impl Moves {
         }
 
         // The width of each range is the weight of its move.
-        match self.random.u32(0..1124) {
+        match self.random.u32(0..1164) {
             0..240 => Move::Step(self.acquire()),
             240..316 => Move::Step(self.queue_step()),
             316..320 => self.write_yield(now),
@@ -209,6 +209,7 @@ impl Moves {
             }
             995..1000 => Move::CompareAll,
             1000..1004 => self.write_number_before_a_total(),
+            1004..1044 => Move::Step(self.transfer()),
             _ => Move::Step(self.fair_step()),
         }
     }

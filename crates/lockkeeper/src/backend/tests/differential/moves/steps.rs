@@ -44,6 +44,36 @@ impl Moves {
         Step::Acquire(Acquire::new(&readers, &reader, self.lease()))
     }
 
+    /// A detach, an extension or a resume of a mutex, usually of its current hold.
+    pub(super) fn transfer(&mut self) -> Step {
+        let (target, from) = loop {
+            let (target, from) = self.target_and_owner();
+            if [&MUTEX, &PLAIN_MUTEX].contains(&target.spec) {
+                break (target, from);
+            }
+        };
+        let owner = match (from.is_detached(), self.random.bool()) {
+            (true, true) => from.clone(),
+            (true, false) => Owner::from_text(&format!("{}0", self.owner().as_str())),
+            (false, _) => self.owner().detached(),
+        };
+
+        let transfer = Step::Acquire(Acquire {
+            note: (!from.is_detached() && self.random.bool()).then(|| "a nöte".into()),
+            from: Some(from.clone()),
+            ..Acquire::new(&target, &owner, self.lease())
+        });
+        if from.is_detached() || self.random.bool() {
+            return transfer;
+        }
+
+        // By chance alone, a transfer would seldom find its hold, or be retried.
+        let inspection = Step::Inspect(Inspect::of(target.name.clone()));
+        self.planned
+            .extend([inspection, transfer.clone(), transfer].map(Move::Step));
+        Step::Acquire(Acquire::new(&target, &from, self.lease()))
+    }
+
     pub(super) fn lease(&mut self) -> u64 {
         self.random.u64(1_000..=LONGEST_LEASE)
     }
@@ -147,7 +177,7 @@ impl Moves {
                 ..Release::new(&target, &owner)
             }),
             _ => Step::Release(Release {
-                is_uncontended: self.random.bool(),
+                is_uncontended: self.random.bool() && !owner.is_detached(),
                 ..Release::new(&target, &owner)
             }),
         }
