@@ -30,7 +30,7 @@ function showHolders(current, isLive) {
 
   const holders = current.holders.toSorted((a, b) => isAlarming(b) - isAlarming(a) || a.owner_hash.localeCompare(b.owner_hash));
   const listed = holders.slice(0, MAX_HOLDERS);
-  const describe = (one) => `${who(one, true).textContent}: ${connection(isLive ? one : { connected: null })}`;
+  const describe = (one) => `${who(one, true).textContent}: ${connection(isLive || one.detached ? one : { connected: null })}`;
   const isChoice = holders.length > 1;
   at("unlock-holders").textContent = isChoice ? `${count(current.holder_count)} holders` : listed.map(describe)[0] ?? "nobody that is listed now";
   showChoice(isChoice ? [...listed.map((one) => [one.owner_hash, `${describe(one)} [${one.owner_hash}]`]), ["", `All ${count(current.holder_count)}, even the healthy ones`]] : []);

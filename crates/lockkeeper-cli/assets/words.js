@@ -29,7 +29,8 @@ export function time(ms) {
 const ownerId = ({ address, owner }) => visible(address ?? owner.replace(/:write$/, ""));
 export const soft = (text) => make("span", "soft", text);
 
-export function connection({ expired, overdue, connected, session, renewed_ms: renewed }) {
+export function connection({ detached, expired, overdue, connected, session, renewed_ms: renewed }) {
+  if (detached) return "belongs to no process";
   if (expired) return "expired";
   if (overdue) return renewed === undefined ? "not renewed" : `not renewed for ${time(renewed)}`;
   if (session) return `cannot tell whether it is connected; ${session}${renewed === undefined ? "" : ` was renewed ${time(renewed)} ago`}`;
@@ -39,6 +40,7 @@ export function connection({ expired, overdue, connected, session, renewed_ms: r
 
 // Names a holder or a waiter. Other libraries reveal only an owner id or an address.
 export function who(one, withPid) {
+  if (one.detached) return make("span", "", one.note && visible(one.note), soft(one.note ? " (detached)" : "a detached hold"));
   if (!one.process) return make("span", "name", ownerId(one));
   const { program, host, pid } = one.process;
   return make("span", "", visible(program), soft(" on "), visible(host), withPid && soft(` (pid ${pid})`));

@@ -28,7 +28,7 @@ pub enum Exit {
     NotAcquired,
     /// Another client has the lock, and `--busy-code` chose this code.
     Busy(u8),
-    /// The lock was lost while the command ran: 79.
+    /// The lock was lost while the command ran, or a detached hold has ended: 79.
     Lost,
     /// `doctor` has a warning: 80.
     Weakened,
@@ -49,7 +49,7 @@ Exit codes:
   69     server unreachable
   74     job succeeded, but was not recorded and may run again
   75     lock not acquired in time (see run --busy-code)
-  79     lock lost while COMMAND ran
+  79     lock lost while COMMAND ran, or the hold from acquire has ended
   80     doctor: a warning
   81     doctor: a serious finding
   126    COMMAND cannot be executed

@@ -26,7 +26,8 @@ pub(crate) enum LockState {
 /// One holder.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct HolderReport {
-    /// The owner id on the server. For a foreign key it is the hash, because the id may be the application's data.
+    /// The owner id on the server. It is the hash for a foreign key, whose id may be the application's data, and for
+    /// a detached hold, whose id is its secret.
     pub(crate) owner: String,
     /// The hold count. It exceeds 1 if the client counts re-entry on the server, as Redisson does.
     pub(crate) holds: u64,
@@ -43,6 +44,12 @@ pub(crate) struct HolderReport {
     /// Whether this is a reader whose lease has ended. Redis lists it for as long as other readers hold the lock.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) expired: bool,
+    /// Whether the hold belongs to no process.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) detached: bool,
+    /// The note of a detached hold.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) note: Option<String>,
     /// A description of the process, the hold's age and the connection, for the text output.
     #[serde(skip)]
     pub(crate) description: String,
@@ -248,9 +255,10 @@ fn holder_report(found: &Inspection, mut holder: Holder, is_foreign: bool) -> Ho
     }
 
     let connected = holder.process.as_ref().and_then(|process| process.connected);
+    let detached = holder.is_detached();
     let description = if expired {
         format!("{holder}, expired")
-    } else if connected.is_none() && holder.session.is_none() {
+    } else if connected.is_none() && holder.session.is_none() && !detached {
         format!("{holder}, connection unknown")
     } else {
         holder.to_string()
@@ -260,8 +268,12 @@ fn holder_report(found: &Inspection, mut holder: Holder, is_foreign: bool) -> Ho
     let is_rwlock = found.kind == Some(ObjectKind::RwLock);
     HolderReport {
         process: process_of(&holder),
-        overdue: is_overdue(&holder),
-        owner: if is_foreign { owner_hash.clone() } else { holder.owner },
+        overdue: !detached && is_overdue(&holder),
+        owner: if is_foreign || detached {
+            owner_hash.clone()
+        } else {
+            holder.owner
+        },
         holds: holder.holds,
         ttl_ms: holder.time_left.map(milliseconds),
         owner_hash,
@@ -269,8 +281,11 @@ fn holder_report(found: &Inspection, mut holder: Holder, is_foreign: bool) -> Ho
         renewed_ms: holder.since_renewal.map(milliseconds),
         connected,
         expired,
+        detached,
+        note: holder.note,
         description,
-        session: holder.session,
+        // A detached hold's session is only the means by which it expires.
+        session: holder.session.filter(|_| !detached),
         address: holder.address,
         mode: is_rwlock.then_some(if holder.writes { "write" } else { "read" }),
         candidate: found.candidate.clone(),

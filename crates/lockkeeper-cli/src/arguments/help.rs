@@ -33,7 +33,7 @@ const COMMON: [(&str, &str); 12] = [
 ];
 
 /// The ids and texts of the arguments that only `--help` shows.
-const OTHERS: [(&str, &str); 12] = [
+const OTHERS: [(&str, &str); 14] = [
     ("password_file", "The server's password (or LOCKKEEPER_PASSWORD)"),
     ("time_zone", "The cron time zone"),
     ("at_most_once", "With --once-per: never retry a failed run"),
@@ -41,6 +41,8 @@ const OTHERS: [(&str, &str); 12] = [
     ("layout", "The format on Redis"),
     ("all", "Acquire all of several NAMEs, or none"),
     ("any", "Acquire one of several NAMEs"),
+    ("resume", "Take over the lock from 'lockkeeper acquire'"),
+    ("hold_file", "With --resume: its text (or LOCKKEEPER_HOLD)"),
     ("named", "A NAME that begins with a dash: --name=-x"),
     ("fixed", "Never renew the lease"),
     ("max_hold", "Stop renewing, and stop COMMAND, after this time"),

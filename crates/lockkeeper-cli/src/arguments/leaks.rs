@@ -5,6 +5,8 @@
 
 use std::ffi::OsString;
 
+use lockkeeper::DetachedHold;
+
 /// The only option that may contain a password.
 pub(super) const URL_OPTION: &str = "--url";
 
@@ -28,9 +30,17 @@ pub(super) fn misplaced_password(words: &[OsString]) -> Option<usize> {
 
 /// Whether a password seems to be anywhere in `text`. A URL need not be valid, nor that of a supported store.
 pub(crate) fn has_password(text: &str) -> bool {
+    if has_hold(text) {
+        return true;
+    }
     let text = text.to_ascii_lowercase();
     let parts: Vec<_> = text.split("://").collect();
     PASSWORD_KEYS.iter().any(|key| text.contains(key)) || parts.windows(2).any(|url| login_has_password(url[0], url[1]))
+}
+
+/// Whether `text`, or its value after `=`, is that of a detached hold, which is as secret as a password.
+pub(super) fn has_hold(text: &str) -> bool {
+    text.split('=').any(|part| part.parse::<DetachedHold>().is_ok())
 }
 
 /// Takes the text before and after the `://` of a URL.

@@ -36,7 +36,7 @@ pub struct UnlockArguments {
     #[arg(long, required_unless_present = "mark")]
     pub force: bool,
 
-    /// Free only this reader or permit, by the id that show and ls print in brackets
+    /// Free only this reader or permit, by the owner id that show prints, or by its hash in brackets
     #[arg(long, value_name = "ID")]
     pub holder: Option<String>,
 

@@ -4,6 +4,7 @@
 
 #[cfg(feature = "console")]
 mod console;
+mod detached;
 mod doctor;
 mod elect;
 mod examples;
@@ -24,6 +25,7 @@ mod work;
 
 #[cfg(feature = "console")]
 pub use console::{CONSOLE_NOTES, CONSOLE_PASSWORD_VARIABLE, CONSOLE_TOKEN_VARIABLE, ConsoleArguments};
+pub use detached::{ACQUIRE_NOTES, AcquireArguments, ExtendArguments, HoldArguments, MutexArguments, ReleaseArguments};
 pub use doctor::DoctorArguments;
 pub use elect::{ELECT_NOTES, ElectArguments};
 pub use examples::examples;
@@ -68,6 +70,12 @@ pub enum Command {
     Run(Box<RunArguments>),
     /// Campaign in a leader election, and run a command during each term
     Elect(Box<ElectArguments>),
+    /// Acquire a lock that outlives this command, and print the text that stands for it
+    Acquire(AcquireArguments),
+    /// Keep a lock from acquire for longer
+    Extend(ExtendArguments),
+    /// Release a lock from acquire
+    Release(ReleaseArguments),
     /// Show who holds a lock
     Show(ShowArguments),
     /// List locks and synchronizers

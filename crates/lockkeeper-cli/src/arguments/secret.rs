@@ -1,9 +1,10 @@
 //! A password that cannot be printed by accident.
 
 use std::ffi::OsStr;
-use std::fmt;
+use std::path::Path;
+use std::{fmt, io};
 
-/// A password, or a URL that contains one. Its `Debug` output is only `...`.
+/// A password, a URL that contains one, or the text of a detached hold. Its `Debug` output is only `...`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
@@ -21,6 +22,13 @@ impl Secret {
     /// Reads an environment variable. Returns `None` if it is unset or empty.
     pub(super) fn from_environment(variable: &str) -> Option<Self> {
         Self::of_line(&std::env::var(variable).ok()?)
+    }
+
+    /// Reads the first line of a file.
+    pub(super) fn from_file(path: &Path) -> io::Result<Self> {
+        let text = io::read_to_string(&lockkeeper::read_small_file(path)?[..])?;
+        let line = text.lines().next().and_then(Self::of_line);
+        line.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "its first line is empty"))
     }
 
     /// The password in plain text. Use it for authentication only.

@@ -157,19 +157,9 @@ impl Server {
 }
 
 pub(super) fn read_password(path: &Path) -> Result<Secret, ServerError> {
-    let unusable = |problem| ServerError::PasswordFile {
+    Secret::from_file(path).map_err(|problem| ServerError::PasswordFile {
         path: path.to_owned(),
         problem,
-    };
-
-    let bytes = lockkeeper::read_small_file(path).map_err(unusable)?;
-    let text = std::io::read_to_string(&bytes[..]).map_err(unusable)?;
-    let password = text.lines().next().and_then(Secret::of_line);
-    password.ok_or_else(|| {
-        unusable(std::io::Error::new(
-            std::io::ErrorKind::InvalidData,
-            "its first line is empty",
-        ))
     })
 }
 

@@ -1,7 +1,7 @@
 //! `lockkeeper man`: one page with every subcommand.
 
 use super::{print_document, print_error};
-use crate::arguments::{ELECT_NOTES, LISTING_NOTES, RUN_NOTES, SCHEMA_NOTES, command, examples};
+use crate::arguments::{ACQUIRE_NOTES, ELECT_NOTES, LISTING_NOTES, RUN_NOTES, SCHEMA_NOTES, command, examples};
 use crate::exit::{Exit, TABLE};
 use clap_mangen::Man;
 use std::io::{self, Write};
@@ -9,6 +9,8 @@ use std::io::{self, Write};
 const ENVIRONMENT: &str = "\
   LOCKKEEPER_URL       the server's URL, if --url is not given
   LOCKKEEPER_PASSWORD  the server's password, if --password-file is not given
+  LOCKKEEPER_HOLD      the text that acquire has printed, if --hold-file is
+                       not given
   LOCKKEEPER_CONSOLE_PASSWORD
                        the console's password, if --console-password-file is
                        not given
@@ -56,6 +58,7 @@ fn write_page(page: &mut Vec<u8>) -> io::Result<()> {
         let notes = match subcommand.get_name() {
             "run" => RUN_NOTES,
             "elect" => ELECT_NOTES,
+            "acquire" => ACQUIRE_NOTES,
             "schema" => SCHEMA_NOTES,
             "ls" => LISTING_NOTES,
             #[cfg(feature = "console")]

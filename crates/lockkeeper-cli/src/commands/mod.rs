@@ -1,10 +1,10 @@
 //! The implementation of the subcommands. [`dispatch`] calls the right one for a parsed command line.
 //!
-//! Each subcommand has its own file, and `server.rs` connects for all of them. `run` and `elect` also share these:
+//! Most subcommands have their own file, and `server.rs` connects for all of them. Those that lock also share these:
 //!
 //! - `request.rs` describes the locks to acquire.
-//! - `holder.rs` is the thread that holds them, and `acquisition.rs` makes its library calls.
-//! - `contention.rs` explains why a lock is busy, and `warnings.rs` prints the library's warnings.
+//! - `holder.rs` is the thread that holds them for `run` and `elect`, and `acquisition.rs` makes its library calls.
+//! - `waiting.rs` limits the wait, `contention.rs` explains why a lock is busy, and `warnings.rs` prints the library's warnings.
 //! - `timeouts.rs` and `login.rs` retry after errors, and `outage.rs` tracks when those have ended.
 
 #[cfg(target_os = "linux")]
@@ -12,20 +12,17 @@ mod acquisition;
 mod completions;
 #[cfg(feature = "console")]
 mod console;
-#[cfg(target_os = "linux")]
 mod contention;
+mod detached;
 mod doctor;
 #[cfg(target_os = "linux")]
 mod elect;
 #[cfg(target_os = "linux")]
 mod holder;
 mod listing;
-#[cfg(target_os = "linux")]
 mod login;
 mod manual;
-#[cfg(target_os = "linux")]
 mod outage;
-#[cfg(target_os = "linux")]
 mod request;
 #[cfg(target_os = "linux")]
 mod run;
@@ -33,10 +30,9 @@ mod schema;
 mod scripts;
 mod server;
 mod show;
-#[cfg(target_os = "linux")]
 mod timeouts;
 mod unlock;
-#[cfg(target_os = "linux")]
+mod waiting;
 mod warnings;
 mod watch;
 
@@ -59,6 +55,9 @@ pub(crate) fn dispatch(command: &Command) -> Exit {
             print_error("run and elect need Linux to stop a command whose lock is lost; use a container");
             Exit::Usage
         }
+        Command::Acquire(arguments) => detached::acquire(arguments),
+        Command::Extend(arguments) => detached::extend(arguments),
+        Command::Release(arguments) => detached::release(arguments),
         Command::Doctor(arguments) => doctor::doctor(arguments),
         Command::Scripts(arguments) => scripts::scripts(arguments),
         Command::Schema(arguments) => schema::print(&arguments.name),

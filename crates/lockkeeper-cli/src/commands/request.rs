@@ -1,8 +1,8 @@
-//! Describes the locks that `run` or `elect` wants, independently of either command's options.
+//! Describes the locks that `run`, `elect` or `acquire` wants, independently of that command's options.
 
 use std::time::Duration;
 
-use lockkeeper::Lease;
+use lockkeeper::{DetachedHold, Lease};
 use tokio::time::Instant;
 
 use super::outage::Outage;
@@ -28,6 +28,8 @@ pub(super) enum LockType {
     Mutex(lockkeeper::Layout),
     /// Whichever of the names is free.
     AnyMutex(lockkeeper::Layout),
+    /// The mutex that this hold has locked.
+    Resumed(lockkeeper::Layout, DetachedHold),
     Fair,
     Read,
     Write,

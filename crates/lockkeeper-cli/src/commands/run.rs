@@ -5,6 +5,9 @@
 
 use std::io::{IsTerminal, stderr};
 
+use lockkeeper::DetachedHold;
+
+use super::detached::read_hold;
 use super::holder::{Held, Holder};
 use super::outage::Outage;
 use super::request::{LockRequest, LockType};
@@ -21,6 +24,10 @@ pub(super) fn run(arguments: &RunArguments) -> Exit {
         Ok(server) => server.for_program(arguments.work.program()),
         Err(exit) => return exit,
     };
+    let request = match arguments.resume.then(|| read_hold(&arguments.hold)).transpose() {
+        Ok(hold) => request(arguments, hold),
+        Err(exit) => return exit,
+    };
 
     // Block signals first, so that none can end the CLI between the grant and the release.
     let mut supervisor = match Supervisor::prepare(Mode::Run) {
@@ -33,7 +40,7 @@ pub(super) fn run(arguments: &RunArguments) -> Exit {
     }
 
     let (promise, outcome) = supervisor.promise();
-    let holder = match Holder::start(server, request(arguments), supervisor.waker(), promise) {
+    let holder = match Holder::start(server, request, supervisor.waker(), promise) {
         Ok(holder) => holder,
         Err(problem) => return failed(problem),
     };
@@ -53,13 +60,7 @@ pub(super) fn run(arguments: &RunArguments) -> Exit {
             print_verbose(arguments.work.verbosity, &skipped.message);
             (Exit::Success, false)
         }
-        Ok(Waited::Done(Err(failure))) => {
-            if !(failure.is_busy && arguments.work.verbosity.quiet) {
-                print_error(&failure.message);
-            }
-            let chosen = arguments.busy_code.filter(|_| failure.is_busy);
-            (chosen.map_or(failure.exit, Exit::Busy), false)
-        }
+        Ok(Waited::Done(Err(failure))) => (failure.report(arguments.work.verbosity, arguments.busy_code), false),
         Ok(Waited::Interrupted(signal)) => (Exit::Signalled(signal), false),
         Ok(Waited::Gone) => (failed("the thread that acquires the lock exited unexpectedly"), false),
         Err(problem) => (failed(problem), false),
@@ -128,11 +129,12 @@ fn under_the_lock(supervisor: &mut Supervisor, arguments: &RunArguments, held: &
     ended.exit()
 }
 
-fn request(arguments: &RunArguments) -> LockRequest {
+fn request(arguments: &RunArguments, resumed: Option<DetachedHold>) -> LockRequest {
     let layout = arguments.layout.into();
     LockRequest {
         names: arguments.all_names(),
         lock_type: match (arguments.kind, &arguments.once_per) {
+            _ if let Some(hold) = resumed => LockType::Resumed(layout, hold),
             _ if arguments.any => LockType::AnyMutex(layout),
             (Kind::Mutex, None) => LockType::Mutex(layout),
             (Kind::Mutex, Some(schedule)) => LockType::Job {

@@ -1,4 +1,4 @@
-//! The timeouts and retries of `run` and `elect` for a server that is down or does not reply.
+//! The timeouts and retries of `run`, `elect` and `acquire` for a server that is down or does not reply.
 //!
 //! `--wait` covers connecting and acquiring together, so the time that connecting takes is deducted from it.
 

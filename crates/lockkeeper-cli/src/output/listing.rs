@@ -217,7 +217,8 @@ fn waiter_lines(lock: &LockReport, is_narrow: bool) -> Vec<String> {
 
 fn holder_text(holder: &HolderReport, is_narrow: bool) -> String {
     // On Redis, other libraries reveal only their owner id.
-    let mut text = if holder.process.is_none() && holder.held_ms.is_none() && holder.session.is_none() {
+    let is_anonymous = holder.process.is_none() && holder.held_ms.is_none() && holder.session.is_none();
+    let mut text = if is_anonymous && !holder.detached {
         abbreviated(&holder.owner)
     } else {
         sanitized(&holder.description)

@@ -1,6 +1,7 @@
 //! `run`, `elect`, `show` and `unlock` as a user types them, against a real server.
 
 mod blocked_log;
+mod detached;
 mod elections;
 pub(crate) mod fixture;
 mod jobs;
