@@ -30,6 +30,9 @@ pub(crate) const COMMON_PARAMETERS: [&str; 8] = [
 /// The parameters of any store that contain a password.
 const SECRET_PARAMETERS: [&str; 2] = ["password", "sentinel-login"];
 
+/// A connection string of .NET has its settings among the hosts, as in Azure's `host:6380,password=KEY,ssl=True`.
+const DOTNET_ADVICE: &str = "write a .NET connection string as rediss://:PASSWORD@host:port";
+
 /// The advice for a parameter that has ended up in the path, or in another parameter's value.
 const SEPARATOR_ADVICE: &str = "parameters begin with ? and are joined by &; write a real = as %3D";
 
@@ -153,11 +156,8 @@ impl<'a> ServerUrl<'a> {
         }
         self.check_path()?;
 
-        // A connection string of .NET has its settings among the hosts, as in `host:6380,password=KEY,ssl=True`.
         if hosts.contains('=') {
-            return Err(invalid(
-                "a setting is among the hosts; write a .NET connection string as rediss://:PASSWORD@host:port",
-            ));
+            return Err(invalid(format!("a setting is among the hosts; {DOTNET_ADVICE}")));
         }
 
         if hosts.contains(char::is_whitespace) {
@@ -457,6 +457,9 @@ pub(crate) fn scheme_of(url: &str) -> Result<String, Error> {
     let starts_with_letter = scheme.starts_with(|first: char| first.is_ascii_alphabetic());
     if scheme.len() <= 24 && starts_with_letter && has_allowed_bytes {
         return Ok(scheme.to_ascii_lowercase());
+    }
+    if url.split(',').skip(1).any(|setting| setting.contains('=')) {
+        return Err(invalid(format!("not a URL; {DOTNET_ADVICE}")));
     }
     Err(invalid(
         "not a URL; the form is redis://host:port, postgres://user@host/database, etcd://host or zookeeper://host",

@@ -182,7 +182,7 @@ impl Scan {
             if page.as_ref().is_err_and(|error| *error == StepError::master_replaced()) {
                 self.cursor = Some(Cursor::default());
             }
-            let (names, next) = page.map_err(|error| error.of_read().into_nameless_error("listing"))?;
+            let (names, next) = page.map_err(|error| StepError::none(error.cause).into_nameless_error("listing"))?;
             self.cursor = next;
 
             for name in names {

@@ -18,7 +18,8 @@ impl EvictionWarning {
 
     /// Logs the warning if this reply to `INFO memory` calls for it.
     pub(super) fn check(&self, config: &RedisConfig, memory: &Value) {
-        let has_limit = info_field(memory, "maxmemory").is_some_and(|limit| limit != "0");
+        // Redis Cloud has a limit, but does not report it.
+        let has_limit = info_field(memory, "maxmemory") != Some("0");
         let policy = info_field(memory, "maxmemory_policy").filter(|policy| has_limit && *policy != "noeviction");
         let Some(policy) = policy else { return };
 

@@ -106,7 +106,12 @@ impl TlsSettings {
     fn build_config(&self, material: &TlsMaterial) -> Result<ClientConfig, Error> {
         let provider = provider()?;
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(material.trusted.iter().cloned());
+        for (index, certificate) in material.trusted.iter().enumerate() {
+            // The system's own certificates are not the user's to repair.
+            if let (Err(_), Some(ca)) = (roots.add(certificate.clone()), &self.ca) {
+                return Err(damaged(ca, index));
+            }
+        }
         if let Some(ca) = self.ca.as_ref().filter(|_| roots.is_empty()) {
             return Err(unusable(ca, "no valid certificate in PEM format"));
         }
@@ -212,7 +217,21 @@ fn read(source: &PemSource) -> Result<Vec<u8>, Error> {
 }
 
 fn certificates(source: &PemSource) -> Result<Vec<CertificateDer<'static>>, Error> {
-    Ok(CertificateDer::pem_slice_iter(&read(source)?).flatten().collect())
+    // The parser's error is dropped, because the file may also have a private key, which its message may quote.
+    let text = read(source)?;
+    let blocks = CertificateDer::pem_slice_iter(&text).enumerate();
+    blocks
+        .map(|(index, block)| block.map_err(|_| damaged(source, index)))
+        .collect()
+}
+
+/// The error for the PEM block that follows `index` good certificates.
+fn damaged(source: &PemSource, index: usize) -> Error {
+    let number = index + 1;
+    unusable(
+        source,
+        &format!("its certificate number {number} is damaged or unsupported; repair or remove it"),
+    )
 }
 
 fn private_key(source: &PemSource) -> Result<PrivateKeyDer<'static>, Error> {

@@ -66,6 +66,26 @@ async fn clock_shifting_proxy(server: &RedisServer) -> (String, tokio::task::Joi
     rewriting_proxy(server, changing).await
 }
 
+/// Redis Cloud reports its policy, but not its limit.
+#[test(wire)]
+async fn a_memory_limit_that_is_not_reported_is_assumed() {
+    const FIELD: &[u8] = b"\nmaxmemory:";
+    let server = RedisServer::builder()
+        .config("maxmemory-policy", "volatile-lru")
+        .start();
+    let hide_limit = |reply: &mut [u8]| {
+        if let Some(at) = reply.windows(FIELD.len()).position(|part| part == FIELD) {
+            reply[at + 1] = b'_';
+        }
+    };
+    let (url, proxy) = rewriting_proxy(&server, move || hide_limit).await;
+
+    let report = diagnosis(&url).await;
+
+    assert_eq!(severity(&report, "eviction"), Some(Severity::Serious), "{report:?}");
+    proxy.abort();
+}
+
 #[test(wire)]
 async fn a_clock_that_is_off_is_seen() {
     let server = RedisServer::start();

@@ -6,10 +6,10 @@ use super::{lock, mutex, namespace, quiet};
 use crate::fixture::RelayedNamespace;
 
 /// Each code that the client knows, one of each class that it knows, and an unknown one.
-const CODES: [&str; 30] = [
+const CODES: [&str; 31] = [
     "08006", "08P01", "0A000", "23505", "25006", "28000", "28P01", "2D000", "3D000", "3F000", "40P01", "42501",
     "42704", "42710", "42723", "42883", "42P01", "42P07", "53000", "53100", "53200", "53300", "55P03", "57014",
-    "57P03", "LK002", "LK003", "LK004", "P0001", "XX000",
+    "57P03", "58000", "LK002", "LK003", "LK004", "P0001", "XX000",
 ];
 
 impl RelayedNamespace {
@@ -84,6 +84,23 @@ async fn a_count_down_that_has_counted_does_not_deny_it() {
 
     assert_eq!(latch.count().await.unwrap(), 4);
     assert_eq!(result.unwrap_err().effect(), Effect::Possible);
+}
+
+/// PgDog and PgCat reply with the first code while they have no server.
+#[test(stores, multi_thread)]
+async fn a_system_error_is_an_outage() {
+    let namespace = namespace().await;
+    let keeper = quiet(&namespace.url()).await;
+    namespace.wrap_snapshots().await;
+
+    for code in ["58000", "58030", "58P01"] {
+        namespace.fail_snapshots(1, "true", code).await;
+
+        lock(&keeper, code).await.unlock().await.unwrap();
+
+        let has_retried = "SELECT last_value > 1 FROM lockkeeper.calls";
+        namespace.wait_for_rows(has_retried, &["t"]).await;
+    }
 }
 
 #[test(stores, multi_thread)]

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use lockkeeper::{HoldState, Lease, Refusal};
+use futures_util::future::join_all;
+use lockkeeper::{HoldState, Keeper, Lease, Refusal};
 use lockkeeper_testkit::{PostgresServer, Replication, free_address, wait_until, with_parameters};
 
 use super::fence::{STALE, fenced};
@@ -31,6 +32,21 @@ async fn cancel_next_wait_for_standby(primary: &PostgresServer) {
 async fn cancel_several_waits_for_standby(primary: &PostgresServer) {
     for _ in 0..6 {
         cancel_next_wait_for_standby(primary).await;
+    }
+}
+
+/// A call's last attempt gets only the rest of its time, and may time out.
+#[test(stores, multi_thread)]
+async fn every_call_on_a_standby_reports_the_refusal() {
+    let (_primary, standby) = pair(Replication::Asynchronous).await;
+
+    let calls = (0..12).map(async |number| {
+        let keeper = Keeper::builder().unreachable_after(Duration::from_millis(3_000 + 100 * number));
+        keeper.connect_lazy(&standby.url()).unwrap().mutex("a").lock().await
+    });
+
+    for result in join_all(calls).await {
+        assert_refused(result, Refusal::ReadOnly, "name the primary");
     }
 }
 
