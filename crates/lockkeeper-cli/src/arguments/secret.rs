@@ -31,6 +31,12 @@ impl Secret {
         line.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "its first line is empty"))
     }
 
+    /// Whether it begins or ends with a space. That may be meant, but is more often left from pasting.
+    #[must_use]
+    pub fn is_padded(&self) -> bool {
+        self.0.trim() != self.0
+    }
+
     /// The password in plain text. Use it for authentication only.
     #[must_use]
     pub fn reveal(&self) -> &str {

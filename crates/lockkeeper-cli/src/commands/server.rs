@@ -5,7 +5,7 @@ use std::time::Duration;
 use lockkeeper::{Error, Keeper, KeeperBuilder};
 
 use super::print_error;
-use crate::arguments::{Layout, Server, ServerArguments};
+use crate::arguments::{Layout, Secret, Server, ServerArguments};
 use crate::exit::Exit;
 use crate::runtime::block_on_and_shut_down;
 
@@ -20,10 +20,14 @@ pub(super) const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Resolves the server options. Prints the error if they are invalid.
 pub(crate) fn resolve(arguments: &ServerArguments) -> Result<Server, Exit> {
-    arguments.resolve().map_err(|problem| {
+    let server = arguments.resolve().map_err(|problem| {
         print_error(problem);
         Exit::Usage
-    })
+    })?;
+    if server.password.as_ref().is_some_and(Secret::is_padded) {
+        print_error("the password begins or ends with a space, which is sent as a part of it");
+    }
+    Ok(server)
 }
 
 /// Connects with the default timeouts, and leaves no process record on the server.

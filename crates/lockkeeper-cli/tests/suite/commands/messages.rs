@@ -1,11 +1,13 @@
 //! What `run` prints while it waits, `--verbose`, `--quiet` and `--busy-code`, and what the CLI must not print.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
 
 use lockkeeper::Keeper;
 use lockkeeper_testkit::{RedisFeature, RedisServer, wait_until};
 
-use super::fixture::{Background, code, run, show, stderr, stdout, wait_for};
+use super::fixture::{Background, code, lockkeeper, run, show, stderr, stdout, wait_for};
 use crate::exit;
 
 #[test(timed)]
@@ -203,6 +205,28 @@ async fn unlock_frees_a_name_that_is_a_url((name, shown): (&str, &str)) {
 
     assert!(stdout(&output).starts_with(&format!("{shown} freed")), "{output:?}");
     assert!(!keeper.inspect(name).await.unwrap().is_held());
+}
+
+#[test(wire)]
+fn windows_line_endings_are_named_as_the_cause() {
+    let server = RedisServer::start();
+    let script = server.folder().join("backup");
+    std::fs::write(&script, "#!/bin/sh\r\ntrue\r\n").unwrap();
+    std::fs::set_permissions(&script, Permissions::from_mode(0o755)).unwrap();
+
+    for (words, cause) in [
+        (&["run", "job", "--", "true\r"][..], "carriage return"),
+        (&["run", "job", "--", script.to_str().unwrap()], "Windows line endings"),
+        (&["run", "job", "--", "backup"], "Windows line endings"),
+        (&["ls\r"], "carriage return"),
+        (&["show", "job", "--json\r"], "carriage return"),
+    ] {
+        let mut command = lockkeeper(&server);
+        let output = command.env("PATH", server.folder()).args(words).output().unwrap();
+
+        let printed = stderr(&output);
+        assert!(printed.contains(cause) && !printed.contains("--shell"), "{printed}");
+    }
 }
 
 #[test(wire = ["run", "elect"])]

@@ -4,7 +4,7 @@ use lockkeeper_testkit::RedisServer;
 use redis::cmd;
 use tempfile::NamedTempFile;
 
-use super::fixture::{Background, code, lockkeeper, run, wait_for};
+use super::fixture::{Background, code, lockkeeper, run, stderr, wait_for};
 use crate::exit;
 
 /// A server with the user `job`, and the file with its password.
@@ -95,6 +95,20 @@ fn a_wrong_password_at_the_start_and_a_missing_permission_are_errors(subcommand:
     // Now the password is wrong, because only the file has the new one.
     login.change_in_the_file();
     assert_eq!(code(&run(&login.server, &words)), exit::FAILURE);
+}
+
+#[test(wire = ["first \n", " first", "first\t\r\n", "first\u{a0}"])]
+fn a_space_around_the_password_is_pointed_out(text: &str) {
+    let login = Login::new("~* +@all");
+    let [url, file] = login.options();
+    std::fs::write(login.file.path(), text).unwrap();
+
+    let printed = stderr(&run(&login.server, &["show", &url, &file, "job"]));
+
+    assert!(
+        printed.contains("with a space") && !printed.contains("first"),
+        "{printed}"
+    );
 }
 
 #[test(wire)]
