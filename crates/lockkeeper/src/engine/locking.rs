@@ -40,6 +40,8 @@ pub(crate) struct Acquire {
     /// The step sets this total first, even if the semaphore then turns out to be busy.
     pub(crate) total_permits: Option<u32>,
     pub(crate) if_busy: IfBusy,
+    /// How many milliseconds a caller without a queue entry gives the head of a free fair mutex to acquire it.
+    pub(crate) head_grace_ms: u64,
     pub(crate) ticket_role: TicketRole,
     /// The candidate's description, which observers of an election see.
     pub(crate) candidate: Option<Arc<str>>,
@@ -62,6 +64,7 @@ impl Acquire {
             permits: 1,
             total_permits: None,
             if_busy: IfBusy::GIVE_UP,
+            head_grace_ms: 5_000,
             ticket_role: TicketRole::Ignores,
             candidate: None,
             requests: Arc::new(InFlightRequests::new()),

@@ -238,7 +238,8 @@ async fn the_queue_has_redissons_layout(side: Side) {
         Acquired::Busy(_),
         "a single attempt does not overtake"
     );
-    queue.assert_queue(&[(2, FULL_TIMEOUT), (4, FULL_TIMEOUT)]).await;
+    // It has found the lock free, so the head has one grace period, less the interval of a poll.
+    queue.assert_queue(&[(2, GRACE - 1_000), (4, FULL_TIMEOUT)]).await;
 
     queue.take_lock(2).await;
     queue.assert_queue(&[(4, FULL_TIMEOUT)]).await;

@@ -2,8 +2,8 @@
 //!
 //! `queue/` explains the rules and the terms of the queue, which Lockkeeper shares with Redisson.
 
-use super::FairMutexSteps;
 use super::queue::{FAIR_POLL_INTERVAL, FairQueue, handoff_ttl, process_of};
+use super::{FairMutexSteps, grace_ms};
 use crate::backend::recipes::message::{Message, RELEASED};
 use crate::backend::recipes::mutex::{self, MutexSteps};
 use crate::backend::recipes::steps::{HeldBy, Steps, held_by};
@@ -20,9 +20,10 @@ impl Steps for FairMutexSteps {
     fn acquire(&self, store: &mut Store<'_>, step: &Acquire) -> Result<Acquired, StepError> {
         let target = &*step.target;
         let owner = step.owner.as_str();
-        let grace = step.if_busy.entry.map(|waiting| span(waiting.grace_ms).max(1));
+        let grace = span(grace_ms(step));
+        let waits = step.if_busy.entry.is_some();
         let mut busy = Busy::until(None);
-        busy.retry_after_ms = grace.and(Some(FAIR_POLL_INTERVAL));
+        busy.retry_after_ms = waits.then_some(FAIR_POLL_INTERVAL);
 
         let mut queue = FairQueue::new(store, target);
         let holder = held_by(queue.store, target, owner)?;
@@ -35,7 +36,7 @@ impl Steps for FairMutexSteps {
         };
 
         queue.check_kinds()?;
-        if queue.len() > 0 {
+        if queue.len() > 0 || holder == HeldBy::Other {
             queue.note_alive(owner);
         }
 
@@ -49,20 +50,21 @@ impl Steps for FairMutexSteps {
         }
 
         let left = busy.time_left_ms.map_or(0, span);
-        if let Some(grace) = grace {
+        if waits {
             queue.enqueue(owner, grace, left);
         } else if holder == HeldBy::Other {
             yielding::note_outside_waiter(queue.store, target);
         }
-        if grace.is_some() || queue.has_new_head {
+        if waits || queue.has_new_head {
             queue.extend_front();
         }
 
-        if let Some((grace, head)) = grace.zip(other_head) {
+        if let Some(head) = other_head {
             if holder == HeldBy::Nobody {
                 // The lock is free, but it is the head's turn. Wake the head, and report how long it has to acquire.
+                // A try does so too, or a dead head would block a name that nobody else waits for.
                 busy.time_left_ms = queue.hurry(&head, grace);
-            } else if process_of(owner).is_some() && process_of(&head) == process_of(owner) {
+            } else if waits && process_of(owner).is_some() && process_of(&head) == process_of(owner) {
                 // The head is another waiter of the caller's process. Only one waiter of a process polls, and the
                 // process may have picked one that is not its first in this queue. So the caller's poll also counts for
                 // the head, which would otherwise time out.

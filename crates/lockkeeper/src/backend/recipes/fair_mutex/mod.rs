@@ -10,6 +10,13 @@ mod queue;
 mod redis;
 
 pub(crate) use self::queue::fair_queue;
+use crate::engine::Acquire;
 
 /// Implements the fair mutex's embedded steps and its script calls.
 pub(super) struct FairMutexSteps;
+
+/// How long a silent waiter keeps its position, by the caller's setting.
+fn grace_ms(step: &Acquire) -> u64 {
+    let entry = step.if_busy.entry;
+    entry.map_or(step.head_grace_ms, |entry| entry.grace_ms).max(1)
+}

@@ -1,7 +1,7 @@
 //! Builds the script calls of the fair mutex. To renew and to force a release, it uses the ordinary mutex's scripts.
 
-use super::FairMutexSteps;
 use super::queue::FAIR_LUA;
+use super::{FairMutexSteps, grace_ms};
 use crate::backend::recipes::calls::{Calls, RENEW, Window, grant_call};
 use crate::backend::recipes::mutex::{FORCE_RELEASE, MUTEX_LUA, MutexSteps};
 use crate::backend::recipes::script::{Script, ScriptCall, scripts};
@@ -12,9 +12,6 @@ scripts! { "fair_mutex" with [MUTEX_LUA, FAIR_LUA];
     RELEASE = "release";
 }
 
-/// Sent in place of the grace of a waiter.
-const DOES_NOT_WAIT: u64 = 0;
-
 impl Calls for FairMutexSteps {
     fn scripts(&self) -> Vec<&'static Script> {
         [SCRIPTS, &[&RENEW, &FORCE_RELEASE]].concat()
@@ -23,11 +20,8 @@ impl Calls for FairMutexSteps {
     fn acquire(&self, step: &Acquire, window: Window) -> Result<ScriptCall, StepError> {
         let timeouts = step.target.timeout_key();
         let keys = waiter_keys(&step.target, &timeouts);
-        let grace = step
-            .if_busy
-            .entry
-            .map_or(DOES_NOT_WAIT, |waiting| waiting.grace_ms.max(1));
-        Ok(grant_call(&ACQUIRE, step, window, &keys, &grace))
+        let waits = u64::from(step.if_busy.entry.is_some());
+        Ok(grant_call(&ACQUIRE, step, window, &keys, &(grace_ms(step), waits)))
     }
 
     fn release(&self, step: &Release) -> Result<ScriptCall, StepError> {

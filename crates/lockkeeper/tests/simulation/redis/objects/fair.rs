@@ -8,6 +8,7 @@ use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use lockkeeper::simulation::Matcher;
 use lockkeeper::{Error, Keeper, Lease, Mutex, MutexGuard, Unlocked};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -121,6 +122,49 @@ async fn each_dead_waiter_costs_one_grace((count, stays_subscribed): (u32, bool)
     guard.unlock().await.unwrap();
     assert_graces(time_until_all_served(behind).await, count);
     assert_no_queue(&redis);
+}
+
+#[test(paused, model = [(DEAD, true), (DEAD, false), (JAVA, true), (JAVA, false)])]
+async fn tries_alone_clear_a_dead_head((head, has_timeout): (&'static str, bool)) {
+    let redis = new_redis();
+    let mutex = client(&redis).fair_mutex("f");
+    enqueue(&redis, head, HOUR);
+    if !has_timeout {
+        redis.server().remove_score(ENDS, head);
+    }
+
+    // The head may be alive, so it gets its time first.
+    assert!(mutex.try_lock().await.unwrap_err().is_busy());
+    sleep(GRACE / 4).await;
+    assert!(mutex.try_lock().await.unwrap_err().is_busy());
+    sleep(GRACE / 2).await;
+
+    mutex.try_lock().await.unwrap().unlock().await.unwrap();
+    assert_no_queue(&redis);
+}
+
+#[test(paused)]
+async fn a_waiter_that_tries_have_skipped_keeps_its_new_place() {
+    let redis = new_redis();
+    let (mutex, guard) = held(&redis).await;
+    let stalled = client(&redis);
+    let _waiter = locking(&stalled.fair_mutex("f").lease(Lease::fixed(HOUR)));
+    wait_for_queue(&redis, 1).await;
+
+    let outage = stalled.link.on(Matcher::any()).black_hole();
+    guard.unlock().await.unwrap();
+    assert!(mutex.try_lock().await.unwrap_err().is_busy());
+    sleep(GRACE * 2).await;
+    let _guard = mutex.try_lock().await.unwrap();
+
+    outage.remove();
+    wait_for_queue(&redis, 1).await;
+    assert!(client(&redis).fair_mutex("f").try_lock().await.unwrap_err().is_busy());
+    assert_eq!(redis.server().members(QUEUE).len(), 1);
+    assert_eq!(
+        redis.server().keys().iter().filter(|key| key.contains("woken")).count(),
+        0
+    );
 }
 
 #[test(paused)]

@@ -115,8 +115,8 @@ impl FairQueue<'_, '_> {
     /// Wakes the head of a free lock, and cuts its timeout to at most one grace. Returns the time that the head has
     /// left.
     pub(crate) fn hurry(&mut self, head: &str, grace: i64) -> Option<u64> {
-        // The caller is a waiter behind the head, and has noticed the free lock by a poll. So the lock may have been
-        // free for one poll interval already. Deduct that interval, but leave the head at least half of the grace.
+        // The caller has usually noticed the free lock by a poll. So the lock may have been free for one poll interval
+        // already. Deduct that interval, but leave the head at least half of the grace.
         let latest = self.now + (grace - signed(FAIR_POLL_INTERVAL)).max(grace / 2);
         self.store.add_score(&self.timeouts, head.into(), latest, i64::min);
 

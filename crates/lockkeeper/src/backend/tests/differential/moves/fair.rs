@@ -40,6 +40,7 @@ impl Moves {
                 }),
                 ..IfBusy::GIVE_UP
             },
+            head_grace_ms: [2_000, 200_000][self.random.usize(0..2)],
             ..Acquire::new(&target, &owner, 60_000)
         })
     }
