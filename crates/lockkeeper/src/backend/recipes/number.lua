@@ -12,9 +12,13 @@ end
 -- Returns the counter of an object of the kind `name`, or nil if there is none. If the keys hold another kind of
 -- object, the second result is that kind. KEYS.leased may exist only if `leases_permits` is true.
 local function read_counter(name, leases_permits)
-  local kind = kind_of(KEYS.counter)
+  local text = string_or_empty(KEYS.counter)
+  local kind = text ~= '' and 'string' or kind_of(KEYS.counter)
   if kind ~= 'none' and kind ~= 'string' then
     return nil, kind
+  elseif kind == 'string' and text == '' then
+    -- The string is empty, or reading it has failed. This raises that error.
+    call('GETRANGE', KEYS.counter, '0', '0')
   end
   local permits = call('TYPE', KEYS.leased).ok
   if permits ~= 'zset' and permits ~= 'none' then
@@ -32,8 +36,7 @@ local function read_counter(name, leases_permits)
     end
   end
 
-  local text = kind == 'string' and get_string(KEYS.counter)
-  if text and text ~= '0' then
+  if kind == 'string' and text ~= '0' then
     if not string.find(text, '^%-?[1-9]%d*$') or math.abs(text) >= ${NUMBER_LIMIT} then
       return nil, 'string'
     end

@@ -22,7 +22,7 @@
 --          {${LATE}, server time}               the use-by has passed or is too far ahead
 --          {${WRONG_KIND}, server time, kind}   a key holds another kind of object
 --
--- Cost     9 commands when granted, 7 when busy, each O(1).
+-- Cost     7 commands when granted, 5 when busy, each O(1).
 --          The ticket queue adds 1 command if it is empty, and otherwise up to 8, each O(log(waiters)).
 local wanted = ARGV.permits + 0
 if wanted < 1 then
@@ -32,7 +32,7 @@ if is_late(ARGV.use_by, ARGV.timeout) then
   return {${LATE}, now}
 end
 
-local given = tonumber(get_string(KEYS.granted))
+local given = tonumber(string_or_empty(KEYS.granted))
 if given == 0 then
   return {${BUSY}, now, -1}
 elseif given then

@@ -17,7 +17,7 @@ if other then
   return {${WRONG_KIND}, now, other}
 end
 
-local given = tonumber(get_string(KEYS.granted))
+local given = tonumber(string_or_empty(KEYS.granted))
 call('UNLINK', KEYS.granted)
 call('SET', KEYS.granted, '0', 'PX', '${IDEMPOTENCY_TTL_MS}')
 if not given or given == 0 then

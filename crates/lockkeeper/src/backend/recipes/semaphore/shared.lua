@@ -52,6 +52,9 @@ local function change_permits(apply)
     if other then
       return {${WRONG_KIND}, now, other}
     end
-    return apply(available and reclaim(available))
+    if available and ARGV.kind == 'semaphore' then
+      available = reclaim(available)
+    end
+    return apply(available)
   end)
 end
