@@ -228,7 +228,7 @@ async fn run(server: &Server, worker: &mut Worker, name: &str, members: Members,
 }
 
 /// The cost in the largest crowd, divided by the lowest of the others. Small crowds carry the fixed costs.
-fn growth(results: &[Option<f64>]) -> Option<f64> {
+pub(crate) fn growth(results: &[Option<f64>]) -> Option<f64> {
     let mut results = results.iter().flatten().copied();
     Some(results.next_back()? / results.reduce(f64::min)?)
 }

@@ -3,6 +3,7 @@
 //! A [`line`](mod@line) describes one workload. The [`arena`] runs it with each [`contender`], in [`worker`]
 //! processes, and a [`table`] shows the resulting [`figure`]s. The [`chart`] draws the main ones. [`growth`]
 //! measures Lockkeeper alone, with ever larger [`crowd`]s, an ever longer [`history`] and ever more [`jobs`].
+//! [`embedded`] does the same without a server.
 //!
 //! The lines of [`objects`] have tables of their own (see [`readme`]), and so do those of the [`object_chart`].
 
@@ -10,6 +11,7 @@ mod arena;
 mod chart;
 mod contender;
 mod crowd;
+mod embedded;
 mod figure;
 mod growth;
 mod history;
@@ -93,6 +95,10 @@ struct Arguments {
     #[arg(long, conflicts_with_all = ["stores", "only", "objects", "contenders", "write"])]
     chart: bool,
 
+    /// Measure only the embedded engine, with crowds of three sizes.
+    #[arg(long, conflicts_with_all = ["stores", "only", "objects", "contenders", "write", "chart", "object_chart"])]
+    embedded: bool,
+
     /// Measure nothing, and draw `objects.svg` from the tables in `docs/benchmark-results.md`.
     #[arg(long, exclusive = true)]
     redraw: bool,
@@ -118,6 +124,10 @@ fn main() {
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("a runtime can be made");
+    if arguments.embedded {
+        return print!("{}", runtime.block_on(embedded::measure(arguments.rounds)));
+    }
+
     let provenance = provenance::paragraph();
     let mut chart = Chart::default();
     let parts: &[Part] = if arguments.object_chart {

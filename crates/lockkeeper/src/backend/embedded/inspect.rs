@@ -47,18 +47,17 @@ pub(super) fn inspect(store: &mut Store<'_>, step: &Inspect) -> Inspection {
 fn members(store: &mut Store<'_>, key: &str, limit: usize) -> Vec<String> {
     store
         .sorted(key)
-        .into_iter()
         .take(limit)
-        .map(|(_, member)| member.clone())
+        .map(|(_, member)| member.to_owned())
         .collect()
 }
 
 /// The `limit` participants of a barrier whose leases end first, each with its time left. They are sorted by owner id.
 fn participants(store: &mut Store<'_>, target: &Target, limit: usize) -> Vec<Holder> {
     let now = store.now;
-    let by_expiry = store.sorted(&target.barrier_parties_key()).into_iter().take(limit);
+    let by_expiry = store.sorted(&target.barrier_parties_key()).take(limit);
     let mut participants: Vec<_> = by_expiry
-        .map(|(expiry, owner)| Holder::new(owner.clone(), Some(now.until(expiry))))
+        .map(|(expiry, owner)| Holder::new(owner.to_owned(), Some(now.until(expiry))))
         .collect();
 
     participants.sort_unstable_by(|one, next| one.owner.cmp(&next.owner));

@@ -52,17 +52,13 @@ impl ModelServer {
     pub fn members(&self, key: &str) -> Vec<String> {
         self.with_store(|store| match store.list(key) {
             Some(items) => items.iter().cloned().collect(),
-            None => store
-                .sorted(key)
-                .into_iter()
-                .map(|(_, member)| member.clone())
-                .collect(),
+            None => store.sorted(key).map(|(_, member)| member.to_owned()).collect(),
         })
     }
 
     /// The score of a member of a sorted set.
     pub fn score(&self, key: &str, member: &str) -> Option<i64> {
-        self.with_store(|store| store.scores(key)?.get(member).copied())
+        self.with_store(|store| store.score(key, member))
     }
 
     /// Returns everything that is stored for a name.

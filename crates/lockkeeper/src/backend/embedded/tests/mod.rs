@@ -101,7 +101,12 @@ impl EmbeddedEngine {
     /// The members of a sorted set with their scores.
     pub(crate) fn scores(&self, key: &str) -> Option<BTreeMap<String, i64>> {
         self.with_state(|state, now| match &state.keyspace.get(key, now)?.value {
-            Value::Scores(scores) => Some(scores.clone()),
+            Value::Scores(scores) => Some(
+                scores
+                    .iter()
+                    .map(|(score, member)| (member.to_owned(), score))
+                    .collect(),
+            ),
             _ => None,
         })
     }

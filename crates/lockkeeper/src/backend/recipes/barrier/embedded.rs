@@ -273,14 +273,12 @@ impl BarrierContext<'_, '_> {
 
     /// The number of participants in the current round.
     fn waiting(&mut self) -> u64 {
-        let leases = self.store.scores(&self.leases_key);
-        leases.map_or(0, |leases| leases.len() as u64)
+        self.store.count_members(&self.leases_key) as u64
     }
 
     /// Whether the participant is in the current round. The one that runs its action counts too.
     fn is_waiting(&mut self, participant: &str) -> bool {
-        let leases = self.store.scores(&self.leases_key);
-        leases.is_some_and(|leases| leases.contains_key(participant))
+        self.store.score(&self.leases_key, participant).is_some()
     }
 
     /// Extends the participant's lease to `lease` milliseconds. A longer one is kept.
@@ -301,7 +299,7 @@ impl BarrierContext<'_, '_> {
     /// The milliseconds until the earliest lease of any participant expires. It is 0 if one has expired, and `None` if
     /// the round has no participants.
     fn time_left(&mut self) -> Option<u64> {
-        let first = *self.store.scores(&self.leases_key)?.values().min()?;
+        let (first, _) = self.store.sorted(&self.leases_key).next()?;
         Some(self.store.now.until(first))
     }
 

@@ -46,7 +46,7 @@ pub(super) fn enqueue(store: &mut Store<'_>, target: &Target, entry: String) {
 
 /// The processes of the first `limit` queue entries, head first. Disconnected ones are left out.
 pub(crate) fn queued(store: &mut Store<'_>, target: &Target, limit: usize) -> Vec<Holder> {
-    let entries = store.sorted(target.queue_key()).into_iter().take(limit);
+    let entries = store.sorted(target.queue_key()).take(limit);
     let mut entries: Vec<_> = entries.filter_map(|(_, entry)| QueueEntry::read(entry)).collect();
     entries.retain(|(owner, _)| is_reachable(store, target, owner));
     entries.iter().map(|(owner, _)| Holder::queued(owner)).collect()
@@ -148,6 +148,6 @@ fn notify(store: &mut Store<'_>, target: &Target, owner: &Owner, message: Notice
 
 /// The arrival time and the stored entry of the head of the queue.
 fn head(store: &mut Store<'_>, target: &Target) -> Option<(u64, String)> {
-    let (since, entry) = *store.sorted(target.queue_key()).first()?;
-    Some((u64::try_from(since).unwrap_or(0), entry.clone()))
+    let (since, entry) = store.sorted(target.queue_key()).next()?;
+    Some((u64::try_from(since).unwrap_or(0), entry.to_owned()))
 }

@@ -9,7 +9,8 @@
 //! id>:rwlock_timeout:1` and `:2`. Once all its keys have expired, a reader does not hold the lock, even if its field
 //! is still there. In read mode, the hash lasts at least as long as each read hold.
 
-use std::collections::BTreeMap;
+use std::iter::from_fn;
+use std::ops::Bound;
 
 use crate::backend::recipes::store::{Store, Value, wrong_kind};
 use crate::backend::recipes::stored::{READ_MODE, WRITE_MODE, is_digits};
@@ -38,44 +39,74 @@ pub(super) enum ReadHolds {
     TooMany,
 }
 
-/// A snapshot of a held lock.
+/// What a step first reads of a held lock.
 pub(super) struct RwLockHash {
     /// Whether the lock is in write mode.
     pub(super) writes: bool,
-    /// Each holder's hold count.
-    pub(super) holders: BTreeMap<String, u64>,
     /// The TTL of the hash in milliseconds.
     pub(super) time_left: Option<u64>,
 }
 
-impl RwLockHash {
-    /// Whether the hash has a field for this owner. It does not check whether the owner's read holds have expired.
-    pub(crate) fn holds(&self, owner: &Owner) -> bool {
-        self.holders.contains_key(owner.as_str())
-    }
+/// Whether the hash has a field for this owner. It does not check whether the owner's read holds have expired.
+pub(super) fn has_field(store: &mut Store<'_>, target: &Target, owner: &Owner) -> bool {
+    let fields = store.hash(target.key());
+    fields.is_some_and(|fields| fields.contains_key(owner.as_str()))
+}
 
-    /// Examines the read holds.
-    ///
-    /// The holds of the owner `except` are ignored. For example, a reader that wants to become the writer asks only
-    /// about the other readers.
-    pub(super) fn read_holds(&self, store: &mut Store<'_>, target: &Target, except: Option<&Owner>) -> ReadHolds {
-        let except = except.map(Owner::as_str);
-        let others = self.holders.iter().filter(|(owner, _)| Some(owner.as_str()) != except);
-        if self.holders.len() as u64 > MAX_READ_HOLDS || are_too_many(others.clone().map(|(_, holds)| *holds)) {
-            return ReadHolds::TooMany;
-        }
+/// The number of owners that have a field.
+pub(super) fn count_holders(store: &mut Store<'_>, target: &Target) -> usize {
+    store.hash(target.key()).map_or(0, |fields| fields.len() - 1)
+}
 
-        let ttls = others.map(|(owner, holds)| reader_ttl(store, target, owner, *holds));
-        match ttls.max() {
-            None | Some(0) => ReadHolds::AllExpired,
-            Some(longest_ttl) => ReadHolds::Live { longest_ttl },
-        }
+/// Examines the read holds.
+///
+/// The holds of the owner `except` are ignored. For example, a reader that wants to become the writer asks only about
+/// the other readers.
+pub(super) fn read_holds(store: &mut Store<'_>, target: &Target, except: Option<&Owner>) -> ReadHolds {
+    let longest = reader_ttls(store, target, except).try_fold(0, |longest, (_, ttl)| Some(ttl?.max(longest)));
+    match longest {
+        None => ReadHolds::TooMany,
+        Some(0) => ReadHolds::AllExpired,
+        Some(longest_ttl) => ReadHolds::Live { longest_ttl },
     }
 }
 
-/// Whether the owners' numbers of holds add up to more than [`MAX_READ_HOLDS`].
-fn are_too_many(holds: impl Iterator<Item = u64>) -> bool {
-    holds.fold(0, u64::saturating_add) > MAX_READ_HOLDS
+/// Whether [`read_holds`] would find any that count as held. It stops at the first.
+pub(super) fn has_live_reader(store: &mut Store<'_>, target: &Target, except: Option<&Owner>) -> bool {
+    reader_ttls(store, target, except).any(|(_, ttl)| ttl != Some(0))
+}
+
+/// Reads one holder after the other, each with its [`reader_ttl`]. That is `None` once there are too many to examine.
+fn reader_ttls(
+    store: &mut Store<'_>,
+    target: &Target,
+    except: Option<&Owner>,
+) -> impl Iterator<Item = (String, Option<u64>)> {
+    let has_few_holders = count_holders(store, target) as u64 <= MAX_READ_HOLDS;
+    let mut examined = 0_u64;
+    let mut after = Bound::Unbounded;
+
+    from_fn(move || {
+        let mut rest = store.hash(target.key())?.range((after.clone(), Bound::Unbounded));
+        let (owner, holds) =
+            rest.find(|(field, _)| *field != "mode" && Some(field.as_str()) != except.map(Owner::as_str))?;
+        let (owner, holds) = (owner.clone(), parse_holds(holds));
+        after = Bound::Excluded(owner.clone());
+
+        examined = examined.saturating_add(holds);
+        let ttl = (has_few_holders && examined <= MAX_READ_HOLDS).then(|| reader_ttl(store, target, &owner, holds));
+        Some((owner, ttl))
+    })
+}
+
+/// Any client can have written this value. A number too large for `u64` counts as `u64::MAX`. Any text that is not made
+/// of digits counts as 0.
+fn parse_holds(text: &str) -> u64 {
+    if is_digits(text) {
+        text.parse().unwrap_or(u64::MAX)
+    } else {
+        0
+    }
 }
 
 /// The longest TTL of one owner's read holds, or 0 if all have expired.
@@ -89,15 +120,12 @@ fn reader_ttl(store: &mut Store<'_>, target: &Target, owner: &str, holds: u64) -
 ///
 /// The result is empty if there are too many holds to examine.
 pub(crate) fn read_hold_ttls(store: &mut Store<'_>, target: &Target) -> HashMap<String, Option<u64>> {
-    let mut ttls = HashMap::default();
-    if let Ok(Some(lock)) = load_hash(store, target)
-        && !are_too_many(lock.holders.values().copied())
-    {
-        for (owner, holds) in &lock.holders {
-            ttls.insert(owner.clone(), Some(reader_ttl(store, target, owner, *holds)));
-        }
+    if !matches!(load_hash(store, target), Ok(Some(_))) {
+        return HashMap::default();
     }
-    ttls
+
+    let ttls = reader_ttls(store, target, None).map(|(owner, ttl)| ttl.is_some().then_some((owner, ttl)));
+    ttls.collect::<Option<_>>().unwrap_or_default()
 }
 
 /// Reads the lock's hash. Returns `None` if the lock is free, and fails if the key is not a read-write lock.
@@ -113,17 +141,8 @@ pub(super) fn load_hash(store: &mut Store<'_>, target: &Target) -> Result<Option
         _ => return Err(wrong_kind("hash")),
     };
 
-    let mut holders = BTreeMap::new();
-    for (owner, holds) in fields.iter().filter(|(owner, _)| *owner != "mode") {
-        // Any client can have written this value. A number too large for `u64` counts as `u64::MAX`. Any text that is
-        // not made of digits counts as 0.
-        let holds = is_digits(holds).then(|| holds.parse().unwrap_or(u64::MAX));
-        holders.insert(owner.clone(), holds.unwrap_or(0));
-    }
-
     Ok(Some(RwLockHash {
         writes,
-        holders,
         time_left: store.ttl(target.key()),
     }))
 }

@@ -21,7 +21,7 @@ pub(super) fn reader_turn(store: &mut Store<'_>, step: &Acquire, lock: Option<&R
 
     if !lock.is_some_and(|lock| lock.writes) {
         let own = ticket.and_then(|ticket| ticket.number).unwrap_or(u64::MAX);
-        if numbers(store, target.tickets_key()).all(|writer| writer >= own) {
+        if first_writer(store, target).is_none_or(|writer| writer >= own) {
             return None;
         }
 
@@ -41,9 +41,10 @@ fn enqueue_reader(store: &mut Store<'_>, target: &Target, ticket: &Ticket, lock:
     let writers = target.tickets_key();
 
     // A group that may already enter takes no newcomers, or it would never end.
-    let last_group = numbers(store, &readers).max();
+    let last_group = numbers(store, &readers).next_back();
     let is_written = lock.is_some_and(|lock| lock.writes);
-    let open_group = last_group.filter(|group| is_written || numbers(store, writers).any(|writer| writer < *group));
+    let first_writer = first_writer(store, target);
+    let open_group = last_group.filter(|group| is_written || first_writer.is_some_and(|writer| writer < *group));
 
     // A higher number than a newcomer's means that the clock has stepped back. All later writers would overtake it.
     let newest = last_number_from(store, writers, store.now.server_time);
@@ -56,9 +57,7 @@ fn enqueue_reader(store: &mut Store<'_>, target: &Target, ticket: &Ticket, lock:
         store.extend(&readers, READERS_TTL_MS);
     }
 
-    let writers_ahead = store
-        .sorted(writers)
-        .partition_point(|(writer, _)| *writer < signed(number));
+    let writers_ahead = store.count_scores(writers, i64::MIN..=signed(number) - 1);
     Some(rank(store, number, signed(writers_ahead) + i64::from(lock.is_some())))
 }
 
@@ -106,14 +105,18 @@ fn are_readers_next(store: &mut Store<'_>, target: &Target, role: &TicketRole) -
     if *role == TicketRole::Ignores || !store.has_timed_turns {
         return false;
     }
-    let Some(readers) = numbers(store, &target.readers_key()).min() else {
+    let Some(readers) = numbers(store, &target.readers_key()).next() else {
         return false;
     };
 
     let own = role
         .ticket()
         .map(|ticket| number_for(store, target.tickets_key(), ticket));
-    numbers(store, target.tickets_key())
-        .chain(own)
-        .all(|writer| readers < writer)
+    let mut writers = first_writer(store, target).into_iter().chain(own);
+    writers.all(|writer| readers < writer)
+}
+
+/// The number of the first waiting writer.
+fn first_writer(store: &mut Store<'_>, target: &Target) -> Option<u64> {
+    numbers(store, target.tickets_key()).next()
 }

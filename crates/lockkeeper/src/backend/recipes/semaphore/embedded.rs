@@ -5,13 +5,11 @@
 //!
 //! `permits.rs` explains the two keys: the counter of available permits, and the set of leased ones.
 
-use std::collections::BTreeMap;
-
 use super::SemaphoreSteps;
-use super::permits::{add, declare, leased, operate, reclaim, remove_expired};
+use super::permits::{add, declare, operate, reclaim, remove_expired};
 use crate::backend::recipes::number::read_counter;
 use crate::backend::recipes::steps::Steps;
-use crate::backend::recipes::store::{Now, Store, Value, signed};
+use crate::backend::recipes::store::{Store, signed};
 use crate::backend::recipes::stored::NEVER;
 use crate::backend::recipes::turns::tickets::{Demand, take_turn};
 use crate::engine::{
@@ -34,10 +32,15 @@ impl Steps for SemaphoreSteps {
         };
 
         // A retry of a granted request finds its ids stored, and wants no further permits.
-        let held = leased(store, target);
-        let wanted = signed(step.owner.permits().filter(|id| !held.contains_key(*id)).count());
+        let key = target.permits_key();
+        let wanted = signed(
+            step.owner
+                .permits()
+                .filter(|id| store.score(&key, id).is_none())
+                .count(),
+        );
         if wanted > 0
-            && let Some(busy) = take_turn_at_semaphore(store, step, &held, Demand { available, wanted })
+            && let Some(busy) = take_turn_at_semaphore(store, step, Demand { available, wanted })
         {
             return Ok(Acquired::Busy(busy));
         }
@@ -57,17 +60,16 @@ impl Steps for SemaphoreSteps {
     /// Renews the permits if all are still held. It never acquires an expired permit again.
     fn renew(&self, store: &mut Store<'_>, step: &Renew) -> Renewed {
         let now = store.now.milliseconds();
-        let mut held = leased(store, &step.target);
-        let is_held = |id| held.get(id).is_some_and(|expiry| *expiry > now);
+        let key = step.target.permits_key();
+        let is_held = |id| store.score(&key, id).is_some_and(|expiry| expiry > now);
         if !step.owner.permits().all(is_held) {
             return Renewed::Gone;
         }
 
         if let NewTtl::AtLeast(lease_ms) = step.ttl {
             for id in step.owner.permits() {
-                held.insert(id.to_owned(), held[id].max(now.saturating_add_unsigned(lease_ms)));
+                store.add_score(&key, id.to_owned(), now.saturating_add_unsigned(lease_ms), i64::max);
             }
-            store.update(&step.target.permits_key(), Value::Scores(held));
         }
         Renewed::Held
     }
@@ -113,19 +115,13 @@ impl Steps for SemaphoreSteps {
 }
 
 /// Returns the busy reply if too few permits are available, or if the ticket queue keeps them for earlier waiters.
-///
-/// `held` has the expiry of each leased permit.
-fn take_turn_at_semaphore(
-    store: &mut Store<'_>,
-    step: &Acquire,
-    held: &BTreeMap<String, i64>,
-    demand: Demand,
-) -> Option<Busy> {
+fn take_turn_at_semaphore(store: &mut Store<'_>, step: &Acquire, demand: Demand) -> Option<Busy> {
+    let key = step.target.permits_key();
     let are_too_few = demand.available < demand.wanted;
-    let busy_reply = are_too_few.then(|| Busy::until(until_next_expiry(held, store.now)));
+    let busy_reply = are_too_few.then(|| Busy::until(until_next_expiry(store, &key)));
 
     // A call for more than the total gets no ticket, because it would block the queue forever.
-    let total = demand.available + signed(held.len());
+    let total = demand.available + signed(store.count_members(&key));
     if demand.wanted > total {
         return busy_reply;
     }
@@ -134,9 +130,9 @@ fn take_turn_at_semaphore(
 }
 
 /// The milliseconds until the next held permit expires. A permit that Redisson holds without a lease never does.
-fn until_next_expiry(held: &BTreeMap<String, i64>, now: Now) -> Option<u64> {
-    let expiries = held.values().copied();
-    let next = expiries.filter(|at| *at > now.milliseconds() && *at < NEVER).min()?;
+fn until_next_expiry(store: &mut Store<'_>, key: &str) -> Option<u64> {
+    let now = store.now;
+    let (next, _) = store.scores(key)?.range(now.milliseconds() + 1..=NEVER - 1).next()?;
     Some(now.until(next))
 }
 

@@ -10,10 +10,10 @@
 //! A step that makes permits available publishes the new count. It never publishes a number below one, because
 //! Redisson's listener fails on such a message.
 
-use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use crate::backend::recipes::number::{read_counter, read_kind_record, refresh_kind, write_kind_record};
-use crate::backend::recipes::store::{Now, Store, Value, signed, wrong_kind};
+use crate::backend::recipes::store::{Store, Value, signed, wrong_kind};
 use crate::backend::recipes::stored::{LeasedPermits, NEVER, NUMBER_LIMIT};
 use crate::base::kind::ObjectKind;
 use crate::engine::{Action, Holder, Operation, Outcome, StepError, Target};
@@ -22,17 +22,11 @@ use crate::error::Refusal;
 /// The message of the error for a count that Lua's numbers could not represent exactly.
 pub(crate) const OUT_OF_RANGE: &str = "the number of permits must stay between -2^53 and 2^53";
 
-/// A copy of the leased permits: each id with its expiry.
-pub(super) fn leased(store: &mut Store<'_>, target: &Target) -> BTreeMap<String, i64> {
-    store.scores(&target.permits_key()).cloned().unwrap_or_default()
-}
-
-/// Whether a permit has expired.
+/// The scores of the permits that have expired.
 ///
-/// The scripts select expired permits by the scores from 0 to now. To match them, a negative score does not count as
-/// expired here either. Lockkeeper never writes one.
-fn has_expired(expiry: i64, now: Now) -> bool {
-    (0..=now.milliseconds()).contains(&expiry)
+/// As in the scripts, a negative score does not count as expired. Lockkeeper never writes one.
+const fn expired_by(now_ms: i64) -> RangeInclusive<i64> {
+    0..=now_ms
 }
 
 /// Adds `permits`, which may be negative, to the counter. The counter keeps its expiry.
@@ -52,12 +46,7 @@ pub(crate) fn add(store: &mut Store<'_>, target: &Target, permits: i64) -> u64 {
 
 /// Removes the ids of expired permits, and returns their number.
 pub(super) fn remove_expired(store: &mut Store<'_>, target: &Target) -> i64 {
-    let mut ids = leased(store, target);
-    let before = ids.len();
-    ids.retain(|_, expiry| !has_expired(*expiry, store.now));
-    let expired = before - ids.len();
-    store.update(&target.permits_key(), Value::Scores(ids));
-    signed(expired)
+    signed(store.remove_scores(&target.permits_key(), expired_by(store.now.milliseconds())))
 }
 
 /// Makes expired permits available again. Returns the new count, or `None` if the semaphore does not exist.
@@ -73,7 +62,7 @@ pub(super) fn reclaim(store: &mut Store<'_>, target: &Target) -> Result<Option<i
 
 /// The number of leased permits, including the expired ones that are not yet reclaimed.
 fn count_leased(store: &mut Store<'_>, target: &Target) -> i64 {
-    signed(leased(store, target).values().filter(|expiry| **expiry >= 0).count())
+    signed(store.count_scores(&target.permits_key(), 0..=i64::MAX))
 }
 
 /// Sets the total number of permits, including the held ones, for an acquire that states this total.
@@ -151,25 +140,44 @@ pub(super) fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome
 
 /// Counts the available and the held permits. Expired permits count as available.
 fn count(store: &mut Store<'_>, target: &Target) -> Result<Outcome, StepError> {
-    let available = read_counter(store, target)?;
-    // Without a counter the semaphore does not exist, so any leased permits that are left over do not count.
-    let permits = available.and(leased_permits(store, target)).unwrap_or_default();
+    let Some(available) = read_counter(store, target)? else {
+        // Without a counter the semaphore does not exist, so any leased permits that are left over do not count.
+        return Ok(Outcome::Permits {
+            available: 0,
+            acquired: 0,
+        });
+    };
+
+    let permits = count_permits(store, target).unwrap_or_default();
     Ok(Outcome::Permits {
-        available: available.unwrap_or(0) + permits.expired,
+        available: available + permits.expired,
         acquired: permits.held,
     })
 }
 
-/// The leased permits with their holders; `None` if there are none.
-pub(crate) fn leased_permits(store: &mut Store<'_>, target: &Target) -> Option<LeasedPermits> {
-    let now = store.now;
-    let ids = &*store.scores(&target.permits_key())?;
-    let expired = ids.values().filter(|expiry| has_expired(**expiry, now)).count();
-    let held = ids.iter().filter(|(_, expiry)| **expiry > now.milliseconds());
-    let holders = held.map(|(id, expiry)| Holder::new(id.clone(), (*expiry < NEVER).then(|| now.until(*expiry))));
+/// The numbers of leased permits, without their holders; `None` if there are none.
+fn count_permits(store: &mut Store<'_>, target: &Target) -> Option<LeasedPermits> {
+    let now = store.now.milliseconds();
+    let ids = store.scores(&target.permits_key())?;
+    let expired = ids.range(expired_by(now)).len();
     Some(LeasedPermits {
         held: signed(ids.len() - expired),
         expired: signed(expired),
-        holders: holders.collect(),
+        holders: Vec::new(),
     })
+}
+
+/// The leased permits with their holders, sorted by id; `None` if there are none.
+pub(crate) fn leased_permits(store: &mut Store<'_>, target: &Target) -> Option<LeasedPermits> {
+    let counts = count_permits(store, target)?;
+    let now = store.now;
+    let held = store
+        .scores(&target.permits_key())?
+        .range(now.milliseconds() + 1..=i64::MAX);
+    let mut holders: Vec<_> = held
+        .map(|(expiry, id)| Holder::new(id.to_owned(), (expiry < NEVER).then(|| now.until(expiry))))
+        .collect();
+
+    holders.sort_unstable_by(|one, next| one.owner.cmp(&next.owner));
+    Some(LeasedPermits { holders, ..counts })
 }

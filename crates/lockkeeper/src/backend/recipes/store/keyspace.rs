@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use super::SortedSet;
 use crate::backend::recipes::stored::MAX_MODE_LEN;
 use crate::base::clock::Moment;
 use crate::base::random::HashMap;
@@ -44,8 +45,7 @@ pub(crate) enum Value {
     Hash(BTreeMap<String, String>),
     /// A list, with its head first.
     List(VecDeque<String>),
-    /// A sorted set: members with their scores.
-    Scores(BTreeMap<String, i64>),
+    Scores(SortedSet),
 }
 
 impl Value {

@@ -7,13 +7,16 @@
 //! `keyspace` holds the data, and `token` implements the fencing tokens on top of it.
 
 pub(crate) mod keyspace;
+mod sorted_set;
 pub(crate) mod token;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use self::keyspace::{KeyEntry, Keyspace};
 pub(crate) use self::keyspace::{Now, Value};
+pub(crate) use self::sorted_set::SortedSet;
 use super::stored::kind_of_found;
 use crate::backend::recipes::message::Message;
 use crate::engine::{Cause, SignalTable, StepError};
@@ -77,8 +80,7 @@ impl<'a> Store<'a> {
         }
     }
 
-    /// A sorted set, as a map from each member to its score.
-    pub(crate) fn scores(&mut self, key: &str) -> Option<&mut BTreeMap<String, i64>> {
+    pub(crate) fn scores(&mut self, key: &str) -> Option<&mut SortedSet> {
         match &mut self.get(key)?.value {
             Value::Scores(scores) => Some(scores),
             _ => None,
@@ -91,11 +93,23 @@ impl<'a> Store<'a> {
     }
 
     /// The scores and members of a sorted set, lowest score first.
-    pub(crate) fn sorted(&mut self, key: &str) -> Vec<(i64, &String)> {
-        let scores = self.scores(key).into_iter().flatten();
-        let mut sorted: Vec<_> = scores.map(|(member, score)| (*score, member)).collect();
-        sorted.sort_unstable();
-        sorted
+    pub(crate) fn sorted<'s>(&'s mut self, key: &str) -> impl DoubleEndedIterator<Item = (i64, &'s str)> + use<'s> {
+        self.scores(key).into_iter().flat_map(|scores| scores.iter())
+    }
+
+    /// The score of a member of a sorted set.
+    pub(crate) fn score(&mut self, key: &str, member: &str) -> Option<i64> {
+        self.scores(key)?.score(member)
+    }
+
+    /// How many members of a sorted set have one of these scores.
+    pub(crate) fn count_scores(&mut self, key: &str, scores: RangeInclusive<i64>) -> usize {
+        self.scores(key).map_or(0, |set| set.range(scores).len())
+    }
+
+    /// How many members a sorted set has.
+    pub(crate) fn count_members(&mut self, key: &str) -> usize {
+        self.scores(key).map_or(0, |set| set.len())
     }
 
     /// Returns whether a key exists. Fails if it exists and is not of this [kind](Value::kind).
@@ -135,10 +149,10 @@ impl<'a> Store<'a> {
     /// Adds a member to a sorted set. If the member exists, `merge` combines its old and new scores.
     pub(crate) fn add_score(&mut self, key: &str, member: String, score: i64, merge: fn(i64, i64) -> i64) {
         if let Some(scores) = self.scores(key) {
-            let known = scores.entry(member).or_insert(score);
-            *known = merge(*known, score);
+            let merged = scores.score(&member).map_or(score, |known| merge(known, score));
+            scores.insert(&member, merged);
         } else {
-            self.update(key, Value::Scores([(member, score)].into()));
+            self.update(key, Value::Scores(SortedSet::from_iter([(member, score)])));
         }
     }
 
@@ -160,6 +174,16 @@ impl<'a> Store<'a> {
             self.remove(key);
         }
         score
+    }
+
+    /// Removes the members of a sorted set that have one of these scores. Returns their number.
+    pub(crate) fn remove_scores(&mut self, key: &str, scores: RangeInclusive<i64>) -> usize {
+        let Some(set) = self.scores(key) else { return 0 };
+        let removed = set.remove_range(scores);
+        if set.is_empty() {
+            self.remove(key);
+        }
+        removed
     }
 
     /// Raises the TTL of a key to `ttl`. A longer TTL is kept, and a key without expiry gets one.

@@ -155,16 +155,13 @@ pub(crate) fn take_block(store: &mut Store<'_>, target: &Target, block: FreeBloc
 
 /// Removes the names from the clock key whose last token is below the high-water mark.
 fn prune_clock(store: &mut Store<'_>, clock: &str) {
-    let Some(&high_water_mark) = store
-        .scores(clock)
-        .and_then(|scores| scores.get(HIGH_WATER_MARK_MEMBER))
-    else {
+    let Some(high_water_mark) = store.score(clock, HIGH_WATER_MARK_MEMBER) else {
         return;
     };
 
-    let entries = store.sorted(clock).into_iter().take(MAX_PRUNED_BLOCKS);
+    let entries = store.sorted(clock).take(MAX_PRUNED_BLOCKS);
     let passed = entries.take_while(|(score, _)| *score < high_water_mark);
-    for name in passed.map(|(_, name)| name.clone()).collect::<Vec<_>>() {
+    for name in passed.map(|(_, name)| name.to_owned()).collect::<Vec<_>>() {
         store.remove_score(clock, &name);
     }
 }
@@ -223,7 +220,7 @@ pub(crate) fn raise(
         store.add_score(clock, HIGH_WATER_MARK_MEMBER.to_owned(), signed(token), i64::max);
     } else {
         store.add_score(clock, target.key().to_owned(), signed(token), i64::max);
-        let crowded = store.sorted(clock).into_iter().nth_back(MAX_NAMES_AHEAD - 1);
+        let crowded = store.sorted(clock).nth_back(MAX_NAMES_AHEAD - 1);
         if let Some((score, _)) = crowded {
             store.add_score(clock, HIGH_WATER_MARK_MEMBER.to_owned(), score, i64::max);
         }
@@ -249,7 +246,7 @@ pub(crate) fn raise(
 fn token_after(store: &mut Store<'_>, target: &Target, member: &str) -> Result<u64, StepError> {
     match store.get(target.clock_key()).map(|entry| &entry.value) {
         None => Ok(0),
-        Some(Value::Scores(scores)) => Ok(scores.get(member).map_or(0, |score| score.max(&0).unsigned_abs() + 1)),
+        Some(Value::Scores(scores)) => Ok(scores.score(member).map_or(0, |score| score.max(0).unsigned_abs() + 1)),
         Some(_) => Err(exhausted()),
     }
 }

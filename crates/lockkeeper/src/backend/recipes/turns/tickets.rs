@@ -62,7 +62,7 @@ pub(crate) fn take_turn(
     if *role == TicketRole::Ignores {
         return busy_reply;
     }
-    let first = numbers(store, key).min();
+    let first = numbers(store, key).next();
     if first.is_none() && (busy_reply.is_none() || *role == TicketRole::Respects) {
         return busy_reply;
     }
@@ -123,23 +123,20 @@ pub(crate) fn return_ticket(store: &mut Store<'_>, ReturnTicket { target, ticket
     };
 
     // Readers that wait together share a number, and only the last of them signals.
-    let is_shared = store
-        .scores(&key)
-        .is_some_and(|rest| rest.values().any(|other| *other == number));
-    if !is_shared {
+    if store.count_scores(&key, number..=number) == 0 {
         store.publish(target.channel(), RELEASED);
     }
 }
 
-/// The numbers of all tickets, in no particular order.
-pub(crate) fn numbers<'a>(store: &'a mut Store<'_>, key: &str) -> impl Iterator<Item = u64> + use<'a> {
-    let tickets = store.scores(key).into_iter().flatten();
-    tickets.map(|(_, score)| (*score).clamp(0, MAX_TICKET_NUMBER).unsigned_abs())
+/// The numbers of all tickets, lowest first.
+pub(crate) fn numbers<'a>(store: &'a mut Store<'_>, key: &str) -> impl DoubleEndedIterator<Item = u64> + use<'a> {
+    let tickets = store.sorted(key);
+    tickets.map(|(score, _)| score.clamp(0, MAX_TICKET_NUMBER).unsigned_abs())
 }
 
 /// The lowest number from `arrival` on that puts a ticket behind all others.
 pub(crate) fn last_number_from(store: &mut Store<'_>, key: &str, arrival: u64) -> u64 {
-    arrival.max(numbers(store, key).max().unwrap_or(0) + 1)
+    arrival.max(numbers(store, key).next_back().unwrap_or(0) + 1)
 }
 
 /// The number that a ticket has, or would get now.
@@ -192,15 +189,13 @@ pub(crate) fn rank(store: &Store<'_>, number: u64, signals: i64) -> Rank {
 
 /// Counts the tickets before `own`, or all of them if that is not stored.
 fn count_ahead(store: &mut Store<'_>, key: &str, own: Option<&Ticket>) -> i64 {
-    let own = own.map(Ticket::member);
-    let tickets = store.sorted(key).into_iter();
-    signed(tickets.take_while(|(_, member)| own.as_ref() != Some(member)).count())
+    let Some(tickets) = store.scores(key) else { return 0 };
+    let rank = own.and_then(|own| tickets.rank(&own.member()));
+    signed(rank.unwrap_or(tickets.len()))
 }
 
 fn head_permits(store: &mut Store<'_>, key: &str) -> i64 {
-    let tickets = store.sorted(key);
-    let permits = tickets
-        .first()
-        .and_then(|(_, head)| head.split_once(' ')?.0.parse::<u32>().ok());
+    let head = store.sorted(key).next();
+    let permits = head.and_then(|(_, head)| head.split_once(' ')?.0.parse::<u32>().ok());
     permits.map_or(1, |permits| permits.max(1).into())
 }

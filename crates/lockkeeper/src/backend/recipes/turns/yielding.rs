@@ -143,7 +143,7 @@ fn store_poll(store: &mut Store<'_>, target: &Target, ttl: u64) {
 
 /// Whether a client outside the queue waits for a signal. The holder's process and each entry explain one subscriber.
 fn has_outside_listener(store: &mut Store<'_>, target: &Target) -> bool {
-    let entries = store.scores(target.queue_key()).map_or(0, |entries| entries.len());
+    let entries = store.count_members(target.queue_key());
     store.subscribers(target.channel()) > entries as u64 + 1 || store.get(target.fair_queue_key()).is_some()
 }
 

@@ -28,7 +28,7 @@ impl FairQueue<'_, '_> {
 
     fn contains(&mut self, owner: &str) -> bool {
         let has_timeout = self.timeout(owner).is_some();
-        let timeout_count = self.store.scores(&self.timeouts).map_or(0, |scores| scores.len());
+        let timeout_count = self.store.count_members(&self.timeouts);
         let Some(waiters) = self.store.list(self.waiters) else {
             return false;
         };

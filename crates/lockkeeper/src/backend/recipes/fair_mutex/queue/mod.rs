@@ -92,7 +92,7 @@ impl<'a, 'b> FairQueue<'a, 'b> {
     }
 
     pub(super) fn timeout(&mut self, waiter: &str) -> Option<i64> {
-        self.store.scores(&self.timeouts)?.get(waiter).copied()
+        self.store.score(&self.timeouts, waiter)
     }
 
     fn is_expired(&mut self, waiter: &str) -> bool {
@@ -116,8 +116,8 @@ impl<'a, 'b> FairQueue<'a, 'b> {
     pub(super) fn remove(&mut self, owner: &str) {
         let had_timeout = self.store.remove_score(&self.timeouts, owner).is_some();
         if let Some(waiters) = self.store.list(self.waiters)
-            && let Some(position) = waiters.iter().position(|waiter| waiter == owner)
-            && (had_timeout || position == 0)
+            && let searched = if had_timeout { waiters.len() } else { 1 }
+            && let Some(position) = waiters.iter().take(searched).position(|waiter| waiter == owner)
         {
             waiters.remove(position);
             self.has_new_head |= position == 0;
