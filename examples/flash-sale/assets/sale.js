@@ -26,11 +26,14 @@ const IDLE_PAUSE_MS = 500;
 const at = (id) => document.getElementById(id);
 const number = new Intl.NumberFormat("en");
 const count = (value) => number.format(value);
+const several = (value, noun) => `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
 let latest = null;
 // Why the user's last request failed. It is dropped once the run or the connection changes.
 let complaint = "";
 // The id of the run that the user has asked to stop.
 let stopping = null;
+// Whether the user has changed the form. It then keeps what they have entered.
+let isEdited = false;
 // The page width that the ResizeObserver last reported.
 let width = 0;
 
@@ -114,7 +117,7 @@ function tickets(view) {
     card.dataset.harm = figures.oversold > 0 || figures.lost_updates > 0 ? "yes" : "no";
     card.querySelector("header .say").textContent = { waiting: "pending", running: "selling", done: time(figures.seconds * 1_000_000), stopped: "stopped", incomplete: "count incomplete", skipped: "skipped" }[state];
     card.querySelector(".big b").textContent = counted(lap, "sold");
-    card.querySelector(".big small").textContent = `of ${count(figures.stock)} tickets`;
+    card.querySelector(".big small").textContent = `of ${several(figures.stock, "ticket")}`;
     bar(card.querySelector(".chart"), figures);
     const verdict = card.querySelector(".verdict");
     const [says, kind] = judge(figures, state);
@@ -126,8 +129,9 @@ function tickets(view) {
 
 function judge(figures, state) {
   if (figures.oversold > 0) return [`${count(figures.oversold)} oversold`, "harm"];
-  if (figures.lost_updates > 0) return [`${count(figures.lost_updates)} lost updates`, "harm"];
+  if (figures.lost_updates > 0) return [several(figures.lost_updates, "lost update"), "harm"];
   if (figures.failed > 0) return [`${count(figures.failed)} failed`, "harm"];
+  if (figures.turned_away > 0) return [`${count(figures.turned_away)} turned away`, ""];
   if (state !== "done") return [state === "running" || state === "stopped" ? `${count(figures.left)} left` : "", ""];
   return [figures.left === 0 ? "each sold once" : `${count(figures.left)} left, each once`, "good"];
 }
@@ -215,6 +219,13 @@ function counter(view) {
   );
 }
 
+// Fills the form with the order of a run that this page has not started, as after a reload or in a second tab.
+function form({ order }) {
+  if (!order || isEdited) return;
+  for (const id of ["stock", "requests", "concurrency"]) at(id).value = order[id];
+  for (const box of document.querySelectorAll("input[name=strategy]")) box.checked = order.strategies.includes(box.value);
+}
+
 function state(view) {
   const done = view.laps.filter((lap) => !["waiting", "running"].includes(lap.state)).length;
   const says = {
@@ -228,11 +239,11 @@ function state(view) {
   if (at("state").textContent !== says[view.state]) at("state").textContent = says[view.state];
   const { order } = view;
   const limit = view.short_of_files ? " The limit on open files (ulimit -n) allows no more." : "";
-  at("ordered").textContent = order ? `${count(order.requests)} requests for ${count(order.stock)} tickets each, ${count(order.concurrency)} at once.${limit}` : "";
+  at("ordered").textContent = order ? `${several(order.requests, "request")} for ${several(order.stock, "ticket")} in each sale, ${count(order.concurrency)} at once.${limit}` : "";
   at("start").disabled = view.state === "running";
   at("stop").hidden = view.state !== "running";
   const causes = view.laps.flatMap(({ figures }) => Object.entries(figures.failures).map(([cause, failed]) => `${figures.strategy}: ${count(failed)} failed. ${cause}.`));
-  at("failures").textContent = causes.join(" ");
+  at("failures").textContent = causes.join("\n");
   at("failures").hidden = causes.length === 0;
   at("engine").textContent = `locks: ${view.engine}`;
   for (const box of document.querySelectorAll("input[name=strategy]")) {
@@ -245,6 +256,7 @@ function state(view) {
 
 function show(view) {
   const isSame = document.body.dataset.stale === "no" && ["id", "state", "outage"].every((key) => view[key] === latest[key]);
+  if (view.id !== latest?.id) form(view);
   latest = view;
   link(view.outage ? "lost" : "open", view.outage ?? "live");
   document.body.dataset.stale = "no";
@@ -337,6 +349,7 @@ async function poll() {
 chips();
 poll();
 at("order").addEventListener("submit", order);
+at("order").addEventListener("input", () => { isEdited = true; });
 at("stop").addEventListener("click", stop);
 new ResizeObserver(() => {
   if (document.body.clientWidth !== width && latest) {

@@ -33,6 +33,7 @@ pub(crate) enum Kind {
     OtherStrategy,
     RunInProgress,
     RunsOff,
+    SaleTimeout,
     SoldOut,
     StockReset,
     Stopping,
@@ -90,6 +91,11 @@ impl Kind {
             ),
             Self::RunInProgress => (Is::CONFLICT, "run-in-progress", "A run is in progress"),
             Self::RunsOff => (Is::FORBIDDEN, "runs-off", "Runs are switched off"),
+            Self::SaleTimeout => (
+                Is::SERVICE_UNAVAILABLE,
+                "sale-timeout",
+                "The database took too long for the sale",
+            ),
             Self::SoldOut => (Is::CONFLICT, "sold-out", "Sold out"),
             Self::StockReset => (Is::CONFLICT, "stock-reset", "The stock was reset during the purchase"),
             Self::Stopping => (Is::SERVICE_UNAVAILABLE, "stopping", "The service is shutting down"),
@@ -119,6 +125,7 @@ impl Kind {
             | Self::LockServer
             | Self::NoConnection
             | Self::NotReady
+            | Self::SaleTimeout
             | Self::Stopping
             | Self::TimedOut => Some(5),
             _ => None,
@@ -224,7 +231,7 @@ impl From<SaleError> for Problem {
             SaleError::MaxHoldExceeded(limit) => {
                 tracing::warn!(?limit, "sale timed out: the database is slow or hung");
                 Self::new(
-                    Kind::LockLost,
+                    Kind::SaleTimeout,
                     "the sale exceeded --max-hold; it is recorded only if its commit had already started",
                 )
             }

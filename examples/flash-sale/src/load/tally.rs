@@ -35,7 +35,6 @@ pub struct Tally {
 
 #[derive(Debug)]
 struct Counts {
-    finished: u64,
     bought: u64,
     failures: BTreeMap<String, u64>,
     sold_out: u64,
@@ -55,7 +54,6 @@ impl Tally {
         Self {
             begun: Instant::now(),
             counts: Mutex::new(Counts {
-                finished: 0,
                 bought: 0,
                 failures: BTreeMap::new(),
                 sold_out: 0,
@@ -69,7 +67,6 @@ impl Tally {
     /// Records a finished request and its duration.
     pub fn count(&self, ending: Ending, waited: Duration) {
         let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
-        counts.finished += 1;
         match ending {
             Ending::Bought => counts.bought += 1,
             Ending::Failed(cause) => *counts.failures.entry(cause).or_default() += 1,
@@ -98,6 +95,7 @@ impl Tally {
     #[must_use]
     pub fn figures(&self, strategy: Strategy, requests: u64, books: Books) -> Figures {
         let counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let failed = counts.failures.values().sum::<u64>();
         let responses = counts.waits.len();
         let seconds = counts.last.as_secs_f64();
         #[allow(clippy::cast_precision_loss, reason = "far below 2^52")]
@@ -106,11 +104,11 @@ impl Tally {
         Figures {
             strategy,
             requests,
-            answered: counts.finished,
+            answered: counts.bought + counts.sold_out + counts.turned_away + failed,
             bought: counts.bought,
             sold_out: counts.sold_out,
             turned_away: counts.turned_away,
-            failed: counts.failures.values().sum(),
+            failed,
             failures: counts.failures.clone(),
             books,
             seconds,

@@ -116,7 +116,10 @@ impl Shop {
         match tokio::join!(database, locks) {
             (Ok(Ok(())), Ok(Ok(_))) => None,
             (Ok(Ok(())), _) => Some("the lock server is unreachable"),
-            _ => Some("the database is unreachable"),
+            (Ok(Err(StockError::Database(sqlx::Error::Io(_)))), _) => Some("the database is unreachable"),
+            (Ok(Err(_)), _) => Some("the database reports an error"),
+            // It may be down, or only busy.
+            (Err(_), _) => Some("the database has not replied in time"),
         }
     }
 

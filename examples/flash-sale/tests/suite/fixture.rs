@@ -7,6 +7,7 @@ use flash_sale::service::{LISTENS, Service};
 use flash_sale::stock::{Sale, Stock};
 use lockkeeper_testkit::{Process, wait_until};
 use serde_json::Value;
+use sqlx::{Connection, Executor, SqliteConnection};
 use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Duration;
@@ -153,4 +154,14 @@ pub(crate) async fn metrics_of(process: &mut Process) -> SocketAddr {
     let line = process.line_starting_with("  metrics  http://", SOON).await;
     let address = line.expect("its metrics").trim_end_matches("/metrics").parse();
     address.expect("an address")
+}
+
+/// Opens a write transaction, which blocks all other writers until the connection is closed.
+pub(crate) async fn block_writes(database: &str) -> SqliteConnection {
+    let mut writer = SqliteConnection::connect(database).await.expect("the database");
+    writer
+        .execute("begin immediate")
+        .await
+        .expect("nobody else writes for long");
+    writer
 }

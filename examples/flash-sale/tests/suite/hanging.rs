@@ -1,18 +1,11 @@
 //! The database hangs while a buyer holds the lock.
 
-use crate::fixture::{SOON, ask, buy, on_redis, restock, start};
+use crate::fixture::{SOON, ask, block_writes, buy, on_redis, restock, start};
 use flash_sale::service::Service;
 use flash_sale::stock::sqlite_url;
 use lockkeeper_testkit::{RedisServer, wait_until};
-use sqlx::{Connection, Executor, SqliteConnection};
+use sqlx::Connection;
 use std::time::Duration;
-
-/// Opens a write transaction, which blocks all other writers until the connection is closed.
-async fn block_writes(database: &str) -> SqliteConnection {
-    let mut writer = SqliteConnection::connect(database).await.expect("the database");
-    writer.execute("begin immediate").await.expect("nobody writes");
-    writer
-}
 
 async fn is_held(service: &Service, strategy: &str) -> bool {
     let name = format!("lock:ticket:{strategy}");
@@ -36,7 +29,9 @@ async fn a_hung_sale_releases_the_lock() {
 
         // The sale hangs in the database until `max_hold` ends its hold.
         let writer = block_writes(&database).await;
-        buy(service.address(), strategy).await.assert_problem(503, "lock-lost");
+        buy(service.address(), strategy)
+            .await
+            .assert_problem(503, "sale-timeout");
         wait_until("the lock is free", SOON, async || !is_held(&service, strategy).await).await;
 
         writer.close().await.expect("closed");

@@ -235,6 +235,10 @@ async fn a_short_sale_is_readable_on_a_phone() {
     let labels: Vec<String> = serde_json::from_value(phone.run(labels).await).expect("texts");
     assert_eq!(labels.iter().collect::<BTreeSet<_>>().len(), labels.len(), "{labels:?}");
     assert_ne!(phone.text(".ticket header .say").await, "0 s");
+    assert_eq!(
+        phone.text("#ordered").await,
+        "1 request for 1 ticket in each sale, 1 at once."
+    );
 
     let is_in_view = "const right = (selector) => document.querySelector(selector).getBoundingClientRect().right;
         return right('td[data-column=oversold]') <= right('#figures .scroll')";
@@ -247,6 +251,45 @@ async fn a_short_sale_is_readable_on_a_phone() {
         }).map((heading) => heading.textContent)";
     assert_eq!(phone.run(broken).await, json!([]), "no word is broken over lines");
 
+    service.stop().await;
+}
+
+#[test(long)]
+async fn the_form_shows_the_order_of_the_run_until_the_user_changes_it() {
+    let service = start(|_| {}).await;
+    let order = json!({"stock": 7, "requests": 9, "concurrency": 2, "strategies": ["spin"]});
+    assert_eq!(start_run(service.address(), &order).await.status, 202);
+    let Some(browser) = opened(DESK, &service).await else {
+        return;
+    };
+    let fields = "return [...document.querySelectorAll('[type=number], :checked')].map((field) => field.value)";
+
+    wait_for_end_of_run(&browser).await;
+    assert_eq!(browser.run(fields).await, json!(["7", "9", "2", "spin"]));
+
+    browser.fill("#stock", "55").await;
+    assert_eq!(start_run(service.address(), &endless_run()).await.status, 202);
+    wait_for_text(&browser, "#ordered", "90,000").await;
+    assert_eq!(browser.run(fields).await, json!(["55", "9", "2", "spin"]));
+    service.stop().await;
+}
+
+#[test(long)]
+async fn a_sale_that_turns_buyers_away_says_so_on_its_card() {
+    let service = start(|arguments| arguments.max_waiters = 2).await;
+    let Some(browser) = opened(DESK, &service).await else {
+        return;
+    };
+
+    let order = json!({"stock": 100, "requests": 100, "concurrency": 50, "strategies": ["mutex"]});
+    assert_eq!(start_run(service.address(), &order).await.status, 202);
+    wait_for_end_of_run(&browser).await;
+
+    let turned_away = cell(&browser, "mutex", "turned_away").await;
+    assert_eq!(
+        browser.text(".verdict:not(.good)").await,
+        format!("{turned_away} turned away")
+    );
     service.stop().await;
 }
 

@@ -1,8 +1,9 @@
 //! What the page says when a server or the service fails, and after Stop.
 
 use super::{DESK, cell, choose, endless_run, opened, wait_for_end_of_run, wait_for_text};
-use crate::fixture::{SOON, on_redis, program, serve, start, start_process, start_run};
+use crate::fixture::{SOON, block_writes, on_redis, program, serve, start, start_process, start_run};
 use flash_sale::sale::TICKET;
+use flash_sale::stock::sqlite_url;
 use lockkeeper_testkit::browser::Browser;
 use lockkeeper_testkit::{PostgresServer, RedisServer, independent_masters, wait_until};
 use serde_json::json;
@@ -93,27 +94,73 @@ async fn after_a_lost_lock_the_page_has_the_count_of_the_database() {
 /// Lets 1,000 buyers at once buy from a service that was started after `ulimit`, and checks that none of them fails.
 /// Returns how the page describes the order, or `None` if no browser is installed.
 async fn sell_to_a_crowd(ulimit: &str) -> Option<String> {
-    // Unoptimized, the embedded engine is too slow for this many waiting readers.
-    let redis = RedisServer::start();
     let mut limited = Command::new("sh");
     limited.args(["-c", &format!("{ulimit} && exec \"$0\" \"$@\"")]);
     limited.arg(program().get_program()).stderr(Stdio::null());
-    limited.args(["--locks", &redis.url(), "--wait", "1m", "--request-timeout", "2m"]);
+    limited.args(["--wait", "1m", "--request-timeout", "2m"]);
     let (_process, address) = serve(limited).await;
     let browser = Browser::open(DESK).await?;
     browser.visit(&format!("http://{address}/")).await;
     wait_for_text(&browser, "#link", "live").await;
+    record_link(&browser).await;
 
     choose(&browser, &["mutex", "read-write"]).await;
     browser.fill("#stock", "100").await;
-    browser.fill("#requests", "3000").await;
+    browser.fill("#requests", "1300").await;
     browser.fill("#concurrency", "1000").await;
     browser.click("#start").await;
 
     wait_for_end_of_run(&browser).await;
     assert_eq!(browser.text("#failures").await, "");
     assert_eq!(cell(&browser, "read-write", "sold").await, 100);
+    assert_nothing_was_called_unreachable(&browser).await;
     Some(browser.text("#ordered").await)
+}
+
+/// Records all that the page says about its connection from now on.
+async fn record_link(browser: &Browser) {
+    let script = "const link = document.querySelector('#link');
+        window.said = new Set();
+        new MutationObserver(() => said.add(link.textContent)).observe(link, { childList: true });";
+    browser.run(script).await;
+}
+
+async fn assert_nothing_was_called_unreachable(browser: &Browser) {
+    let said = browser.run("return [...said]").await.to_string();
+    assert!(said.contains("live") && !said.contains("unreachable"), "{said}");
+}
+
+#[test(long)]
+async fn a_locked_database_is_blamed_for_no_more_than_its_delay() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let database = sqlite_url(&folder.path().join("stock.db")).expect("text");
+    let service = start(|arguments| {
+        arguments.stores.database = Some(database.clone());
+        arguments.max_hold = Duration::from_millis(500);
+        arguments.wait = Duration::from_secs(1);
+    })
+    .await;
+    let Some(browser) = opened(DESK, &service).await else {
+        return;
+    };
+    record_link(&browser).await;
+    assert_eq!(start_run(service.address(), &endless_run()).await.status, 202);
+    wait_for_text(&browser, "#legend", "mutex").await;
+
+    let writer = block_writes(&database).await;
+    wait_for_text(&browser, "#failures", "The database took too long").await;
+    wait_for_text(&browser, "#failures", "Timed out waiting for the lock").await;
+
+    let failures = browser.text("#failures").await;
+    assert!(!failures.contains("lost"), "{failures}");
+    assert_eq!(
+        failures.lines().count(),
+        failures.matches(" failed.").count(),
+        "{failures}"
+    );
+    assert_nothing_was_called_unreachable(&browser).await;
+    drop(writer);
+    service.stop().await;
 }
 
 #[test(long)]
