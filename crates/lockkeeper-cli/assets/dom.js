@@ -23,6 +23,15 @@ export function update(shown, wanted) {
   for (const child of have.slice(want.length)) child.remove();
 }
 
+// Runs `change`, and keeps the keyboard's place. If the focused element is removed or disabled, `instead` picks the next.
+export function keepingFocus(change, instead) {
+  const focused = document.activeElement;
+  change();
+  const isUsable = focused.isConnected && !focused.disabled && !focused.hidden;
+  if (focused === document.body || (isUsable && document.activeElement === focused)) return;
+  (isUsable ? focused : instead(focused)).focus({ preventScroll: true });
+}
+
 export function showError(id, words) {
   at(id).textContent = words;
   at(id).hidden = !words;

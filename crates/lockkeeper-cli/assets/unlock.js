@@ -1,8 +1,8 @@
 // The force-unlock dialog. It reads its lock by name, because the table may show other rows meanwhile.
 
 import { call } from "./api.js";
-import { at, make, showError, update, withAttributes } from "./dom.js";
-import { MAX_HOLDERS, connection, count, isAlarming, visibleName, who } from "./words.js";
+import { at, keepingFocus, make, showError, update, withAttributes } from "./dom.js";
+import { MAX_HOLDERS, alarmingFirst, connection, count, visibleName, who } from "./words.js";
 
 const POLL_PAUSE_MS = 1000;
 // A forced unlock takes the console at most 15 seconds.
@@ -17,18 +17,22 @@ async function follow(own) {
   while (isShown(own)) {
     if (!document.hidden) {
       const found = await call(`/api/lock?${new URLSearchParams({ name: own.lock.name })}`).catch(() => null);
-      if (isShown(own) && !own.isSending) showHolders(found ?? own.lock, found !== null);
+      if (isShown(own) && !own.isSending) keepingFocus(() => showHolders(found ?? own.lock, found !== null), inPlaceOf);
     }
     await new Promise((resume) => setTimeout(resume, POLL_PAUSE_MS));
   }
 }
+
+// A holder's radio button is replaced when an earlier holder leaves the list.
+const inPlaceOf = (focused) => [...at("unlock-choice").elements].find((radio) => radio.value === focused.value) ?? firstField();
+const firstField = () => at("unlock-choice").elements[0] ?? at("reason");
 
 function showHolders(current, isLive) {
   const chosen = chosenHolder();
   const hasChanged = chosen ? !current.holders.some((one) => one.owner_hash === chosen) : current.holders_hash !== dialog.lock.holders_hash;
   dialog.lock = current;
 
-  const holders = current.holders.toSorted((a, b) => isAlarming(b) - isAlarming(a) || a.owner_hash.localeCompare(b.owner_hash));
+  const holders = current.holders.toSorted((a, b) => alarmingFirst(a, b) || a.owner_hash.localeCompare(b.owner_hash));
   const listed = holders.slice(0, MAX_HOLDERS);
   const describe = (one) => `${who(one, true).textContent}: ${connection(isLive || one.detached ? one : { connected: null })}`;
   const isChoice = holders.length > 1;
@@ -63,7 +67,7 @@ export function openUnlockDialog(lock) {
   showError("notice", "");
   showHolders(lock, document.body.dataset.stale === "no");
   at("dialog").showModal();
-  (at("unlock-choice").elements[0] ?? at("reason")).focus();
+  firstField().focus();
   follow(dialog);
 }
 

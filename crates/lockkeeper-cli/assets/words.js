@@ -47,3 +47,5 @@ export function who(one, withPid) {
 }
 
 export const isAlarming = (one) => one.connected === false || one.overdue === true;
+// Only the first holders are listed, so these must be among them.
+export const alarmingFirst = (a, b) => isAlarming(b) - isAlarming(a);

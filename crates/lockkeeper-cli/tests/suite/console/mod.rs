@@ -13,6 +13,8 @@ mod monitoring;
 mod on_call;
 #[cfg(feature = "__browser-tests")]
 mod page;
+#[cfg(feature = "__browser-tests")]
+mod paging;
 mod prefix;
 #[cfg(feature = "__browser-tests")]
 mod restarts;

@@ -1,9 +1,11 @@
 //! What an operator sees and can do in the browser when things go wrong.
 
-use super::fixture::{Console, JAVA, TIMEOUT, execute, exists, holder, lockkeeper};
+use super::fixture::{Console, JAVA, MARKUP, TIMEOUT, execute, exists, holder, lockkeeper};
 use super::page::{DESK, is_dialog_open, open_browser, row, wait_for_text, wait_until_gone};
+use lockkeeper::Keeper;
 use lockkeeper_testkit::browser::Browser;
 use lockkeeper_testkit::{PostgresServer, Process, RedisServer, wait_until};
+use std::time::Duration;
 
 const ENTER: &str = "\u{e007}";
 const TAB: &str = "\u{e004}";
@@ -120,6 +122,90 @@ async fn one_crashed_holder_is_freed_by_keyboard() {
 }
 
 #[test(long, multi_thread)]
+async fn a_killed_holder_does_not_look_healthy_to_a_user_that_may_not_list_clients() {
+    let server = RedisServer::builder()
+        .user("guest", "on >secret ~* &* +@all -client")
+        .start();
+    drop(holder(&server, &["--lease", "10m"], "report").await);
+
+    let console = Console::at(&format!("redis://guest:secret@{}", server.address()), &[], &[]).await;
+    let Some(browser) = open_browser(DESK, &console.url).await else {
+        return;
+    };
+
+    wait_for_text(&browser, &row("report"), "connection unknown").await;
+}
+
+#[test(long, multi_thread)]
+async fn the_details_of_many_holders_begin_with_the_dead_one() {
+    let server = RedisServer::start();
+    let keeper = Keeper::connect(&server.url()).await.unwrap();
+    let semaphore = keeper.semaphore("exports").permits(60);
+    let mut permits = Vec::new();
+    for _ in 0..59 {
+        permits.push(semaphore.acquire().await.unwrap());
+    }
+    drop(
+        holder(
+            &server,
+            &["--as", "permit", "--permits", "60", "--lease", "10m"],
+            "exports",
+        )
+        .await,
+    );
+
+    let console = Console::start(&server, &[]).await;
+    let Some(browser) = open_browser(DESK, &console.url).await else {
+        return;
+    };
+    browser.click(&format!("{} .expand", row("exports"))).await;
+
+    wait_for_text(&browser, ".details li", "not connected").await;
+}
+
+#[test(long, multi_thread)]
+async fn the_dialog_keeps_the_focus_when_holders_leave() {
+    let server = RedisServer::start();
+    let keeper = Keeper::connect(&server.url()).await.unwrap();
+    let semaphore = keeper.semaphore("exports").permits(3);
+    let mut permits = Vec::new();
+    for _ in 0..3 {
+        permits.push(semaphore.acquire().await.unwrap());
+    }
+    let console = Console::start(&server, &[]).await;
+    let Some(browser) = open_browser(DESK, &console.url).await else {
+        return;
+    };
+    browser.click(&format!("{} .unlock", row("exports"))).await;
+    browser.click("#unlock-choice label:last-child input").await;
+
+    permits.pop();
+    wait_for_text(&browser, "#unlock-holders", "2 holders").await;
+    let is_on_all = "return document.activeElement.matches('#unlock-choice label:last-child input')";
+    assert_eq!(browser.run(is_on_all).await, true);
+
+    permits.pop();
+    wait_until_gone(&browser, "#unlock-choice input").await;
+    assert_eq!(focused(&browser).await, "reason");
+}
+
+#[test(long, multi_thread)]
+async fn a_detached_hold_is_shown_by_its_note_as_text() {
+    let server = RedisServer::start();
+    let keeper = Keeper::connect(&server.url()).await.unwrap();
+    let guard = keeper.mutex("draft").lock().await.unwrap();
+    guard.detach_with_note(Duration::from_mins(10), MARKUP).await.unwrap();
+
+    let console = Console::start(&server, &[]).await;
+    let Some(browser) = open_browser(DESK, &console.url).await else {
+        return;
+    };
+
+    wait_for_text(&browser, &row("draft"), &format!("{MARKUP} (detached)")).await;
+    assert!(!browser.text(&row("draft")).await.contains("connect"));
+}
+
+#[test(long, multi_thread)]
 async fn the_dialog_follows_a_change_of_the_holder() {
     let server = RedisServer::start();
     execute(&server, &["HSET", "job", JAVA, "1"]).await;
@@ -190,8 +276,8 @@ async fn a_killed_holder_on_postgres_shows_when_its_session_was_renewed() {
 #[test(long, multi_thread)]
 async fn a_fixed_lease_on_postgres_does_not_get_the_time_of_its_session() {
     let url = PostgresServer::shared().await.fresh_url();
-    let keeper = lockkeeper::Keeper::connect(&url).await.unwrap();
-    let lease = lockkeeper::Lease::fixed(std::time::Duration::from_mins(10));
+    let keeper = Keeper::connect(&url).await.unwrap();
+    let lease = lockkeeper::Lease::fixed(Duration::from_mins(10));
     let _guard = keeper.mutex("job").lease(lease).lock().await.unwrap();
 
     let console = Console::at(&url, &[], &[]).await;

@@ -1,0 +1,56 @@
+//! Turning the pages of a long list in the browser.
+
+use super::fixture::{Console, JAVA, execute};
+use super::page::{DESK, open_browser, wait_for_text};
+use lockkeeper_testkit::RedisServer;
+use lockkeeper_testkit::browser::{Browser, Window};
+
+async fn server_with_three_pages() -> RedisServer {
+    let server = RedisServer::start();
+    let fill = "for n = 100, 249 do redis.call('HSET', 'order:' .. n, ARGV[1], 1) end";
+    execute(&server, &["EVAL", fill, "0", JAVA]).await;
+    server
+}
+
+/// Whether an element is in the window, and no other one covers it.
+async fn is_in_view(browser: &Browser, selector: &str) -> bool {
+    let script = format!(
+        "const element = document.querySelector('{selector}');
+        const {{ x, y, width, height }} = element.getBoundingClientRect();
+        return element.contains(document.elementFromPoint(x + width / 2, y + height / 2))"
+    );
+    browser.run(&script).await == true
+}
+
+#[test(multi_thread, long = [1280_u32, 390_u32])]
+async fn the_next_page_is_reached_from_the_end_and_shown_from_its_top(width: u32) {
+    let server = server_with_three_pages().await;
+    let console = Console::start(&server, &[]).await;
+    let Some(browser) = open_browser(Window { width, ..DESK }, &console.url).await else {
+        return;
+    };
+
+    browser.run("scrollTo(0, document.body.scrollHeight)").await;
+    assert!(!is_in_view(&browser, "tbody th").await);
+    assert!(is_in_view(&browser, "#next").await);
+    browser.run("document.querySelector('#next').click()").await;
+
+    wait_for_text(&browser, "#range", "51–100").await;
+    assert!(is_in_view(&browser, "tbody th").await);
+}
+
+#[test(long, multi_thread)]
+async fn a_restart_with_another_pattern_shows_the_first_page() {
+    let server = server_with_three_pages().await;
+    let mut console = Console::start(&server, &[]).await;
+    let Some(browser) = open_browser(DESK, &console.url).await else {
+        return;
+    };
+    browser.click("#next").await;
+    wait_for_text(&browser, "#range", "51–100 of 150").await;
+
+    console.process.kill().expect("it runs");
+    let _restarted = Console::start(&server, &["--listen", console.authority(), "--pattern", "order:1*"]).await;
+
+    wait_for_text(&browser, "#range", "1–50 of 100").await;
+}
