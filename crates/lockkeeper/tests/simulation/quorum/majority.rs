@@ -10,7 +10,7 @@ use lockkeeper::{
 use tokio::time::{Instant, sleep};
 
 use super::{FIVE, Nodes, QUORUMS, THREE, TWO_ROUNDS, assert_outage, held_on, outcomes};
-use crate::fixture::{ROUND_TRIP, Traffic, acquires, locking, ms, releases, secs, timed, within_an_hour};
+use crate::fixture::{ROUND_TRIP, Traffic, acquires, locking, ms, releases, secs, timed, wait_until, within_an_hour};
 
 /// The holder's remaining lease, from the error of a try of "a".
 fn time_left_of(error: &Error) -> Option<Duration> {
@@ -55,8 +55,11 @@ async fn a_release_wakes_a_waiter_whichever_node_loses_its_signal(nodes: Nodes) 
     for silent in 0..=nodes.count() {
         let guard = first.mutex("a").lock().await.unwrap();
         let waiting = locking(&second.mutex("a"));
-        // By now the waiter's own timer is slow.
+        // By now the waiter's own timer is slow, so it cannot fire again soon after a poll.
         sleep(secs(5)).await;
+        let polls = second.traffic("a").acquires;
+        wait_until("a poll", || second.traffic("a").acquires > polls).await;
+        sleep(TWO_ROUNDS * 2).await;
 
         let lost = second.link.on(Matcher::signals().on_node(silent)).black_hole();
         let released = Instant::now();
