@@ -6,8 +6,8 @@ use std::time::Duration;
 use clap::Args;
 use lockkeeper::{DetachedHold, parse_duration};
 
+use super::layout::Layout;
 use super::name::parse_name_to_lock;
-use super::run::Layout;
 use super::secret::Secret;
 use super::server::ServerArguments;
 use super::work::Verbosity;

@@ -47,7 +47,7 @@ const OTHERS: [(&str, &str); 14] = [
     ("fixed", "Never renew the lease"),
     ("max_hold", "Stop renewing, and stop COMMAND, after this time"),
     ("shell", "Run COMMAND as a /bin/sh script"),
-    ("quiet", "Do not report a busy lock, or warnings about the setup"),
+    ("quiet", "Do not report a busy lock, or setup warnings"),
 ];
 
 /// The end of `--help`. `own_codes` are the exit codes that differ between the subcommands.

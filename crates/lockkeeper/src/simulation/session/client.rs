@@ -362,6 +362,16 @@ impl Session for ModelSession {
         })
     }
 
+    /// On ZooKeeper, only the next heartbeat shows that the leader has learnt of this one.
+    fn touch(&self) -> SessionFuture<'_, ()> {
+        Box::pin(async move {
+            if self.client.model.freedoms.proves_previous_heartbeat {
+                self.heartbeat().await?;
+            }
+            self.heartbeat().await
+        })
+    }
+
     fn commit<'a>(&'a self, changes: &'a [NameChange]) -> SessionFuture<'a, Committed> {
         Box::pin(async move {
             loop {

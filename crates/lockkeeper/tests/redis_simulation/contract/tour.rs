@@ -41,6 +41,13 @@ async fn use_mutex(keeper: &Keeper, mutex: &Mutex, rival: &Mutex) {
     join!(biased; hold(mutex, LONG_WORK), hold(mutex, ms(1)), hold(rival, ms(1)), hold(rival, ms(1)), give_up);
     join!(biased; hold(mutex, ms(1)), hold(mutex, ms(1)), hold(mutex, ms(1)));
 
+    let guard = mutex.lock().await.unwrap();
+    let detached = guard.detach_with_note(secs(20), "a note").await.unwrap();
+    rival.extend(&detached, secs(40)).await.unwrap();
+    let detached_again = rival.resume(&detached).await.unwrap().detach(secs(20)).await.unwrap();
+    mutex.resume(&detached).await.unwrap_err();
+    mutex.release(&detached_again).await.unwrap();
+
     let expiring = mutex.clone().lease(Lease::fixed(secs(5))).lock().await.unwrap();
     expiring.extend(secs(6)).await.unwrap();
     rival.try_lock().await.unwrap_err();

@@ -138,8 +138,6 @@ fn the_guide_has_the_same_tables() {
         .iter()
         .map(|(purpose, commands)| format!("| {purpose} | `+{}` |\n", commands.join(" +")));
     let of_objects = OBJECT_NEEDS.iter().map(|needs| {
-        let keys = patterns('~', keys(&needs.object));
-        let channels = patterns('&', channels(&needs.object));
         let mut commands = needs.commands.clone();
 
         // The guide describes two objects by the row of another.
@@ -151,6 +149,9 @@ fn the_guide_has_the_same_tables() {
             }
             object => object,
         };
+        assert!(keys(&needs.object).is_subset(&keys(row)));
+        let keys = patterns('~', keys(row));
+        let channels = patterns('&', channels(&needs.object));
         format!("| {row} | `+{}` | {keys} | {channels} |\n", commands.join(" +"))
     });
 
