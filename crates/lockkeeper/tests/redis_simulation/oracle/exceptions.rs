@@ -42,22 +42,22 @@ pub(crate) enum Exception {
     FailoverToExcusedReplica,
     /// "That includes a promotion of which the reachable sentinels have not heard."
     FailoverUnknownToVoters,
-    /// It also includes "a replica of which a cluster's master has not".
+    /// It also includes "the promotion of a replica that a cluster's master does not know yet".
     FailoverToUnknownReplica,
     /// "A node restarts without its latest writes, and is still the master or is promoted. The others then drop those
     /// writes too."
     FailoverAfterLossyRestart,
     /// "A shard fails over during a move."
     FailoverDuringSlotMove,
-    /// After a restart, "holders can still overlap if the old one is cut off".
+    /// After a restart, holders can overlap if "the old holder is cut off".
     HolderCutOffFromRestart,
-    /// After a restart, an idle holder whose connections are not closed "learns of its loss only at its next renewal".
+    /// After a restart, an idle holder whose connections stay open "learns of its loss only at its next renewal".
     IdleHolderOnSilentConnection,
-    /// After a restart, holders can overlap "if the new one's process starts in those seconds".
+    /// After a restart, holders can overlap if "the new holder's process starts during the pause".
     NewProcessAfterRestart,
-    /// They also can if "the lock's slot moves" in those seconds.
+    /// They also can if "the lock's slot moves during the pause".
     SlotMovesAfterRestart,
-    /// "A server restarts or is replaced, and does not tell": `INFO` is refused.
+    /// "A server restarts or is replaced, and the keeper cannot detect that": `INFO` is refused.
     ServerDoesNotTell,
     /// The same row: the replication ids do not show which of two masters was promoted, as after a restart of one.
     MastersLookUnrelated,
@@ -65,7 +65,7 @@ pub(crate) enum Exception {
     LaggingResolver,
     /// "A new process locks wherever the name leads", until it or the other keeper has noticed.
     NewProcessAfterMove,
-    /// The same row: it stays until "it can reach that".
+    /// The same row: it stays until "it can reach that master".
     HolderCutOffFromNewMaster,
     /// Behind a proxy, "a keeper stays there until one of its new connections reaches the new master".
     ProxyKeepsItsAddress,
@@ -205,7 +205,7 @@ fn was_silent_before_isolation(case: &Case<'_>, write: &Write) -> bool {
     })
 }
 
-/// "A replica is excused once the voters have heard from the master since it went missing."
+/// A keeper "excuses a replica only if the voters have heard from the master since that replica went missing".
 fn voters_could_excuse(case: &Case<'_>, absence: &Spell, master: NodeId, promotion: &Promotion) -> bool {
     let end = absence.ended.min(promotion.time);
     let mut full_copies = case.history.spells_of(absence.node, Condition::Synchronizing);
