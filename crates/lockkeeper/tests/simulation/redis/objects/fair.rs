@@ -148,7 +148,7 @@ async fn a_waiter_that_tries_have_skipped_keeps_its_new_place() {
     let redis = new_redis();
     let (mutex, guard) = held(&redis).await;
     let stalled = client(&redis);
-    let _waiter = locking(&stalled.fair_mutex("f").lease(Lease::fixed(HOUR)));
+    let _waiter = locking(&stalled.fair_mutex("f").lease(Lease::fixed(HOUR)).max_wait(HOUR));
     wait_for_queue(&redis, 1).await;
 
     let outage = stalled.link.on(Matcher::any()).black_hole();

@@ -91,16 +91,25 @@ async fn a_count_down_that_has_counted_does_not_deny_it() {
 async fn a_system_error_is_an_outage() {
     let namespace = namespace().await;
     let keeper = quiet(&namespace.url()).await;
-    namespace.wrap_snapshots().await;
+    let every_other_insert_fails = "CREATE SEQUENCE lockkeeper.calls;
+        CREATE FUNCTION lockkeeper.fail() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            IF NEW.name LIKE '58%' THEN
+                IF nextval('lockkeeper.calls') % 2 = 1 THEN
+                    RAISE 'planted' USING ERRCODE = NEW.name;
+                END IF;
+            END IF;
+            RETURN NEW;
+        END $$;
+        CREATE TRIGGER fail BEFORE INSERT ON lockkeeper.entry FOR EACH ROW EXECUTE FUNCTION lockkeeper.fail()";
+    namespace.sql(every_other_insert_fails).await;
 
     for code in ["58000", "58030", "58P01"] {
-        namespace.fail_snapshots(1, "true", code).await;
-
         lock(&keeper, code).await.unlock().await.unwrap();
-
-        let has_retried = "SELECT last_value > 1 FROM lockkeeper.calls";
-        namespace.wait_for_rows(has_retried, &["t"]).await;
     }
+
+    namespace
+        .wait_for_rows("SELECT last_value FROM lockkeeper.calls", &["6"])
+        .await;
 }
 
 #[test(stores, multi_thread)]
