@@ -16,6 +16,7 @@ mod jobs;
 mod known_work;
 mod kubernetes;
 mod leaders;
+mod local_order;
 mod losses;
 mod network;
 mod own_holds;

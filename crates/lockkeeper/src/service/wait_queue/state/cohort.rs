@@ -71,6 +71,6 @@ impl QueueState {
     pub(crate) fn adopt(&mut self, writer: &LocalWaiter, now: Moment) -> Arc<LocalWaiter> {
         // Another writer has just got the lock. So a timeout before the first reply must not blame the server.
         self.last_busy = now;
-        self.enqueue_first(&writer.request, writer.since)
+        self.enqueue_by_arrival(&writer.request, writer.since)
     }
 }

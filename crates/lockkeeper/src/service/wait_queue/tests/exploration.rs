@@ -68,6 +68,7 @@ enum Task {
 enum Sent {
     Direct {
         role: DirectRole,
+        since: Moment,
         waits: bool,
     },
     /// The waiter, the number of tokens that it asks for, and the signals seen before the attempt.
@@ -211,7 +212,11 @@ impl Model {
             Admission::Direct(role) => {
                 self.check(!self.holds_mutex(), "no request is sent for a held mutex");
                 self.check(!waits || self.waiters.is_empty(), "a new waiter does not overtake");
-                self.sent.push_back(Sent::Direct { role, waits });
+                self.sent.push_back(Sent::Direct {
+                    role,
+                    waits,
+                    since: self.queue.now(),
+                });
             }
             Admission::Queued(waiter) => {
                 self.check(waits, "a try is never queued");
@@ -248,7 +253,7 @@ impl Model {
     fn reply(&mut self, event: Event) {
         let now = self.queue.now();
         let (waiter, seen) = match self.sent.pop_front().unwrap() {
-            Sent::Direct { role, waits } => {
+            Sent::Direct { role, waits, since } => {
                 self.queue.state.end_direct(role);
                 if event == Event::Grant {
                     let hold = self.grant(1);
@@ -258,7 +263,7 @@ impl Model {
                     return;
                 }
 
-                let waiter = self.queue.state.enqueue_first(&waiting(), now);
+                let waiter = self.queue.state.enqueue_by_arrival(&waiting(), since);
                 self.waiters.push_front(Arc::clone(&waiter));
                 (waiter, None)
             }

@@ -200,7 +200,7 @@ fn a_try_does_not_overtake_waiters() {
 fn a_busy_reply_concerns_only_the_caller_who_asked() {
     let mut queue = ClockedQueue::new(&SEMAPHORE);
     assert_matches!(queue.arrive(&waiting()), Admission::Direct(_));
-    let greedy = queue.state.enqueue_first(&waiting().with_permits(5), queue.now());
+    let greedy = queue.state.enqueue_by_arrival(&waiting().with_permits(5), queue.now());
     let modest = queue.queued(&waiting());
     assert!(Arc::ptr_eq(&queue.expect_attempt(), &greedy));
     assert!(!queue.state.commands.wake_dispatcher);
@@ -220,7 +220,7 @@ fn a_busy_reply_concerns_only_the_caller_who_asked() {
 fn the_last_attempt_of_one_caller_is_no_pause_for_the_next() {
     let mut queue = ClockedQueue::new(&SEMAPHORE);
     let once_more = polling(Polling::every(Duration::from_secs(30)).attempts(2));
-    let first = queue.state.enqueue_first(&once_more, queue.now());
+    let first = queue.state.enqueue_by_arrival(&once_more, queue.now());
     let next = queue.queued(&waiting());
     assert!(Arc::ptr_eq(&queue.expect_attempt(), &first));
 
@@ -235,7 +235,7 @@ fn the_last_attempt_of_one_caller_is_no_pause_for_the_next() {
 fn the_pause_of_a_polling_waiter_is_not_inherited() {
     let mut queue = ClockedQueue::new(&MUTEX);
     let rarely = polling(Polling::every(Duration::from_secs(30)));
-    let first = queue.state.enqueue_first(&rarely, queue.now());
+    let first = queue.state.enqueue_by_arrival(&rarely, queue.now());
     let next = queue.queued(&waiting());
     assert!(Arc::ptr_eq(&queue.expect_attempt(), &first));
 
@@ -249,7 +249,7 @@ fn the_pause_of_a_polling_waiter_is_not_inherited() {
 #[test]
 fn an_equal_waiter_resumes_the_pause_of_one_that_left() {
     let mut queue = ClockedQueue::new(&MUTEX);
-    let first = queue.state.enqueue_first(&waiting(), queue.now());
+    let first = queue.state.enqueue_by_arrival(&waiting(), queue.now());
     queue.queued(&waiting());
     queue.expect_attempt();
     queue.find_busy(&first);
@@ -261,7 +261,7 @@ fn an_equal_waiter_resumes_the_pause_of_one_that_left() {
 #[test]
 fn an_outage_counts_from_the_arrival_of_each_waiter() {
     let mut queue = ClockedQueue::new(&MUTEX);
-    let old = queue.state.enqueue_first(&waiting(), queue.now());
+    let old = queue.state.enqueue_by_arrival(&waiting(), queue.now());
     queue.time_out(&old);
     queue.now += 7_500;
 
@@ -302,7 +302,7 @@ fn an_outage_counts_from_an_answer_to_others_in_the_middle_of_an_attempt() {
     use Server::{AnswersAnother, Silent};
 
     let mut queue = ClockedQueue::new(&MUTEX);
-    let waiter = queue.state.enqueue_first(&waiting(), queue.now());
+    let waiter = queue.state.enqueue_by_arrival(&waiting(), queue.now());
     let mut last_answer = Moment::ZERO;
 
     // Reports one failed attempt, in which each request times out after 2 s.
@@ -338,7 +338,7 @@ fn an_outage_counts_from_an_answer_to_others_in_the_middle_of_an_attempt() {
 #[test]
 fn a_guard_that_is_not_picked_up_is_taken_back() {
     let mut queue = ClockedQueue::new(&MUTEX);
-    let waiter = queue.state.enqueue_first(&waiting(), queue.now());
+    let waiter = queue.state.enqueue_by_arrival(&waiting(), queue.now());
     queue.expect_attempt();
 
     let hold = queue.grant(&waiting());
@@ -435,7 +435,7 @@ fn only_a_semaphore_asks_for_as_many_waiters_as_were_just_granted_or_released() 
 
     for (spec, expected) in [(&SEMAPHORE, of_semaphore), (&WRITER, [0; 6])] {
         let mut queue = ClockedQueue::new(spec);
-        let head = queue.state.enqueue_first(&waiting(), queue.now());
+        let head = queue.state.enqueue_by_arrival(&waiting(), queue.now());
         let mut requests = vec![waiting(); 8];
         requests[5] = waiting().with_permits(2);
         for request in &requests {
