@@ -26,9 +26,14 @@ impl QueueState {
             self.commands.revoke = replaced;
             true
         } else {
-            self.commands.revoke = attempt.needs_revocation().then(|| Arc::clone(attempt));
+            self.discard(attempt);
             false
         }
+    }
+
+    /// Revokes an attempt that was not granted, if it may have left something on the server.
+    pub(crate) fn discard(&mut self, attempt: &Arc<Attempt>) {
+        self.commands.revoke = attempt.needs_revocation().then(|| Arc::clone(attempt));
     }
 
     /// Whether an attempt has an entry that the next request should use.

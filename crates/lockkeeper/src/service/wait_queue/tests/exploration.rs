@@ -264,7 +264,11 @@ impl Model {
                 }
 
                 let waiter = self.queue.state.enqueue_by_arrival(&waiting(), since);
-                self.waiters.push_front(Arc::clone(&waiter));
+                let earlier = self.waiters.iter().take_while(|other| other.since < since).count();
+                self.waiters.insert(earlier, Arc::clone(&waiter));
+                if event == Event::Busy && earlier > 0 {
+                    return;
+                }
                 (waiter, None)
             }
             Sent::Dispatched(waiter, block, seen) => {
