@@ -3,12 +3,13 @@
 use std::cell::RefCell;
 
 use futures_util::future::join_all;
-use lockkeeper::{Error, Keeper, Polling};
+use lockkeeper::simulation::Matcher;
+use lockkeeper::{Error, Keeper, Lease, Polling};
 use tokio::join;
 use tokio::time::sleep;
 
-use crate::fixture::fleet::{Fleet, STORES, Store};
-use crate::fixture::{acquires, ms, secs};
+use crate::fixture::fleet::{Fleet, SESSION_STORES, STORES, Store};
+use crate::fixture::{acquires, ms, secs, spawn};
 
 /// Starts three calls within one round trip, while another process holds the object.
 async fn assert_served_in_order<G>(store: Store, acquire: impl AsyncFn(&Keeper) -> Result<G, Error>) {
@@ -66,4 +67,31 @@ async fn the_replies_to_later_pollers_do_not_end_the_pause_of_the_first() {
 
     let calls = link.calls(&acquires("a"));
     assert_eq!(calls.iter().filter(|call| call.at < ms(500)).count(), 10);
+}
+
+#[test(paused, model = SESSION_STORES)]
+async fn a_delayed_caller_behind_the_head_does_not_bring_an_old_total_back(store: Store) {
+    let fleet = Fleet::on(store);
+    let stored = fleet.keeper().semaphore("a");
+    let (link, keeper) = fleet.process(Keeper::builder());
+    let head = keeper.semaphore("a").permits(5);
+    // Another lease has another session, so the head's requests do not wait for this caller's.
+    let delayed = head.clone().lease(Lease::renewed(secs(20)));
+    for semaphore in [&head, &delayed] {
+        semaphore.acquire().await.unwrap().unlock().await.unwrap();
+    }
+    let _held = stored.acquire_many(5).await.unwrap();
+    link.set_latency(ms(20));
+
+    let _head = spawn(async move { head.acquire().await });
+    sleep(ms(1)).await;
+    let delay = link.on(Matcher::requests()).times(1).delay_requests(ms(900));
+    let _delayed = spawn(async move { delayed.acquire().await });
+    delay.fired().await;
+
+    sleep(ms(300)).await;
+    keeper.semaphore("a").permits(3).try_acquire().await.unwrap_err();
+    sleep(secs(2)).await;
+
+    assert_eq!(stored.total_permits().await.unwrap(), 3);
 }

@@ -9,10 +9,7 @@ use crate::service::attempt::Request;
 impl QueueState {
     /// Notes the total of a caller that has just arrived.
     pub(super) fn note_total(&mut self, request: &Request) {
-        if request
-            .total_permits
-            .is_none_or(|total| self.total_permits == Some(total))
-        {
+        if !self.has_other_total(request) {
             return;
         }
 
@@ -22,6 +19,11 @@ impl QueueState {
             self.fail_exceeding_total();
             self.wake_dispatcher();
         }
+    }
+
+    /// Whether `request` declares another total than the one that the queue has noted last.
+    pub(super) fn has_other_total(&self, request: &Request) -> bool {
+        request.total_permits.is_some_and(|own| self.total_permits != Some(own))
     }
 
     /// Fails the waiters that want more permits than the total that they would now declare.

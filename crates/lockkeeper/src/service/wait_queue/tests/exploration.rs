@@ -266,7 +266,7 @@ impl Model {
                 let waiter = self.queue.state.enqueue_by_arrival(&waiting(), since);
                 let earlier = self.waiters.iter().take_while(|other| other.since < since).count();
                 self.waiters.insert(earlier, Arc::clone(&waiter));
-                if event == Event::Busy && earlier > 0 {
+                if event == Event::Busy && self.queue.state.defers_to_head(&waiter, role) {
                     return;
                 }
                 (waiter, None)
