@@ -33,7 +33,8 @@ pub(super) async fn follow(world: &World, hold: &DetachedHold, called: Duration)
         sleep(pause).await;
 
         let called = world.now();
-        let extend = async |keeper: &Keeper| mutex_of(world, keeper).extend(hold, TIME).await;
+        // The result goes into the trace. A hold has a time of the wall clock, which a replay would not repeat.
+        let extend = async |keeper: &Keeper| mutex_of(world, keeper).extend(hold, TIME).await.map(drop);
         if world.call("extending", extend).await?.is_some() {
             world.checker.rely_on_detached(hold, world.now(), called + TIME)?;
         }
@@ -92,7 +93,10 @@ async fn resume(world: &World, hold: &DetachedHold, patience: Option<Duration>) 
             Err(_) | Ok(Err(Error::Lost { .. })) => return Ok(false),
             Ok(Err(error)) => return world.explain(called, &error).map(|()| false),
         };
-        world.note(&client, format_args!("has resumed {hold:?}"));
+        world.note(
+            &client,
+            format_args!("has resumed the hold with token {}", hold.token()),
+        );
 
         let reliance = world.checker.resumed(&client.link, guard.names(), guard.view())?;
         sleep(ms(5)).await;

@@ -279,6 +279,8 @@ async fn a_later_keeper_sweeps_what_has_ended_and_nothing_else(store: SessionSto
             "lasting",
             "latch",
             "recent:lockkeeper_mark",
+            // The record of the job's tries.
+            "recent:lockkeeper_mark:lockkeeper_mark:lockkeeper_mark",
         ];
         // No other program writes to the tables.
         expected.retain(|name| *name != "foreign" || store != SessionStore::Postgres);
