@@ -80,10 +80,10 @@ pub(crate) fn extend(inner: &Arc<GuardInner>, duration: Duration) -> BoxFuture<'
 
         tokio::select! {
             biased;
-            // During an outage, both branches end at the guard's deadline. The loss comes first, because it tells the
-            // caller more than the error of the request.
+            // During an outage, both branches end at the guard's deadline, and either timer may fire first. The loss
+            // tells the caller more than the error of the request.
             reason = loss_of(inner.parts()) => Err(inner.lost_error(reason)),
-            extended = inner.extend(terms) => extended,
+            extended = inner.extend(terms) => inner.check().and(extended),
         }
     })
 }

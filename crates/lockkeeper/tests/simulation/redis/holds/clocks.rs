@@ -3,12 +3,12 @@
 use std::assert_matches;
 use std::time::Duration;
 
-use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, LossReason, Unlocked};
+use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, LossReason, Refusal, Unlocked};
 use tokio::time::{Instant, sleep};
 
 use crate::fixture::{
-    Client, LAYOUTS, ROUND_TRIP, SimulatedRedis, SteeredClock, assert_lost_after, locking, ms, secs, spawn, succeeding,
-    timed, within_an_hour,
+    Client, LAYOUTS, ROUND_TRIP, SimulatedRedis, SteeredClock, assert_lost_after, locking, ms, renewals, secs, spawn,
+    succeeding, timed, within_an_hour,
 };
 
 fn steered(redis: &SimulatedRedis, clock: &SteeredClock) -> Client {
@@ -128,4 +128,22 @@ async fn clocks_of_clients_may_differ_by_hours(layout: Layout) {
     assert_eq!(guard.unlock().await.unwrap(), Unlocked::Freed);
     let (next, _) = within_an_hour(waiting).await.unwrap().unwrap();
     assert_eq!(next.state(), HoldState::Held);
+}
+
+/// The retries and the loss end at the same deadline, but each has its own timer.
+#[test(paused, model = LAYOUTS)]
+async fn an_extension_whose_retries_notice_the_deadline_first_reports_the_loss(layout: Layout) {
+    let redis = SimulatedRedis::new(layout);
+    let clock = SteeredClock::running();
+    let client = steered(&redis, &clock);
+    let guard = client.mutex("a").lease(Lease::fixed(secs(30))).lock().await.unwrap();
+    client.link.on(renewals("a")).refuse(Refusal::NotReady);
+
+    let suspend = async {
+        sleep(ms(30)).await;
+        clock.put_forward(secs(30));
+    };
+    let (extended, ()) = tokio::join!(biased; guard.extend(secs(60)), suspend);
+
+    assert_lost!(extended, LossReason::DeadlinePassed);
 }

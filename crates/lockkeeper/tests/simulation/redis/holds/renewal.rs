@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockkeeper::simulation::{CallKind, Fault, Matcher};
-use lockkeeper::{Error, HoldState, Layout, Lease, LossReason, Mutex, MutexGuard, Scope, Unlocked};
+use lockkeeper::{Error, HoldState, Layout, Lease, LossReason, Mutex, MutexGuard, Refusal, Scope, Unlocked};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::trusted;
@@ -227,6 +227,21 @@ async fn a_late_renewal_does_not_undo_an_extension(layout: Layout) {
     sleep(ms(300)).await;
 
     assert_excludes_until_its_deadline(&client, &guard, &redis.client().mutex("extended")).await;
+}
+
+/// An extension is retried until the deadline that the guard had at the call.
+#[test(paused, model = LAYOUTS)]
+async fn an_extension_fails_without_a_loss_if_a_renewal_has_moved_the_deadline(layout: Layout) {
+    let redis = SimulatedRedis::new(layout);
+    let client = redis.client();
+    let guard = hold(&client, "extended", LEASE).await;
+
+    let late = client.link.on(renewals("extended")).times(1);
+    late.delay_replies(ms(20)).fired().await;
+    client.link.on(renewals("extended")).refuse(Refusal::NotReady);
+
+    assert_matches!(guard.extend(secs(60)).await, Err(Error::Refused { .. }));
+    assert_eq!(guard.state(), HoldState::Doubtful);
 }
 
 #[test(paused, model = LAYOUTS)]

@@ -149,14 +149,15 @@ async fn a_renewal_without_confirmation_does_not_count() {
     let lease = Lease::renewed(ms(6000));
     let guard = keeper.mutex("name").lease(lease).lock().await.unwrap();
 
-    // While a replica is cut off, the hold becomes doubtful. It recovers when the replica returns.
-    group.cut_link(2);
-    soon("doubt", async {
+    let doubt = async || {
         while guard.state() == HoldState::Held {
             tokio::time::sleep(ms(5)).await;
         }
-    })
-    .await;
+    };
+
+    // While a replica is cut off, the hold becomes doubtful. It recovers when the replica returns.
+    group.cut_link(2);
+    soon("doubt", doubt()).await;
     assert_eq!(guard.state(), HoldState::Doubtful);
 
     group.restore_link(2).await;
@@ -166,8 +167,9 @@ async fn a_renewal_without_confirmation_does_not_count() {
     })
     .await;
 
-    // This time the replica stays away.
+    // This time the replica stays away. Once the hold is doubtful, no confirmed renewal can still move its deadline.
     group.cut_link(2);
+    soon("doubt", doubt()).await;
     let error = soon("a refusal", guard.extend(ms(6000))).await.unwrap_err();
     assert_matches!(error, Error::Lost { .. }, "it retries until then");
 
