@@ -6,6 +6,7 @@ extern crate lockkeeper_testkit;
 mod attempts;
 mod bursts;
 mod candidacies;
+mod close_report;
 mod detached;
 mod draining;
 mod expiring;
