@@ -18,8 +18,8 @@ fn assert_unsupported<T: std::fmt::Debug>(outcome: Result<T, Error>) {
 #[test(stores, multi_thread)]
 async fn unsupported_objects_are_rejected_before_anything_is_sent() {
     let redis = ProxiedRedis::from(THREE);
-    let keeper = redis.behind_proxy().await;
-    let sent = keeper.round_trips();
+    // A keeper that has locked before may still send requests in the background.
+    let keeper = Keeper::connect_lazy(&redis.url()).unwrap();
 
     for mutex in [keeper.fair_mutex("a"), keeper.redisson_fenced_mutex("a")] {
         let error = mutex.lock().await.unwrap_err();
@@ -45,12 +45,8 @@ async fn unsupported_objects_are_rejected_before_anything_is_sent() {
     assert_unsupported(keeper.barrier("a", 2).waiting().await);
     assert_unsupported(keeper.barrier("a", 2).wait().await);
 
-    assert_eq!(keeper.round_trips(), sent);
-
-    // No key contains the name "a". The fixture has locked a name with "warm", which has that letter too.
-    let mut keys = redis.servers[0].keys().await;
-    keys.retain(|key| !key.contains("warm"));
-    assert!(keys.iter().all(|key| !key.contains('a')));
+    assert_eq!(keeper.round_trips(), 0);
+    assert_eq!(redis.servers[0].keys().await, [""; 0]);
 }
 
 #[test(stores, multi_thread)]
