@@ -1,20 +1,34 @@
-//! The report of `close` names every lock that closing has freed.
+//! The report of `close` names exactly the locks that closing has freed.
 
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Wake, Waker};
 
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
-use lockkeeper::Keeper;
+use futures_util::future::{BoxFuture, select_all};
+use lockkeeper::{Keeper, Lease};
 
-/// Drops a task as soon as it is woken, as another thread may before the waking one goes on.
+use crate::fixture::secs;
+
+/// Finishes a task as soon as it is woken, as another thread may before the waking one goes on.
 #[derive(Default)]
-struct DropsWhenWoken(Mutex<Option<BoxFuture<'static, ()>>>);
+struct EagerTask(Mutex<Option<BoxFuture<'static, ()>>>);
 
-impl Wake for DropsWhenWoken {
+impl EagerTask {
+    fn start(task: impl Future<Output = ()> + Send + 'static) {
+        let mut task = task.boxed();
+        let eager = Arc::new(Self::default());
+        let waker = Waker::from(Arc::clone(&eager));
+        assert!(task.poll_unpin(&mut Context::from_waker(&waker)).is_pending());
+        *eager.0.lock().unwrap() = Some(task);
+    }
+}
+
+impl Wake for EagerTask {
     fn wake(self: Arc<Self>) {
         let task = self.0.lock().unwrap().take();
-        drop(task);
+        if let Some(task) = task {
+            task.now_or_never().expect("it is woken only by the loss");
+        }
     }
 }
 
@@ -22,12 +36,26 @@ impl Wake for DropsWhenWoken {
 async fn it_names_all_locks_of_a_set_that_is_dropped_when_its_first_is_lost() {
     let keeper = Keeper::embedded();
     let guard = keeper.multi_lock(["a", "b", "c"]).lock().await.unwrap();
-    let mut holder = async move { drop(guard.lost().await) }.boxed();
-
-    let dropper = Arc::new(DropsWhenWoken::default());
-    let waker = Waker::from(Arc::clone(&dropper));
-    assert!(holder.poll_unpin(&mut Context::from_waker(&waker)).is_pending());
-    *dropper.0.lock().unwrap() = Some(holder);
+    EagerTask::start(async move { drop(guard.lost().await) });
 
     assert_eq!(keeper.close().await.freed, ["a", "b", "c"]);
+}
+
+#[test(paused)]
+async fn it_omits_a_lock_that_is_left_to_expire_while_the_keeper_closes() {
+    let keeper = Keeper::embedded();
+    let other = keeper.embedded_peer().unwrap();
+    let lock = async |name| keeper.mutex(name).lease(Lease::fixed(secs(30))).lock().await.unwrap();
+    let guards = [lock("a").await, lock("b").await];
+    EagerTask::start(async move {
+        drop(select_all(guards.iter().map(|guard| guard.lost().boxed())).await);
+        // This fails for the lock that is already lost, and so releases it.
+        let left = guards.map(|guard| guard.leave_to_expire().is_ok());
+        assert_ne!(left[0], left[1]);
+    });
+
+    let freed = keeper.close().await.freed;
+
+    assert_eq!(freed.len(), 1, "{freed:?}");
+    other.mutex(&freed[0]).try_lock().await.unwrap().unlock().await.unwrap();
 }
