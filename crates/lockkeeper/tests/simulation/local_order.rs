@@ -1,6 +1,7 @@
 //! The callers of one keeper are served in the order of their calls, even if their first requests overlap.
 
 use std::cell::RefCell;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockkeeper::simulation::Matcher;
@@ -71,6 +72,19 @@ async fn the_replies_to_later_pollers_do_not_end_the_pause_of_the_first() {
 
 #[test(paused, model = SESSION_STORES)]
 async fn a_delayed_caller_behind_the_head_does_not_bring_an_old_total_back(store: Store) {
+    for delay in (300..=900).step_by(10) {
+        for slow_reply in [0, 150] {
+            assert_eq!(
+                total_after(store, ms(delay), ms(slow_reply)).await,
+                3,
+                "{delay} {slow_reply}"
+            );
+        }
+    }
+}
+
+/// Lowers the total from 5 to 3 while a caller that declares 5 is delayed. Later replies take `slow_reply` longer.
+async fn total_after(store: Store, delay: Duration, slow_reply: Duration) -> i64 {
     let fleet = Fleet::on(store);
     let stored = fleet.keeper().semaphore("a");
     let (link, keeper) = fleet.process(Keeper::builder());
@@ -85,13 +99,14 @@ async fn a_delayed_caller_behind_the_head_does_not_bring_an_old_total_back(store
 
     let _head = spawn(async move { head.acquire().await });
     sleep(ms(1)).await;
-    let delay = link.on(Matcher::requests()).times(1).delay_requests(ms(900));
+    let delay = link.on(Matcher::requests()).times(1).delay_requests(delay);
     let _delayed = spawn(async move { delayed.acquire().await });
     delay.fired().await;
 
     sleep(ms(300)).await;
     keeper.semaphore("a").permits(3).try_acquire().await.unwrap_err();
-    sleep(secs(2)).await;
+    link.on(Matcher::requests()).delay_replies(slow_reply);
+    sleep(secs(4)).await;
 
-    assert_eq!(stored.total_permits().await.unwrap(), 3);
+    stored.total_permits().await.unwrap()
 }

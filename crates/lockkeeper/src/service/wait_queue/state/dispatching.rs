@@ -18,8 +18,8 @@ pub(super) struct DispatcherState {
     pub(super) is_running: bool,
     /// The pause before the next attempt.
     pub(super) pause: Option<DispatcherPause>,
-    /// Whether a semaphore's total has changed since the last attempt began. That ends the pause after a busy reply.
-    pub(super) has_new_total: bool,
+    /// Whether a semaphore's stored total may differ from the latest one. That ends the pause after a busy reply.
+    pub(super) must_declare_total: bool,
     /// Set with a pause that waits for signals, if the waiter has a ticket.
     pub(super) countdown: Option<Countdown>,
     /// When the attempt in flight began. A waiter that times out uses this to tell an unreachable server from a busy

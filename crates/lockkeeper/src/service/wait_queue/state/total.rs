@@ -15,7 +15,7 @@ impl QueueState {
 
         self.total_permits = request.total_permits;
         if self.has_waiters() || self.direct_attempts > 0 {
-            self.dispatcher.has_new_total = true;
+            self.dispatcher.must_declare_total = true;
             self.fail_exceeding_total();
             self.wake_dispatcher();
         }
