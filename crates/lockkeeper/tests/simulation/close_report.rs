@@ -59,3 +59,25 @@ async fn it_omits_a_lock_that_is_left_to_expire_while_the_keeper_closes() {
     assert_eq!(freed.len(), 1, "{freed:?}");
     other.mutex(&freed[0]).try_lock().await.unwrap().unlock().await.unwrap();
 }
+
+#[test(paused)]
+async fn an_earlier_release_of_other_permits_does_not_count() {
+    let keeper = Keeper::embedded();
+    let semaphore = |name| keeper.semaphore(name).permits(2).lease(Lease::fixed(secs(30)));
+    let guards = [
+        semaphore("a").acquire().await.unwrap(),
+        semaphore("b").acquire().await.unwrap(),
+    ];
+    for name in ["a", "b"] {
+        semaphore(name).acquire().await.unwrap().unlock().await.unwrap();
+    }
+    EagerTask::start(async move {
+        drop(select_all(guards.iter().map(|guard| guard.lost().boxed())).await);
+        let left = guards.map(|guard| guard.leave_to_expire().is_ok());
+        assert_ne!(left[0], left[1]);
+    });
+
+    let freed = keeper.close().await.freed;
+
+    assert_eq!(freed.len(), 1, "{freed:?}");
+}
