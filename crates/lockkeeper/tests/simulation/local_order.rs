@@ -73,18 +73,15 @@ async fn the_replies_to_later_pollers_do_not_end_the_pause_of_the_first() {
 #[test(paused, model = SESSION_STORES)]
 async fn a_delayed_caller_behind_the_head_does_not_bring_an_old_total_back(store: Store) {
     for delay in (300..=900).step_by(10) {
-        for slow_reply in [0, 150] {
-            assert_eq!(
-                total_after(store, ms(delay), ms(slow_reply)).await,
-                3,
-                "{delay} {slow_reply}"
-            );
+        for (slow_reply, only_tries) in [(0, false), (150, false), (0, true)] {
+            let total = total_after(store, ms(delay), ms(slow_reply), only_tries).await;
+            assert_eq!(total, 3, "{delay} {slow_reply} {only_tries}");
         }
     }
 }
 
 /// Lowers the total from 5 to 3 while a caller that declares 5 is delayed. Later replies take `slow_reply` longer.
-async fn total_after(store: Store, delay: Duration, slow_reply: Duration) -> i64 {
+async fn total_after(store: Store, delay: Duration, slow_reply: Duration, only_tries: bool) -> i64 {
     let fleet = Fleet::on(store);
     let stored = fleet.keeper().semaphore("a");
     let (link, keeper) = fleet.process(Keeper::builder());
@@ -100,7 +97,13 @@ async fn total_after(store: Store, delay: Duration, slow_reply: Duration) -> i64
     let _head = spawn(async move { head.acquire().await });
     sleep(ms(1)).await;
     let delay = link.on(Matcher::requests()).times(1).delay_requests(delay);
-    let _delayed = spawn(async move { delayed.acquire().await });
+    let _delayed = spawn(async move {
+        if only_tries {
+            delayed.try_acquire().await
+        } else {
+            delayed.acquire().await
+        }
+    });
     delay.fired().await;
 
     sleep(ms(300)).await;

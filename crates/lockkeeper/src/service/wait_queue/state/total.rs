@@ -21,6 +21,14 @@ impl QueueState {
         }
     }
 
+    /// Notes that a direct attempt has ended in any way. It may have stored an old total.
+    pub(crate) fn note_sent_total(&mut self, request: &Request) {
+        if self.has_other_total(request) && (self.has_waiters() || self.direct_attempts > 0) {
+            self.dispatcher.must_declare_total = true;
+            self.wake_dispatcher();
+        }
+    }
+
     /// Whether `request` declares another total than the one that the queue has noted last.
     pub(super) fn has_other_total(&self, request: &Request) -> bool {
         request.total_permits.is_some_and(|own| self.total_permits != Some(own))
