@@ -262,8 +262,11 @@ async fn a_failover_is_not_paused() {
 
     site.crash(MASTER);
     wait_until("the failover", || site.master_for("free") == REPLICA).await;
+    // The other sentinels hear of it within a second.
+    sleep(secs(1)).await;
 
-    assert_acquires_without_pause(&keeper).await;
+    let (result, took) = timed(keeper.mutex("free").lock()).await;
+    assert!(result.is_ok() && took < ms(100), "{result:?} {took:?}");
 }
 
 /// As behind a load balancer, which leads to a promoted replica after a failover.
