@@ -13,7 +13,7 @@
 
 use std::mem::DropGuard;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
@@ -25,6 +25,7 @@ use crate::base::clock::{AtomicMoment, Moment};
 use crate::base::name::Name;
 use crate::base::random::HashMap;
 use crate::base::timeouts::RetryDeadline;
+use crate::base::{read_lock, write_lock};
 use crate::engine::{Cause, Engine, StepError};
 
 /// The number of slots of most [`RequestClass`]es, and of direct slots.
@@ -177,10 +178,10 @@ impl TrafficTable {
         if shard == 0 {
             return Arc::clone(&self.first);
         }
-        if let Some(known) = self.others.read().unwrap_or_else(PoisonError::into_inner).get(&shard) {
+        if let Some(known) = read_lock(&self.others).get(&shard) {
             return Arc::clone(known);
         }
-        let mut others = self.others.write().unwrap_or_else(PoisonError::into_inner);
+        let mut others = write_lock(&self.others);
         Arc::clone(others.entry(shard).or_default())
     }
 }

@@ -45,7 +45,7 @@ pub(crate) struct ScanPosition {
     pass: ScanPass,
     /// The current server's own `SCAN` cursor.
     cursor: u64,
-    /// With Sentinel, how many failovers the client had seen when the scan began. `None` before the first page.
+    /// How many changes of master the client had seen when the scan began. `None` before the first page.
     ///
     /// A `SCAN` cursor is valid only on the server that returned it, so the listing fails if this count changes.
     failovers: Option<u64>,

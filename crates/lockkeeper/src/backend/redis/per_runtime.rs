@@ -1,11 +1,12 @@
 //! One connection for each tokio runtime that needs it.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 
 use tokio::runtime::Handle;
 
 use super::reconnecting::ReconnectingConnection;
 use super::server::Server;
+use crate::base::{read_lock, write_lock};
 
 /// Connections to one server, each of which is driven by the runtime that uses it.
 #[derive(Default)]
@@ -15,11 +16,11 @@ impl PerRuntime {
     pub(super) fn on(&self, runtime: &Handle, server: &Arc<Server>) -> Arc<ReconnectingConnection> {
         let id = runtime.id();
         let find = |all: &[Arc<ReconnectingConnection>]| all.iter().find(|one| one.runtime.id() == id).cloned();
-        if let Some(found) = find(&self.0.read().unwrap_or_else(PoisonError::into_inner)) {
+        if let Some(found) = find(&read_lock(&self.0)) {
             return found;
         }
 
-        let mut all = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut all = write_lock(&self.0);
         if let Some(found) = find(&all) {
             return found;
         }
@@ -32,6 +33,6 @@ impl PerRuntime {
     }
 
     pub(super) fn all(&self) -> Vec<Arc<ReconnectingConnection>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        read_lock(&self.0).clone()
     }
 }

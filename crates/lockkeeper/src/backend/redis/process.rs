@@ -15,7 +15,6 @@ use super::connection::Connection;
 use super::naming::{connection_name, parse_name};
 use super::reconnecting::ReconnectingConnection;
 use super::reply::{any_text, field, info_field, not_understood};
-use crate::base::clock::Moment;
 use crate::base::lease::whole_milliseconds;
 use crate::base::process::ProcessId;
 use crate::engine::{KnownProcess, PROCESS_RECORD_INTERVAL, ProcessList, ProcessRequest, StepError};
@@ -99,7 +98,7 @@ pub(super) fn perform(
 }
 
 fn server_seconds(connection: &Connection) -> u64 {
-    connection.offset.server_time(Moment::of(&*connection.server.clock)) / 1_000_000
+    connection.offset.server_time(connection.server.now()) / 1_000_000
 }
 
 /// When the server has started, unless every keeper has had the time to connect again, or the server does not say.

@@ -10,10 +10,9 @@
 //! Its [`ConnectPace`] says when an attempt may start.
 
 use std::ops::Deref;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
-use std::time::Duration;
+use std::sync::{Arc, RwLock, Weak};
 
-use futures_util::FutureExt;
+use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -23,7 +22,8 @@ use super::connection::Connection;
 use super::server::Server;
 use crate::base::task::spawn;
 use crate::base::timeouts::NO_REPLY_AFTER;
-use crate::connect::{AttemptSuccess, ConnectPace, ConnectUrgency, Race, SilentConnection};
+use crate::base::{read_lock, write_lock};
+use crate::connect::{AttemptSuccess, ConnectPace, ConnectUrgency, SilentConnection};
 use crate::engine::{Cause, StepError};
 
 type ConnectResult = Result<Arc<Connection>, StepError>;
@@ -65,17 +65,9 @@ impl ReconnectingConnection {
         })
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, ReconnectState> {
-        self.state.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, ReconnectState> {
-        self.state.write().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The open connection, if there is one.
     pub(super) fn current(&self) -> Option<Arc<Connection>> {
-        self.read().open_connection()
+        read_lock(&self.state).open_connection()
     }
 
     /// Returns the current connection, or connects before `until`. A failed attempt is reported without a retry.
@@ -132,13 +124,13 @@ impl ReconnectingConnection {
 
     /// Whether there is neither an open connection nor a running attempt.
     pub(super) fn is_down(&self) -> bool {
-        let state = self.read();
+        let state = read_lock(&self.state);
         state.open_connection().is_none() && !self.pace.is_connecting()
     }
 
     /// Drops a connection to a retired master, and forgets that master's errors if the keeper `has_moved`.
     pub(super) fn reset(&self, has_moved: bool) {
-        let mut state = self.write();
+        let mut state = write_lock(&self.state);
         state.connection = state.open_connection();
         if has_moved {
             self.pace.reset();
@@ -152,7 +144,7 @@ impl ReconnectingConnection {
     ///
     /// Returns when the caller should call again.
     fn start_connecting(self: &Arc<Self>, silent: Option<u64>, urgency: ConnectUrgency) -> Instant {
-        let mut state = self.write();
+        let mut state = write_lock(&self.state);
         state.connection = state.open_connection();
 
         let current = state.connection.clone();
@@ -188,7 +180,7 @@ impl ReconnectingConnection {
 
     /// Makes the result of an attempt the current connection.
     fn store(&self, connection: &Arc<Connection>) -> AttemptSuccess {
-        match self.write().connection.replace(Arc::clone(connection)) {
+        match write_lock(&self.state).connection.replace(Arc::clone(connection)) {
             Some(previous) if previous.id == connection.id => AttemptSuccess::LateReply(as_silent(connection)),
             // The handshake could not tell whether the server has restarted.
             Some(_silent) if self.server.master.run().is_err() => {
@@ -201,7 +193,7 @@ impl ReconnectingConnection {
 
     /// Pings a connection in the background, and starts to replace it if it stays silent.
     fn probe(self: &Arc<Self>, connection: &Arc<Connection>) {
-        let mut state = self.write();
+        let mut state = write_lock(&self.state);
         if state.probe.strong_count() > 0 {
             return;
         }
@@ -236,25 +228,19 @@ fn as_silent(connection: &Connection) -> SilentConnection {
 /// So a server that is only slow keeps its connection.
 async fn connect_beside(silent: Option<Arc<Connection>>, server: &Arc<Server>, pace: &ConnectPace) -> ConnectResult {
     let replies = silent.as_ref().map(|silent| silent.replies());
-    if silent.is_some() {
+    let opening = Connection::open(server, pace).map_ok(Arc::new);
+    let result = if let Some(silent) = &silent {
         server.master.note_overdue_connection();
-    }
 
-    // The race numbers its candidates, and starts them all at once. Candidate 0 is the silent connection, if there is
-    // one, and the last candidate is the new connection.
-    //
-    // The race ends with the first `Ok`. A failure to connect must end it too, because the ping may never return. So
-    // each result is wrapped in another `Ok`.
-    let attempt = |candidate| match &silent {
-        // Send a ping instead of waiting for the reply to the unanswered request. That request's caller may have given
-        // up, and its late reply would then be discarded without being counted in `replies`.
-        Some(silent) if candidate == 0 => silent.ping().map(|()| Ok(Ok(Arc::clone(silent)))).boxed(),
-        _ => Connection::open(server, pace)
-            .map(|opened| Ok(opened.map(Arc::new)))
-            .boxed(),
+        // The caller of the unanswered request may have given up, and then its late reply would not be counted.
+        tokio::select! {
+            biased;
+            () = silent.ping() => Ok(Arc::clone(silent)),
+            opened = opening => opened,
+        }
+    } else {
+        opening.await
     };
-    let race = Race::staggered(Duration::ZERO).run(1 + usize::from(silent.is_some()), attempt);
-    let result = race.await.expect("the last candidate always has a result");
 
     let server = server.config.server();
     match (silent, &result) {

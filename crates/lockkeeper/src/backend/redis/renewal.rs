@@ -179,7 +179,7 @@ fn renew_once<'a>(
             }
             (reply.status == status::DONE).then_some(Reply::Renewed(results))
         };
-        let result = run(connection, &call, sent, &parse).await;
+        let result = run(connection, &call, sent, None, &parse).await;
 
         // A request that was answered, or never sent, cannot run later, so a revocation need not wait for its use-by.
         // Any other request still counts as unanswered.

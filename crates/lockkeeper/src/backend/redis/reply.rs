@@ -93,7 +93,7 @@ pub(super) enum Role {
 }
 
 impl Role {
-    /// Interprets the field `role` of the reply to `HELLO`. A proxy may leave it out, and then counts as a master.
+    /// Interprets the role that a server names. A proxy may leave it out, and then counts as a master.
     pub(super) fn reported(role: Option<&str>) -> Self {
         match role {
             Some("replica" | "slave") => Self::Replica,

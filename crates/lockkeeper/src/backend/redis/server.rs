@@ -3,18 +3,18 @@
 //! A [`Server`] has the configuration and the current master, and collects what the connections learn about the
 //! server. [`ServerOffset`] estimates the server's clock, which the client needs to give each request a use-by.
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Once};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use futures_util::future::BoxFuture;
 
 use super::config::RedisConfig;
-use super::confirmation::{Verdict, Warnings};
+use super::confirmation::Verdict;
 use super::contention::Contention;
-use super::eviction::EvictionWarning;
 use super::master::membership::KnownNodes;
 use super::master::{Alerts, CurrentMaster};
 use super::sentinel::Sentinels;
+use super::warnings::{Warning, Warnings};
 use crate::base::clock::{Clock, Moment};
 use crate::base::timeouts::ReplyPace;
 use crate::engine::StepError;
@@ -37,23 +37,16 @@ pub(super) struct Server {
     /// The cluster to which this server must belong.
     pub(super) cluster: Option<Arc<KnownNodes>>,
     pub(super) cluster_voters: Option<ClusterVoters>,
-    pub(super) replica_warning: Once,
-    pub(super) confirmation_warnings: Arc<Warnings>,
     /// `None` if the connections serve no locks, like those of the doctor.
-    pub(super) eviction_warning: Option<Arc<EvictionWarning>>,
+    pub(super) warnings: Option<Arc<Warnings>>,
     /// Whether the address is known to be a sharding proxy, which spreads the keys over several servers.
     ///
     /// One script cannot reach keys on different servers, so the holds of different names are then renewed separately.
     is_spread: AtomicBool,
-    round_trips: AtomicU64,
 }
 
 impl Server {
-    pub(super) fn new(config: RedisConfig, clock: Arc<dyn Clock>) -> Self {
-        Self::with_alerts(config, clock, Arc::default())
-    }
-
-    pub(super) fn with_alerts(config: RedisConfig, clock: Arc<dyn Clock>, alerts: Arc<Alerts>) -> Self {
+    pub(super) fn new(config: RedisConfig, clock: Arc<dyn Clock>, alerts: Arc<Alerts>) -> Self {
         let master = CurrentMaster::new(&config, &clock, alerts);
         let sentinels = |group| Arc::new(Sentinels::new(&config, group, Arc::clone(&master)));
         Self {
@@ -66,17 +59,14 @@ impl Server {
             has_failed_to_connect: AtomicBool::new(false),
             cluster: None,
             cluster_voters: None,
-            replica_warning: Once::new(),
-            confirmation_warnings: Arc::new(Warnings::new()),
-            eviction_warning: None,
+            warnings: None,
             is_spread: AtomicBool::new(false),
-            round_trips: AtomicU64::new(0),
         }
     }
 
     /// Whether replicas must confirm writes, as far as is known.
     pub(super) fn has_replicas(&self) -> bool {
-        self.master.get().confirmer.has_replicas()
+        self.master.get().confirmer.rule().has_replicas()
     }
 
     /// Describes the server for a message. Behind sentinels, this includes the master's last known address.
@@ -86,6 +76,12 @@ impl Server {
             return self.config.server();
         }
         self.config.clone().announcing(&master.config).server()
+    }
+
+    pub(super) fn warn(&self, warning: Warning) {
+        if let Some(warnings) = &self.warnings {
+            warnings.log(&self.config, warning);
+        }
     }
 
     pub(super) fn now(&self) -> Moment {
@@ -115,11 +111,7 @@ impl Server {
     }
 
     pub(super) fn count_request(&self) {
-        self.round_trips.fetch_add(1, Ordering::Relaxed);
-    }
-
-    pub(super) fn round_trips(&self) -> u64 {
-        self.round_trips.load(Ordering::Relaxed)
+        self.master.alerts.round_trips.fetch_add(1, Ordering::Relaxed);
     }
 }
 

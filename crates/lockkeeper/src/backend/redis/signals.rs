@@ -28,9 +28,9 @@ use super::connection::Connection;
 use super::refusal::server_refused;
 use super::reply::text;
 use super::server::Server;
+use super::warnings::Warning;
 use crate::backend::recipes::message::Message;
 use crate::backend::recipes::script::PubSubKind;
-use crate::base::SETUP_TARGET;
 use crate::base::random::{HashMap, HashSet};
 use crate::base::task::spawn;
 use crate::base::timeouts::{Backoff, PING_INTERVAL};
@@ -58,7 +58,6 @@ pub(super) fn start(server: &Arc<Server>, pace: &Arc<ConnectPace>, keeper: &Hand
         dirty: HashSet::default(),
         subscribed: HashSet::default(),
         refused: HashMap::default(),
-        has_warned: false,
     };
     spawn(keeper, subscriber.run(Arc::downgrade(&table)));
     table
@@ -77,8 +76,6 @@ struct Subscriber {
     subscribed: HashSet<Arc<str>>,
     /// The subscriptions that the server refused on the current connection.
     refused: HashMap<Arc<str>, RefusedSubscription>,
-    /// Whether a refusal was logged. Only the first one is.
-    has_warned: bool,
 }
 
 struct RefusedSubscription {
@@ -226,9 +223,9 @@ impl Subscriber {
 
     /// Sends one command for each channel and notes the replies. Returns `None` if the connection is unusable.
     ///
-    /// Only some versions of the driver take the confirmation of `SUNSUBSCRIBE` for a reply, but all pass it to the
-    /// push handler. So unsubscribes go last, and only the handler expects their confirmations. If the server refuses
-    /// one, the wait times out, and closing the connection ends that subscription.
+    /// The driver passes the confirmation of `SUNSUBSCRIBE` to the push handler, but does not count it as a reply. So
+    /// unsubscribes go last, and only the handler expects their confirmations. If the server refuses one, the wait
+    /// times out, and closing the connection ends that subscription.
     async fn send_batch(&mut self, connection: &Connection, pushes: &PushState, batch: Vec<Arc<str>>) -> Option<()> {
         let (subscribe, confirmation, unsubscribe) = match self.server.config.pub_sub {
             PubSubKind::Ordinary => ("SUBSCRIBE", PushKind::Subscribe, "UNSUBSCRIBE"),
@@ -284,17 +281,10 @@ impl Subscriber {
         refused.retry_at = now + refused.backoff.next();
 
         // A redirect, or a server that is still loading, is no reason to use up the only warning.
-        let is_passing = matches!(
-            server_refused(&self.server.config, error).cause,
-            Cause::Refused(Refusal::Slot | Refusal::NotReady, _)
-        );
-        if !is_passing && !std::mem::replace(&mut self.has_warned, true) {
+        let cause = server_refused(&self.server.config, error).cause;
+        if !matches!(cause, Cause::Refused(Refusal::Slot | Refusal::NotReady, _)) {
             let error = format!("{} {}", error.code(), error.details().unwrap_or_default());
-            tracing::warn!(
-                target: SETUP_TARGET,
-                server = %self.server.config.server(), %error,
-                "the server refused a subscription; waiters poll instead"
-            );
+            self.server.warn(Warning::SubscriptionRefused(error));
         }
     }
 }

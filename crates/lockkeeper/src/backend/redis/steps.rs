@@ -94,8 +94,8 @@ async fn check_pause(connection: &Connection, step: &Acquire) -> Result<(), Step
     }
 
     let expired = Window { use_by: 0, timeout: 0 };
-    let (script, command) = calls_of(step.target.spec).acquire(step, expired)?;
-    let reply = connection.evaluate(script, &command).await;
+    let call = calls_of(step.target.spec).acquire(step, expired)?;
+    let reply = connection.evaluate(&call, None).await;
     reply.map_err(|error| StepError::none(error.cause))?;
 
     let may_acquire = server.master.check_pause(&server.description())?;
@@ -112,7 +112,7 @@ async fn acquire_in_general(
 ) -> Result<Answer, StepError> {
     let call = calls_of(step.target.spec).acquire(step, window)?;
     let parse = |reply: &ScriptReply<'_>| parse_acquired(reply).map(Reply::Acquired);
-    let answer = run_write(connection, &call, sent, wait, &parse).await?;
+    let answer = run(connection, &call, sent, wait, &parse).await?;
     if let Reply::Acquired(Acquired::Busy(_)) = answer.reply {
         connection.server.contention.note(&step.target.name, sent);
     }
@@ -158,21 +158,19 @@ pub(super) async fn release(connection: &Connection, step: &Release) -> Result<A
             _ => return None,
         }))
     };
-    run(connection, &call, connection.server.now(), &parse).await
+    run(connection, &call, connection.server.now(), None, &parse).await
 }
 
 pub(super) async fn force_release(connection: &Connection, target: &Target) -> Result<Answer, StepError> {
     let call = calls_of(target.spec).force_release(target)?;
     let parse = |reply: &ScriptReply<'_>| Some(Reply::ForceReleased(reply.status == status::DONE));
-    run(connection, &call, connection.server.now(), &parse).await
+    run(connection, &call, connection.server.now(), None, &parse).await
 }
 
 pub(super) async fn return_ticket(connection: &Connection, step: &ReturnTicket) -> Result<Answer, StepError> {
     let call = return_ticket_call(step);
-    run(connection, &call, connection.server.now(), &|_| {
-        Some(Reply::TicketReturned)
-    })
-    .await
+    let parse = |_: &ScriptReply<'_>| Some(Reply::TicketReturned);
+    run(connection, &call, connection.server.now(), None, &parse).await
 }
 
 pub(super) async fn operate(
@@ -191,7 +189,7 @@ pub(super) async fn operate(
         let outcome = calls.outcome(step.action, reply.rest)?;
         (reply.status == status::DONE).then_some(Reply::Operated(outcome))
     };
-    let result = run_write(connection, &call, sent, wait, &parse).await;
+    let result = run(connection, &call, sent, wait, &parse).await;
     if result.as_ref().err().is_none_or(StepError::is_final) {
         request.answered();
     }
@@ -206,21 +204,11 @@ pub(super) fn run<'a>(
     connection: &'a Connection,
     call: &'a ScriptCall,
     sent: Moment,
-    parse: &'a ReplyParser<'_>,
-) -> BoxFuture<'a, Result<Answer, StepError>> {
-    run_write(connection, call, sent, None, parse)
-}
-
-/// Like [`run`], for a script whose write replicas may have to confirm.
-fn run_write<'a>(
-    connection: &'a Connection,
-    (script, command): &'a ScriptCall,
-    sent: Moment,
     wait: Option<&'a PipelinedWait<'_>>,
     parse: &'a ReplyParser<'_>,
 ) -> BoxFuture<'a, Result<Answer, StepError>> {
     Box::pin(async move {
-        let value = connection.evaluate_write(script, command, wait).await?;
+        let value = connection.evaluate(call, wait).await?;
         let reply = ScriptReply::parse(&value)?;
         let server_time = reply.server_time;
         connection.offset.learn(server_time, sent, connection.server.now());

@@ -43,10 +43,10 @@ pub(super) async fn acquire(
         return Ok(None);
     }
 
-    let Some((script, command)) = calls_of(step.target.spec).acquire_uncontended(step, window) else {
+    let Some(call) = calls_of(step.target.spec).acquire_uncontended(step, window) else {
         return Ok(None);
     };
-    let reply = connection.evaluate_write(script, &command, wait).await?;
+    let reply = connection.evaluate(&call, wait).await?;
 
     let now = connection.server.now();
     match reply {
@@ -82,9 +82,9 @@ pub(super) async fn release(connection: &Connection, step: &Release) -> Result<O
     }
 
     let receivers = if step.target.spec == &PLAIN_MUTEX {
-        let (script, command) = plain_mutex::release_uncontended_call(step);
+        let call = plain_mutex::release_uncontended_call(step);
         // `status::DECLINED` is negative, and so becomes `None`.
-        number(&connection.evaluate(script, &command).await?)
+        number(&connection.evaluate(&call, None).await?)
     } else {
         release_natively(connection, step).await?
     };
@@ -130,8 +130,7 @@ async fn release_natively(connection: &Connection, step: &Release) -> Result<Opt
 ///
 /// An error is ignored, because the caller's release has already succeeded. The waiters then rely on their timers.
 async fn serve_waiters(connection: &Connection, step: &Release) -> Option<u64> {
-    let (script, command) = mutex::serve_waiters_call(step);
-    let reply = connection.evaluate(script, &command).await.ok()?;
+    let reply = connection.evaluate(&mutex::serve_waiters_call(step), None).await.ok()?;
     let reply = ScriptReply::parse(&reply).ok()?;
     number(reply.rest.first()?).filter(|_| reply.status == status::DONE)
 }

@@ -4,12 +4,13 @@
 //! A test compares the table in `guide/monitoring.md` with this file.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{OnceLock, PoisonError, RwLock};
+use std::sync::{OnceLock, RwLock};
 
 use metrics::{Counter, Histogram, Recorder, counter, histogram, with_recorder};
 
 use super::{Counted, Label, Timed};
 use crate::base::random::HashMap;
+use crate::base::{read_lock, write_lock};
 
 /// The counters and histograms of one recorder.
 ///
@@ -37,11 +38,11 @@ impl MetricHandles {
     /// Calls `record` with these handles, or with those of a label.
     pub(super) fn with_label(&self, label: Label, record: impl FnOnce(&Self)) {
         let Some(text) = label else { return record(self) };
-        if let Some(handles) = self.labelled.read().unwrap_or_else(PoisonError::into_inner).get(text) {
+        if let Some(handles) = read_lock(&self.labelled).get(text) {
             return record(handles);
         }
 
-        let mut labelled = self.labelled.write().unwrap_or_else(PoisonError::into_inner);
+        let mut labelled = write_lock(&self.labelled);
         record(labelled.entry(text).or_insert_with(|| Self::register(label)));
     }
 

@@ -3,7 +3,7 @@
 use std::assert_matches;
 use std::time::Duration;
 
-use futures_util::future::select_all;
+use futures_util::future::{select_all, try_join_all};
 use lockkeeper::{Effect, Error, Lease, MutexGuard};
 use lockkeeper_redis_model::{Entrance, Fault, Step};
 use tokio::time::{sleep, timeout};
@@ -105,6 +105,20 @@ async fn a_silent_connection_is_replaced_though_nobody_waits_long() {
     }
     let made = site.accepted_connections() - connections;
     assert!(made < 5, "{made} new connections replaced one that was only slow");
+}
+
+#[test(paused)]
+async fn many_callers_share_one_attempt_to_connect() {
+    let site = Site::new(Setup::Server, 0);
+    let client = used_keeper(&site, "").await;
+    site.kill_clients(MASTER);
+    sleep(secs(1)).await;
+    let before = site.accepted_connections();
+
+    let mutexes: Vec<_> = (0..100).map(|number| client.mutex(format!("lock{number}"))).collect();
+    let _guards = try_join_all(mutexes.iter().map(|mutex| mutex.lock())).await.unwrap();
+
+    assert_eq!(site.accepted_connections() - before, 1);
 }
 
 /// Each reply takes longer than the 250 ms after which a request is hedged, but comes before a new connection is open.

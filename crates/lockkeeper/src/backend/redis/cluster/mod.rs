@@ -257,7 +257,7 @@ impl Engine for ClusterEngine {
     }
 
     fn round_trips(&self) -> u64 {
-        self.shards.round_trips()
+        self.shards.alerts.round_trips.load(Ordering::Relaxed)
     }
 }
 

@@ -14,7 +14,7 @@ use crate::backend::redis::RedisEngine;
 use crate::backend::redis::confirmation::{
     IN_TOUCH_WITHIN, KnownReplica, Objection, POLL_INTERVAL, Question, Sighting, Verdict, heard_by, unless_refused_by,
 };
-use crate::backend::redis::refusal::server_refused;
+use crate::backend::redis::refusal::unless_refused;
 use crate::backend::redis::reply::{HostAndPort, text, time_reply};
 use crate::base::task::join_all;
 
@@ -33,13 +33,11 @@ async fn view_of(master: &RedisEngine) -> Option<Result<NodeView, Question>> {
     commands.cmd("CLUSTER").arg("NODES").cmd("TIME");
 
     let connection = master.connection_for_poll(until).await?;
-    match &connection.request_all(&commands, until).await.ok()?[..] {
-        [Value::ServerError(error), ..] => {
-            let error = server_refused(&master.server.config, error);
-            (!error.is_transient()).then_some(Err("CLUSTER NODES"))
-        }
-        [nodes, time] => NodeView::parse(nodes, time).map(Ok),
-        _ => None,
+    let replies = connection.request_all(&commands, until).await.ok()?;
+    let [nodes, time] = replies.first_chunk()?;
+    match unless_refused(&master.server.config, nodes) {
+        Ok(nodes) => NodeView::parse(nodes, time).map(Ok),
+        Err(error) => (!error.is_transient()).then_some(Err("CLUSTER NODES")),
     }
 }
 

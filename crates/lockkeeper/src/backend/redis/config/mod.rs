@@ -77,6 +77,15 @@ impl SentinelConfig {
     pub(crate) fn majority(&self) -> usize {
         self.hosts.len() / 2 + 1
     }
+
+    fn description(&self) -> String {
+        let hosts: Vec<_> = self.hosts.iter().map(|(host, port)| authority(host, *port)).collect();
+        let (hosts, master) = (hosts.join(","), &self.master);
+        match &self.announced {
+            Some(address) => format!("{address} (the address that the sentinels {hosts} announce for {master})"),
+            None => format!("{master} of {hosts}"),
+        }
+    }
 }
 
 /// Which replicas must confirm a grant, a renewal or a similar write. The URL's `replicas` sets it.
@@ -284,24 +293,7 @@ impl RedisConfig {
     /// Describes the server for messages: its host and port, its socket path, or the master's name and the sentinels.
     pub(crate) fn server(&self) -> String {
         match (&self.sentinels, self.host_and_port()) {
-            (
-                Some(SentinelConfig {
-                    master,
-                    hosts,
-                    announced,
-                    ..
-                }),
-                _,
-            ) => {
-                let hosts: Vec<_> = hosts.iter().map(|(host, port)| authority(host, *port)).collect();
-                let hosts = hosts.join(",");
-                match announced {
-                    Some(address) => {
-                        format!("{address} (the address that the sentinels {hosts} announce for {master})")
-                    }
-                    None => format!("{master} of {hosts}"),
-                }
-            }
+            (Some(sentinels), _) => sentinels.description(),
             (None, Some((host, port))) => authority(host, port),
             (None, None) => self.info.addr().to_string(),
         }

@@ -10,14 +10,15 @@
 
 mod census;
 mod evidence;
+mod lateness;
 mod poll;
 mod round;
 mod rule;
 #[cfg(test)]
 mod tests;
 mod verdict;
-mod warning;
 
+use std::mem::DropGuard;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -26,17 +27,16 @@ use futures_util::future::{BoxFuture, join};
 use tokio::time::{Instant, timeout, timeout_at};
 
 pub(crate) use self::census::{Census, CensusDetail, ListedReplica, ReplicaLink};
+use self::lateness::LateConfirmations;
 pub(crate) use self::poll::{POLL_INTERVAL, SharedPoll, unless_refused_by};
 pub(crate) use self::round::{Rounds, unless_question_refused};
 use self::round::{next_round, note_wait, take_census};
-use self::rule::Rule;
-pub(crate) use self::rule::{Wait, WaitReply};
+pub(crate) use self::rule::{Rule, Wait, WaitReply};
 pub(crate) use self::verdict::{IN_TOUCH_WITHIN, KnownReplica, Objection, Question, Sighting, Verdict, heard_by};
-use self::warning::LateConfirmations;
-pub(crate) use self::warning::{Warning, Warnings};
 use super::config::Confirmation;
+use super::warnings::Warning;
 use crate::base::clock::Moment;
-use crate::base::lock;
+use crate::base::{Locked, lock};
 use crate::engine::{Acquired, Action, Answer, Cause, NewTtl, Renewed, Reply, Step, StepError};
 
 /// One connection to a master. An error that is not transient means that a server refuses the command.
@@ -80,34 +80,13 @@ impl Confirmer {
         }
     }
 
-    /// Whether writes need a confirmation, as far as is known.
-    pub(crate) fn has_replicas(&self) -> bool {
-        lock(&self.rule).has_replicas()
-    }
-
-    /// The `WAIT` to send together with a step. `None` unless all replicas are expected to confirm at once.
-    pub(crate) fn wait_to_pipeline(&self) -> Option<Wait> {
-        lock(&self.rule).wait_to_pipeline()
-    }
-
-    /// Stops pipelining until a round has confirmed a write.
-    pub(crate) fn note_late_batch(&self) {
-        lock(&self.rule).note_late_batch();
-    }
-
-    /// Notes that there are at least this many replicas, before any census.
-    pub(crate) fn expect_replicas(&self, replicas: u32) {
-        lock(&self.rule).expect_replicas(replicas);
-    }
-
-    /// Notes the replies to a census that was sent at `asked`.
-    pub(crate) fn note_census(&self, census: &Census, asked: Moment) {
-        lock(&self.rule).note_census(census, asked);
+    pub(crate) fn rule(&self) -> Locked<'_, Rule> {
+        lock(&self.rule)
     }
 
     /// Why writes do not count, if the latest `WAIT` has fallen short.
     pub(crate) fn shortfall(&self, now: Moment) -> Option<Cause> {
-        let rule = lock(&self.rule);
+        let rule = self.rule();
         rule.shortfall(now).map(|_| rule.unconfirmed(now))
     }
 
@@ -158,17 +137,20 @@ pub(crate) async fn confirmed(
         return Ok(request.await?.0);
     }
 
-    let rule = &connection.confirmer().rule;
     let sent = connection.now();
-
     let needs_census = {
-        let mut rule = lock(rule);
+        let mut rule = connection.confirmer().rule();
         rule.begin_step(sent);
         rule.needs_census(sent)
     };
 
-    let mut unconfirmed = UnconfirmedGrant(None);
-    let request = request.inspect_ok(|(answer, _)| unconfirmed.0 = has_written(&answer.reply).then_some(step));
+    // A guard marks the grant for revocation, which also covers a timeout and a cancellation.
+    let mut unconfirmed = DropGuard::new(None, |step: Option<&Step>| {
+        if let Some(Step::Acquire(acquire)) = step {
+            acquire.requests.undo();
+        }
+    });
+    let request = request.inspect_ok(|(answer, _)| *unconfirmed = has_written(&answer.reply).then_some(step));
 
     // The census travels right behind the step, so it costs no round trip. If it fails, the round takes another.
     let (mut answer, pipelined) = if needs_census {
@@ -183,7 +165,7 @@ pub(crate) async fn confirmed(
         confirm(Arc::clone(connection) as _, until).await
     };
     let Err(cause) = outcome else {
-        unconfirmed.0 = None;
+        *unconfirmed = None;
         return Ok(answer);
     };
 
@@ -209,7 +191,7 @@ fn is_settled(connection: &impl MasterConnection, pipelined: Option<WaitReply>, 
         note_wait(connection, reply);
     }
 
-    let rule = lock(&connection.confirmer().rule);
+    let rule = connection.confirmer().rule();
     let is_confirmed = pipelined.is_some_and(|reply| reply.confirmed >= rule.wanted(connection.now()));
     (is_confirmed || !rule.has_replicas()) && !rule.needs_census(sent)
 }
@@ -222,30 +204,19 @@ fn has_written(reply: &Reply) -> bool {
     }
 }
 
-/// Marks an acquire's owner id for revocation when it is dropped, which also covers a timeout and a cancellation.
-struct UnconfirmedGrant<'a>(Option<&'a Step>);
-
-impl Drop for UnconfirmedGrant<'_> {
-    fn drop(&mut self) {
-        if let Some(Step::Acquire(acquire)) = self.0 {
-            acquire.requests.undo();
-        }
-    }
-}
-
 /// Joins rounds until the connection's earlier writes count.
 ///
 /// It gives up shortly before `until`. The step's own timeout would blame the master instead of its replicas.
 fn confirm(connection: Arc<dyn MasterConnection>, until: Instant) -> BoxFuture<'static, Result<(), Cause>> {
     Box::pin(async move {
-        let rule = &connection.confirmer().rule;
+        let confirmer = connection.confirmer();
         let give_up = until - until.saturating_duration_since(Instant::now()) / 8;
 
         loop {
             match timeout_at(give_up, next_round(Arc::clone(&connection))).await {
-                Ok(Err(Cause::Unconfirmed { .. })) if lock(rule).is_automatic() => {}
+                Ok(Err(Cause::Unconfirmed { .. })) if confirmer.rule().is_automatic() => {}
                 Ok(outcome) => return outcome,
-                Err(_) => return Err(lock(rule).unconfirmed(connection.now())),
+                Err(_) => return Err(confirmer.rule().unconfirmed(connection.now())),
             }
         }
     })

@@ -12,12 +12,13 @@ use tokio::runtime::Handle;
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, timeout};
 
+use super::MasterConnection;
 use super::census::{Census, CensusDetail};
 use super::evidence::Evidence;
 use super::poll::POLL_INTERVAL;
 use super::rule::{Next, Stage, Wait, WaitReply};
 use super::verdict::{Objection, Verdict};
-use super::{MasterConnection, Warning};
+use crate::backend::redis::warnings::Warning;
 use crate::base::lock;
 use crate::base::task::spawn;
 use crate::base::timeouts::NO_REPLY_AFTER;
@@ -111,9 +112,7 @@ async fn run_rounds(connection: Arc<dyn MasterConnection>) {
         }
         further_rounds = match result {
             Err(Cause::Unconfirmed { .. }) if outcome.is_none() => further_rounds - 1,
-            Err(Cause::Unconfirmed { .. }) if lock(&connection.confirmer().rule).is_automatic() => {
-                ROUNDS_WITHOUT_CALLERS
-            }
+            Err(Cause::Unconfirmed { .. }) if connection.confirmer().rule().is_automatic() => ROUNDS_WITHOUT_CALLERS,
             _ => 0,
         };
         if let Some(outcome) = outcome {
@@ -128,7 +127,7 @@ async fn run_round(connection: &Arc<dyn MasterConnection>) -> Result<(), StepErr
     let mut confirmed = 0;
     loop {
         let next = {
-            let mut rule = lock(&connection.confirmer().rule);
+            let mut rule = connection.confirmer().rule();
             let had_excuse = rule.has_excuse();
             let next = rule.next(stage, confirmed, connection.now());
             if rule.has_excuse() && !had_excuse {
@@ -180,7 +179,7 @@ async fn send_wait(connection: &dyn MasterConnection, wait: Wait) -> Result<u32,
 /// Notes the reply to a `WAIT` behind a write.
 pub(super) fn note_wait(connection: &dyn MasterConnection, reply: WaitReply) {
     let confirmer = connection.confirmer();
-    let mut rule = lock(&confirmer.rule);
+    let mut rule = confirmer.rule();
     let was_short = rule.shortfall(reply.sent).is_some();
     rule.note_wait(reply);
     let has_caught_up = was_short && reply.confirmed >= reply.wait.replicas && rule.shortfall(reply.sent).is_none();
@@ -195,7 +194,7 @@ pub(super) fn take_census(connection: &dyn MasterConnection) -> BoxFuture<'_, Re
     Box::pin(async move {
         let asked = connection.now();
         if let Some(census) = unless_refused(connection, connection.census(CensusDetail::Presence).await)? {
-            connection.confirmer().note_census(&census, asked);
+            connection.confirmer().rule().note_census(&census, asked);
             if let Err(question) = census.known_to_voters {
                 connection.warn(Warning::CannotExcuse(question));
             }
@@ -207,7 +206,7 @@ pub(super) fn take_census(connection: &dyn MasterConnection) -> BoxFuture<'_, Re
 /// Turns a refusal of the master into `None` in the default mode, in which the keeper then works without confirmation.
 fn unless_refused<T>(connection: &dyn MasterConnection, result: Result<T, StepError>) -> Result<Option<T>, StepError> {
     match result {
-        Err(error) if lock(&connection.confirmer().rule).note_error(&error, connection.now()) => {
+        Err(error) if connection.confirmer().rule().note_error(&error, connection.now()) => {
             connection.warn(Warning::CannotConfirm(error));
             Ok(None)
         }
@@ -241,7 +240,7 @@ fn start_inquiry(connection: &Arc<dyn MasterConnection>) -> Arc<SetOnce<()>> {
             asked,
             received: asking.now(),
         };
-        lock(&asking.confirmer().rule).note_evidence(evidence);
+        asking.confirmer().rule().note_evidence(evidence);
     };
 
     let runtime = &connection.rounds().runtime;

@@ -121,7 +121,7 @@ struct Excuse {
 
 /// What a keeper knows about the replicas of one master.
 #[derive(Clone, Debug)]
-pub(super) struct Rule {
+pub(crate) struct Rule {
     mode: Mode,
     full_wait: Duration,
     replicas: ReplicaCount,
@@ -194,7 +194,7 @@ impl Rule {
     }
 
     /// The `WAIT` to send together with a step. `None` unless all replicas are expected to confirm at once.
-    pub(super) fn wait_to_pipeline(&self) -> Option<Wait> {
+    pub(crate) fn wait_to_pipeline(&self) -> Option<Wait> {
         let ReplicaCount { online, known, .. } = self.replicas;
         let is_healthy = matches!(self.progress, Progress::Confirmed { .. }) && self.excuse.is_none();
         (is_healthy && self.has_replicas() && online >= known).then(|| self.brief_wait(known))
@@ -216,7 +216,7 @@ impl Rule {
     }
 
     /// Whether writes need a confirmation, as far as is known.
-    pub(super) const fn has_replicas(&self) -> bool {
+    pub(crate) const fn has_replicas(&self) -> bool {
         self.replicas.known > 0 && !matches!(self.mode, Mode::Suspended { .. })
     }
 
@@ -239,7 +239,7 @@ impl Rule {
     ///
     /// It forgets only replicas that are excused, or that the voters have forgotten. Otherwise a tool that the master
     /// lists, and the voters do not know, could confirm in place of a replica that was cut off.
-    pub(super) fn note_census(&mut self, census: &Census, asked: Moment) {
+    pub(crate) fn note_census(&mut self, census: &Census, asked: Moment) {
         let before = self.replicas;
         if !self.is_automatic() || before.counted > Some(asked) {
             return;
@@ -257,7 +257,7 @@ impl Rule {
     }
 
     /// Notes that there are at least this many replicas, which does not replace a census.
-    pub(super) fn expect_replicas(&mut self, replicas: u32) {
+    pub(crate) fn expect_replicas(&mut self, replicas: u32) {
         if self.is_automatic() {
             self.set_known(self.replicas.known.max(replicas));
         }
@@ -312,7 +312,7 @@ impl Rule {
     }
 
     /// Stops pipelining until a round has confirmed a write.
-    pub(super) const fn note_late_batch(&mut self) {
+    pub(crate) const fn note_late_batch(&mut self) {
         if let Progress::Confirmed { at } = self.progress {
             self.progress = Progress::Doubtful { confirmed_at: at };
         }

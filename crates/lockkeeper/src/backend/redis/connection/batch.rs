@@ -63,7 +63,8 @@ impl<'a> PipelinedWait<'a> {
     pub(super) fn begin_call(&self) -> Option<Wait> {
         // If a script has already run, it has declined, so the name is probably busy.
         let has_declined = lock(&self.reply).take().is_some();
-        self.connection.confirmer().wait_to_pipeline().filter(|_| !has_declined)
+        let wait = self.connection.confirmer().rule().wait_to_pipeline();
+        wait.filter(|_| !has_declined)
     }
 
     pub(super) async fn send(&self, command: &Cmd, wait: Wait) -> Result<Value, StepError> {
@@ -186,7 +187,7 @@ fn begin_batch(batches: &Batches) -> Option<Batch> {
 fn end_batch(connection: &Connection, is_confirmed: bool) {
     // Only a round can excuse a replica. Further batches would just pile up their `WAIT`s, and hide a dead connection.
     if !is_confirmed {
-        connection.confirmer().note_late_batch();
+        connection.confirmer().rule().note_late_batch();
     }
 
     let mut queue = lock(&connection.batches.0);

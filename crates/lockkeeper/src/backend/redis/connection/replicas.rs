@@ -9,12 +9,13 @@ use tokio::time::{Instant, sleep_until};
 use super::Connection;
 use crate::backend::redis::confirmation::{
     Census, CensusDetail, Confirmer, ListedReplica, MasterConnection, Objection, Question, ReplicaLink, Rounds,
-    Verdict, Wait, Warning, unless_question_refused,
+    Verdict, Wait, unless_question_refused,
 };
-use crate::backend::redis::refusal::server_refused;
+use crate::backend::redis::refusal::unless_refused;
 use crate::backend::redis::reply::{
-    host_and_port, info_field, listed_replicas, not_understood, number, role_name, text,
+    Role, host_and_port, info_field, listed_replicas, not_understood, number, role_name, text,
 };
+use crate::backend::redis::warnings::Warning;
 use crate::base::clock::Moment;
 use crate::base::lease::whole_milliseconds;
 use crate::base::timeouts::{Backoff, MAX_REQUEST_TIMEOUT};
@@ -35,9 +36,9 @@ impl Connection {
 
         // In a cluster, a census also needs the node's id, which the handshake has only just brought.
         if self.server.config.of_cluster {
-            confirmer.expect_replicas(census.online());
+            confirmer.rule().expect_replicas(census.online());
         } else {
-            confirmer.note_census(&census, sent);
+            confirmer.rule().note_census(&census, sent);
         }
     }
 
@@ -67,7 +68,7 @@ impl Connection {
         if self.server.is_spread() {
             return Err(self.server.spread_error());
         }
-        if matches!(role_name(self.unless_refused(role)?), Some("slave" | "replica")) {
+        if Role::reported(role_name(unless_refused(&self.server.config, role)?)) == Role::Replica {
             let detail = format!("{} has become a replica", self.server.description());
             return Err(StepError::refused(Refusal::ReadOnly, detail));
         }
@@ -91,19 +92,12 @@ impl Connection {
 
     /// Parses a reply to `CLUSTER REPLICAS`. The outer error is transient.
     fn known_to_cluster(&self, reply: &Value) -> Result<Result<u32, Question>, StepError> {
-        match self.unless_refused(reply) {
+        match unless_refused(&self.server.config, reply) {
             Err(error) if error.is_transient() => Err(error),
             _ => {
                 let count = reply.as_sequence().and_then(|replicas| replicas.len().try_into().ok());
                 Ok(count.ok_or("CLUSTER REPLICAS"))
             }
-        }
-    }
-
-    fn unless_refused<'a>(&self, reply: &'a Value) -> Result<&'a Value, StepError> {
-        match reply {
-            Value::ServerError(error) => Err(server_refused(&self.server.config, error)),
-            reply => Ok(reply),
         }
     }
 }
@@ -223,7 +217,7 @@ impl MasterConnection for Connection {
     }
 
     fn warn(&self, warning: Warning) {
-        (self.server.confirmation_warnings).log(&self.server.config.server(), warning);
+        self.server.warn(warning);
     }
 }
 

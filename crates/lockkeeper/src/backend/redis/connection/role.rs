@@ -5,6 +5,7 @@
 
 use super::Connection;
 use crate::backend::redis::reply::Role;
+use crate::backend::redis::warnings::Warning;
 use crate::engine::StepError;
 use crate::error::Refusal;
 
@@ -17,11 +18,9 @@ impl Connection {
         }
 
         self.close();
+        self.server.warn(Warning::LedToReplica);
 
         let server = self.server.config.server();
-        self.server.replica_warning.call_once(|| {
-            tracing::warn!(%server, "the address has led to a replica; use the master's address, or redis+sentinel://");
-        });
         let detail = format!("{server} has led to a replica; use the master's address, or redis+sentinel://");
         Err(StepError::refused(Refusal::ReadOnly, detail))
     }

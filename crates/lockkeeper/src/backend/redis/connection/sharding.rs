@@ -37,9 +37,9 @@ use std::sync::atomic::Ordering;
 
 use redis::Value;
 
-use super::{Connection, FollowUps, is_script_missing};
+use super::{Connection, is_script_missing};
 use crate::backend::recipes::script::{Script, ScriptCall};
-use crate::backend::redis::refusal::server_refused;
+use crate::backend::redis::refusal::unless_refused;
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
@@ -106,32 +106,29 @@ impl Connection {
             .map_err(|error| StepError::none(error.cause))
     }
 
-    /// Runs the probe in one round trip: writes a key, looks for it on all routes, and removes it.
+    /// Writes a key, looks for it on all routes, and removes it. That is one pipeline, so that no key stays behind.
     async fn probe_round(&self, size: ProbeSize) -> Result<Sharding, StepError> {
         // The seed comes from the operating system. The thread's generator may have been given a fixed seed, by a
         // simulation or by the application, and two clients could then choose the same key.
         let mut random = fastrand::Rng::with_seed(u64::from_ne_bytes(crate::base::random::bytes()));
         let key = probe_key(random.u64(..));
 
-        // These calls are pipelined right behind the write: all the lookups, and then the removal.
-        let finds = (0..size as usize).map(|_| probe_call(&probe_key(random.u64(..)), &key, "find").1);
-        let follow_ups: Vec<_> = finds.chain([probe_call(&key, &key, "remove").1]).collect();
+        // There is nothing to remove yet, but the key's server gets the script.
+        let removal = probe_call(&key, &key, "remove");
+        self.evaluate(&removal, None).await?;
 
-        let (script, write) = probe_call(&key, &key, "write");
-        let (_, replies) = self
-            .evaluate_with(script, &write, FollowUps::Commands(&follow_ups))
-            .await?;
+        let mut calls = redis::pipe();
+        calls.add_command(probe_call(&key, &key, "write").1);
+        for _ in 0..size as usize {
+            calls.add_command(probe_call(&probe_key(random.u64(..)), &key, "find").1);
+        }
+        let replies = self.send_all(calls.add_command(removal.1)).await?;
         if replies.iter().all(|reply| *reply == FOUND) {
             return Ok(Sharding::None);
         }
 
-        let errors: Vec<_> = replies
-            .iter()
-            .filter_map(|reply| match reply {
-                Value::ServerError(error) => Some(server_refused(&self.server.config, error)),
-                _ => None,
-            })
-            .collect();
+        let refusal = |reply| unless_refused(&self.server.config, reply).err();
+        let errors: Vec<_> = replies.iter().filter_map(refusal).collect();
         if errors.iter().any(is_cross_slot) {
             self.has_refused_slots.store(true, Ordering::Relaxed);
             return Ok(Sharding::BySlot);

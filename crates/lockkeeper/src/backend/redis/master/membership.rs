@@ -10,7 +10,7 @@ use std::sync::Mutex;
 use redis::Value;
 
 use crate::backend::redis::config::RedisConfig;
-use crate::backend::redis::refusal::server_refused;
+use crate::backend::redis::refusal::unless_refused;
 use crate::backend::redis::reply::{HostAndPort, number, text};
 use crate::base::lock;
 use crate::engine::{Cause, StepError};
@@ -107,8 +107,8 @@ impl KnownNodes {
 
     /// Checks a node's reply to `CLUSTER SLOTS`. The error for a stranger is transient, as for the dead node.
     pub(in crate::backend::redis) fn admit(&self, node: &RedisConfig, slots: &Value) -> Result<(), StepError> {
-        if let Value::ServerError(error) = slots {
-            return Err(match server_refused(node, error).cause {
+        if let Err(error) = unless_refused(node, slots) {
+            return Err(match error.cause {
                 // These are the replies of a single server and of a sentinel.
                 Cause::Refused(Refusal::Other | Refusal::Unsupported, _) => outside_the_cluster(node),
                 cause => StepError::none(cause),

@@ -103,6 +103,7 @@ pub(super) struct Alerts {
     pub(super) risks: Notify,
     /// Counts the changes and the lost connections.
     pub(super) interruptions: AtomicU64,
+    pub(super) round_trips: AtomicU64,
     first_contact: SetOnce<Moment>,
 }
 
@@ -241,7 +242,7 @@ impl CurrentMaster {
             } else {
                 state.master = Master::new(config, 0, None);
             }
-            state.master.confirmer.expect_replicas(replicas);
+            state.master.confirmer.rule().expect_replicas(replicas);
             is_failover
         })
     }

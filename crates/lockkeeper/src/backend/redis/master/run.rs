@@ -6,7 +6,7 @@ use std::time::Duration;
 use redis::Value;
 
 use crate::backend::redis::config::RedisConfig;
-use crate::backend::redis::refusal::server_refused;
+use crate::backend::redis::refusal::unless_refused;
 use crate::backend::redis::reply::info_field;
 use crate::base::clock::Moment;
 use crate::engine::StepError;
@@ -50,9 +50,7 @@ impl ReportedRun {
 
     /// Like [`parse`](Self::parse), but says why a server has not told.
     pub(crate) fn from_replies(config: &RedisConfig, server: &Value, replication: &Value) -> Result<Self, StepError> {
-        if let Value::ServerError(error) = server {
-            return Err(server_refused(config, error));
-        }
+        let server = unless_refused(config, server)?;
         let detail = "INFO server has no run_id or no uptime_in_seconds";
         Self::parse(server, replication).ok_or_else(|| StepError::refused(Refusal::Unsupported, detail.to_owned()))
     }

@@ -13,7 +13,7 @@ use crate::backend::redis::config::{Confirmation, RedisConfig};
 use crate::backend::redis::confirmation::Question;
 use crate::backend::redis::master::CurrentMaster;
 use crate::backend::redis::raw::{DriverConnection, PushHandler, connect};
-use crate::backend::redis::refusal::{not_connected, note_sentinel_login, server_refused};
+use crate::backend::redis::refusal::{not_connected, note_sentinel_login, unless_refused};
 use crate::backend::redis::reply::{HostAndPort, host_and_port, not_understood, text};
 use crate::base::clock::SystemClock;
 use crate::base::dns::lookup_note;
@@ -145,12 +145,10 @@ impl Sentinels {
     }
 
     fn unless_refused<'a>(&self, reply: &'a Value) -> Result<&'a Value, StepError> {
-        match reply {
-            Value::ServerError(error) if error.code() != NO_QUORUM => {
-                Err(note_sentinel_login(server_refused(&self.config, error)))
-            }
-            reply => Ok(reply),
+        if SentinelQuorum::of(reply) == SentinelQuorum::Missing {
+            return Ok(reply);
         }
+        unless_refused(&self.config, reply).map_err(note_sentinel_login)
     }
 
     /// Connects to a sentinel, and sends the first commands.

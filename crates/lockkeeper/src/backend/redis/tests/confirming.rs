@@ -3,7 +3,7 @@
 use std::assert_matches;
 
 use lockkeeper_testkit::one_replica::wait_for_confirmation;
-use lockkeeper_testkit::{Matcher, Proxy, ReplicatedGroup, assert_in_time, wait_until};
+use lockkeeper_testkit::{Matcher, Proxy, ReplicatedGroup, assert_in_time};
 
 use super::*;
 use crate::engine::Cause;
@@ -25,10 +25,7 @@ impl Replicated {
 
         let keeper = Keeper::start();
         let url = format!("{}?replicas=1&response-timeout=800ms", group.nodes()[0].url());
-        let config = RedisConfig::from_url(&url).unwrap();
-        let engine = RedisEngine::connect(config, Arc::new(SystemClock), keeper.handle().clone())
-            .await
-            .unwrap();
+        let engine = connecting(&url, &keeper).await.unwrap();
 
         Self {
             group,
@@ -127,7 +124,7 @@ async fn behind_proxy() -> (EngineOnRedis, Proxy, RedisServer) {
     let confirmer = Arc::clone(&redis.engine.server.master.get().confirmer);
     wait_until("a confirmed grant", LONG_TIMEOUT, async || {
         let acquire = asking(&target(Layout::Redisson, &owner().to_string()), &owner());
-        redis.acquire(&acquire).await.is_ok() && confirmer.wait_to_pipeline().is_some()
+        redis.acquire(&acquire).await.is_ok() && confirmer.rule().wait_to_pipeline().is_some()
     })
     .await;
     (redis, proxy, replica)

@@ -3,31 +3,12 @@
 //! The keeper's runtime has the background connection. Each other runtime gets a foreground connection with its first
 //! call.
 
-use lockkeeper_testkit::wait_until;
 use std::assert_matches;
 use std::sync::mpsc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread;
 
 use super::*;
-
-/// Counts the engine's connections to the server.
-async fn ours(redis: &EngineOnRedis) -> usize {
-    let clients = redis.server.client_list().await;
-    clients
-        .iter()
-        .filter(|client| client.name().contains(":lockkeeper-"))
-        .count()
-}
-
-/// A slow attempt to connect is hedged, so a spare connection may exist for a moment.
-async fn wait_for_our_connections(redis: &EngineOnRedis, wanted: usize) {
-    wait_until("the number of connections", LONG_TIMEOUT, async || {
-        let found = ours(redis).await;
-        if found == wanted { Ok(()) } else { Err(found) }
-    })
-    .await;
-}
 
 fn step(name: &str) -> Step {
     Step::Acquire(asking(&target(Layout::Redisson, name), &owner()))
@@ -40,14 +21,14 @@ async fn a_pair_is_two_requests_on_one_connection_of_the_callers_runtime() {
     let target = target(Layout::Redisson, "a");
     let owner = owner();
     // The keeper's own.
-    wait_for_our_connections(&redis, 1).await;
+    wait_for_our_connections(&redis.server, 1).await;
 
     // The test's runtime opens one connection for all of its calls.
     for _ in 0..2 {
         redis.granted(&asking(&target, &owner)).await;
         redis.release(&target, &owner).await.unwrap();
     }
-    wait_for_our_connections(&redis, 2).await;
+    wait_for_our_connections(&redis.server, 2).await;
 
     // From then on, an acquire and its release take one request each.
     let cycle = async {
@@ -62,7 +43,7 @@ async fn a_pair_is_two_requests_on_one_connection_of_the_callers_runtime() {
         .perform(StepOrigin::Background, step("b"), LIMIT)
         .await
         .unwrap();
-    wait_for_our_connections(&redis, 2).await;
+    wait_for_our_connections(&redis.server, 2).await;
 }
 
 #[test(wire)]
@@ -71,7 +52,7 @@ async fn on_the_keepers_runtime_there_is_one_connection() {
     let engine = Arc::clone(&redis.engine);
     let call = async move { engine.perform(StepOrigin::Caller, step("a"), LIMIT).await };
     redis.keeper.handle().spawn(call).await.unwrap().unwrap();
-    wait_for_our_connections(&redis, 1).await;
+    wait_for_our_connections(&redis.server, 1).await;
 }
 
 #[test(wire)]
@@ -96,7 +77,7 @@ async fn runtimes_that_ended_leave_nothing_behind() {
     }
 
     // On the server, only the keeper's connection is left.
-    wait_for_our_connections(&redis, 1).await;
+    wait_for_our_connections(&redis.server, 1).await;
     redis.granted(&asking(&target(Layout::Redisson, "a"), &owner())).await;
 }
 
@@ -133,5 +114,5 @@ async fn without_a_runtime_the_keepers_does_the_work() {
     assert_matches!(outcome.unwrap().reply, Reply::Acquired(Acquired::Granted { .. }));
 
     assert!(caller.join().is_ok());
-    wait_for_our_connections(&redis, 1).await;
+    wait_for_our_connections(&redis.server, 1).await;
 }

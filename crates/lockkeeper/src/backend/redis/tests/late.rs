@@ -55,8 +55,8 @@ async fn a_request_outside_of_its_window_does_nothing() {
             (now + timeout, status::DONE),
         ] {
             let window = Window { use_by, timeout };
-            let (script, command) = calls_of(target.spec).acquire(&asking(&target, &owner), window).unwrap();
-            let reply = session.evaluate(script, &command).await.unwrap();
+            let call = calls_of(target.spec).acquire(&asking(&target, &owner), window).unwrap();
+            let reply = session.evaluate(&call, None).await.unwrap();
             let told = ScriptReply::parse(&reply).unwrap();
             assert_eq!(told.status, status);
             assert!(told.server_time >= now);
@@ -75,8 +75,8 @@ async fn a_request_outside_of_its_window_does_nothing() {
             (server_time(&redis).await + timeout, status::DONE),
         ] {
             let entries = [renewing(&target, &owner)];
-            let (script, command) = calls_of(target.spec).renew(&[&entries[0]], Window { use_by, timeout });
-            let reply = session.evaluate(script, &command).await.unwrap();
+            let call = calls_of(target.spec).renew(&[&entries[0]], Window { use_by, timeout });
+            let reply = session.evaluate(&call, None).await.unwrap();
             assert_eq!(ScriptReply::parse(&reply).unwrap().status, status);
             let left: i64 = redis.ask(&["PTTL", target.name.as_str()]).await;
             assert_eq!(left > 5000, status == status::DONE, "{left}");
@@ -158,10 +158,10 @@ async fn every_script_with_a_use_by_refuses_a_late_request() {
     for spec in all_specs() {
         let target = samples::target(spec, Name::new("late").unwrap());
         let steps = samples::steps(&target, &samples::owner(spec));
-        for (script, command) in steps.iter().filter_map(samples::call_of) {
-            let source = script.ordinary_source();
+        for call in steps.iter().filter_map(samples::call_of) {
+            let source = call.0.ordinary_source();
             if source.lines().any(declares_use_by) {
-                let reply = connection.evaluate(script, &command).await.unwrap();
+                let reply = connection.evaluate(&call, None).await.unwrap();
                 assert_eq!(ScriptReply::parse(&reply).unwrap().status, status::LATE, "{source:.40}");
                 tried += 1;
             }

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::StreamExt;
-
 use super::*;
 
 async fn ttl(redis: &EngineOnRedis, key: &str) -> i64 {
@@ -39,10 +37,7 @@ async fn redissons_lock_is_a_hash_of_its_owner_and_its_grant_record() {
     );
 
     // A release leaves only the clock key, which all names share.
-    assert_eq!(
-        redis.release(&target, &owner).await,
-        Ok(Released::Freed { receivers: 0 })
-    );
+    assert_eq!(redis.release(&target, &owner).await, FREED);
     assert_eq!(
         redis.ask::<Vec<String>>(&["KEYS", "*"]).await,
         ["lockkeeper_clock:{aaaa}:"]
@@ -63,10 +58,7 @@ async fn the_plain_lock_is_a_string_that_peers_understand() {
     let peer: Option<String> = redis.ask(&["SET", "x", "peer", "NX", "PX", "10000"]).await;
     assert_eq!(peer, None);
 
-    assert_eq!(
-        redis.release(&target, &owner).await,
-        Ok(Released::Freed { receivers: 0 })
-    );
+    assert_eq!(redis.release(&target, &owner).await, FREED);
 
     let peer: Option<String> = redis.ask(&["SET", "x", "peer", "NX", "PX", "10000"]).await;
     assert_eq!(peer.as_deref(), Some("OK"));
@@ -76,8 +68,7 @@ async fn the_plain_lock_is_a_string_that_peers_understand() {
 #[test(wire)]
 async fn only_a_release_publishes_zero_on_the_lock_channel() {
     let redis = EngineOnRedis::new().await;
-    let mut subscriber = redis.subscribe_to_all().await;
-    let mut messages = subscriber.on_message();
+    let mut subscriber = Subscriber::new(&redis).await;
 
     for (layout, name, channel) in [
         (Layout::Redisson, "x", "redisson_lock__channel:{x}"),
@@ -104,23 +95,9 @@ async fn only_a_release_publishes_zero_on_the_lock_channel() {
                 assert_eq!(redis.release(&target, &owner).await, Ok(Released::NotThere));
             }
 
-            // Messages arrive in order, so an unwanted one would arrive first.
-            let message = tokio::time::timeout(LONG_TIMEOUT, messages.next())
-                .await
-                .unwrap()
-                .unwrap();
-            assert_eq!(message.get_channel_name(), channel);
-            assert_eq!(message.get_payload_bytes(), &b"0"[..]);
+            assert_eq!(subscriber.received(&redis).await, [published(channel, "0")]);
         }
     }
-
-    // No further message has followed the last release.
-    redis.ask::<u64>(&["PUBLISH", "end", "end"]).await;
-    let message = tokio::time::timeout(LONG_TIMEOUT, messages.next())
-        .await
-        .unwrap()
-        .unwrap();
-    assert_eq!(message.get_channel_name(), "end");
 }
 
 #[test(wire)]

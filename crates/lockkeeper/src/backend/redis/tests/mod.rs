@@ -22,8 +22,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use lockkeeper_testkit::RedisServer;
+use futures_util::StreamExt;
+use lockkeeper_testkit::{RedisServer, wait_until};
 use redis::FromRedisValue;
+use redis::aio::PubSub;
 use tokio::runtime::{Builder, Runtime};
 
 use super::{RedisConfig, RedisEngine};
@@ -36,6 +38,8 @@ use crate::engine::{
     Released, Renew, RenewalKind, Renewed, Reply, Step, StepError, StepOrigin, Target, TypedStep, mutex_in,
 };
 use crate::error::Error;
+
+const FREED: Result<Released, StepError> = Ok(Released::Freed { receivers: 0 });
 
 const BOTH: [Layout; 2] = [Layout::Redisson, Layout::Plain];
 
@@ -108,14 +112,6 @@ impl EngineOnRedis {
         self.server.query(&command).await
     }
 
-    /// Connects a separate client that receives the messages of every channel.
-    async fn subscribe_to_all(&self) -> redis::aio::PubSub {
-        let client = redis::Client::open(self.server.url()).unwrap();
-        let mut subscriber = client.get_async_pubsub().await.unwrap();
-        subscriber.psubscribe("*").await.unwrap();
-        subscriber
-    }
-
     /// Runs `steps`, and returns their result and the number of their requests. It is exact after [`stop_timers`].
     async fn counting<T>(&self, steps: impl Future<Output = T>) -> (T, u64) {
         let before = self.engine.round_trips();
@@ -139,10 +135,7 @@ impl EngineOnRedis {
 
     /// Expects a busy reply for a new owner, and returns the time left.
     async fn busy(&self, target: &Arc<Target>) -> Option<u64> {
-        match self.acquire(&asking(target, &owner())).await {
-            Ok(Acquired::Busy(busy)) => busy.time_left_ms,
-            other => panic!("{other:?}"),
-        }
+        self.busy_as(target, &owner()).await
     }
 
     /// Like `busy`, for a given owner id.
@@ -185,6 +178,49 @@ impl EngineOnRedis {
         let engine: &dyn Engine = &*self.engine;
         engine.ask(origin, step, timeout).await
     }
+}
+
+/// A separate client that subscribes to every channel.
+struct Subscriber(PubSub);
+
+impl Subscriber {
+    async fn new(redis: &EngineOnRedis) -> Self {
+        let client = redis::Client::open(redis.server.url()).unwrap();
+        let mut subscriber = client.get_async_pubsub().await.unwrap();
+        subscriber.psubscribe("*").await.unwrap();
+        Self(subscriber)
+    }
+
+    /// Returns the messages since the last call, in order. Publishes a marker to find their end.
+    async fn received(&mut self, redis: &EngineOnRedis) -> Vec<(String, String)> {
+        let _: u64 = redis.ask(&["PUBLISH", "mark", "mark"]).await;
+
+        let mut received = Vec::new();
+        let mut messages = self.0.on_message();
+        loop {
+            let message = tokio::time::timeout(LONG_TIMEOUT, messages.next()).await;
+            let message = message.unwrap().expect("the connection lives");
+            if message.get_channel_name() == "mark" {
+                return received;
+            }
+            received.push((message.get_channel_name().to_owned(), message.get_payload().unwrap()));
+        }
+    }
+}
+
+fn published(channel: &str, message: &str) -> (String, String) {
+    (channel.to_owned(), message.to_owned())
+}
+
+/// A slow attempt to connect is hedged, so a further connection may exist for a moment.
+async fn wait_for_our_connections(server: &RedisServer, wanted: usize) {
+    wait_until("the number of connections", LONG_TIMEOUT, async || {
+        let clients = server.client_list().await;
+        let ours = clients.iter().filter(|client| client.name().contains(":lockkeeper-"));
+        let found = ours.count();
+        if found == wanted { Ok(()) } else { Err(found) }
+    })
+    .await;
 }
 
 fn target(layout: Layout, name: &str) -> Arc<Target> {

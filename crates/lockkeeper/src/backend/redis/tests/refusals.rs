@@ -12,7 +12,7 @@ use crate::error::{Effect, Refusal};
 
 /// Waits until acquiring a free name is refused, and returns the refusal.
 async fn refusal(redis: &EngineOnRedis, name: &str) -> (Refusal, Effect, String) {
-    lockkeeper_testkit::wait_until("a refusal", LONG_TIMEOUT, async || {
+    wait_until("a refusal", LONG_TIMEOUT, async || {
         match redis.acquire(&asking(&target(Layout::Redisson, name), &owner())).await {
             Err(StepError {
                 cause: Cause::Refused(refusal, text),
@@ -57,7 +57,7 @@ async fn a_full_server_grants_nothing_but_renews_and_releases() {
             first,
             "a repeat needs no memory"
         );
-        assert_eq!(redis.release(&held, &owner).await, Ok(Released::Freed { receivers: 0 }));
+        assert_eq!(redis.release(&held, &owner).await, FREED);
 
         // With memory again, the refused name can be locked.
         redis.ask::<()>(&["CONFIG", "SET", "maxmemory", "0"]).await;

@@ -1,7 +1,7 @@
 //! Renewal in batches. One script call renews up to 100 holds of the same layout and lease.
 
 use super::*;
-use crate::engine::WRITER;
+use crate::engine::{MUTEX, ObjectSpec, READER, WRITER};
 
 /// A batch too large for one script, with mixed layouts and leases. Each entry gets its own result.
 #[test(wire, paused)]
@@ -56,11 +56,12 @@ async fn a_big_batch_is_split_and_its_results_are_in_order() {
     }
 }
 
-#[test(wire)]
-async fn a_thousand_holds_take_ten_scripts() {
+#[test(wire = [(&MUTEX, 1000), (&READER, 20)])]
+async fn a_thousand_holds_take_ten_scripts((spec, names): (&'static ObjectSpec, u32)) {
     let redis = EngineOnRedis::new().await;
+    let target = |number: u32| Arc::new(Target::new(spec, Name::new(&format!("lock{number}")).unwrap()));
     let entries: Vec<_> = (0..1000)
-        .map(|number| renewing(&target(Layout::Redisson, &format!("lock{number}")), &owner()))
+        .map(|number| renewing(&target(number % names), &owner()))
         .collect();
     for entry in &entries {
         redis.granted(&asking(&entry.target, &entry.owner)).await;
@@ -70,14 +71,7 @@ async fn a_thousand_holds_take_ten_scripts() {
     redis.renew(entries.clone()).await.unwrap();
 
     let before = redis.server.calls("evalsha").await;
-    assert!(
-        redis
-            .renew(entries)
-            .await
-            .unwrap()
-            .iter()
-            .all(|result| *result == Ok(Renewed::Held))
-    );
+    assert_eq!(redis.renew(entries).await, Ok(vec![Ok(Renewed::Held); 1000]));
     assert_eq!(redis.server.calls("evalsha").await - before, 10);
 }
 
@@ -95,11 +89,7 @@ async fn a_lock_that_turned_into_another_kind_is_not_renewed() {
     let writer = Arc::new(Target::new(&WRITER, Name::new("b").unwrap()));
     let both = [(&mutex, owner()), (&writer, owner().writing())];
     for (target, owner) in &both {
-        let short = Acquire {
-            lease_ms: 20_000,
-            ..asking(target, owner)
-        };
-        redis.granted(&short).await;
+        redis.granted(&Acquire::new(target, owner, 20_000)).await;
         let words = ["HSET", target.name.as_str(), "mode", "read", "java:1", "1"];
         redis.ask::<u64>(&words).await;
     }

@@ -8,8 +8,6 @@
 use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::StreamExt;
-
 use super::*;
 use crate::backend::recipes::samples;
 use crate::engine::{Cause, READER, TicketRole, WRITER};
@@ -20,13 +18,8 @@ fn sides(name: &str) -> (Arc<Target>, Arc<Target>) {
 }
 
 fn for_seconds(target: &Arc<Target>, owner: &Owner, seconds: u64) -> Acquire {
-    Acquire {
-        lease_ms: seconds * 1_000,
-        ..asking(target, owner)
-    }
+    Acquire::new(target, owner, seconds * 1_000)
 }
-
-const FREED: Result<Released, StepError> = Ok(Released::Freed { receivers: 0 });
 
 impl EngineOnRedis {
     /// Asserts a TTL of `seconds`, or up to 3 s less.
@@ -123,14 +116,14 @@ async fn the_vectors_of_writing() {
     redis.read_again("rw", &a, 1, 20).await;
 
     // Unlike Redisson's, the write release wakes readers and cuts the hash's TTL to the read hold's.
-    let mut received = listening(&redis).await;
+    let mut subscriber = Subscriber::new(&redis).await;
     assert_eq!(
         redis.release(&write, &a.writing()).await,
         Ok(Released::Freed { receivers: 1 })
     );
     assert_eq!(
-        next_of(&mut received).await,
-        ("redisson_rwlock:{rw}".to_owned(), "1".to_owned())
+        subscriber.received(&redis).await,
+        [published("redisson_rwlock:{rw}", "1")]
     );
     assert_eq!(redis.ask::<String>(&["HGET", "rw", "mode"]).await, "read");
     redis.assert_time_left_about("rw", 20).await;
@@ -142,34 +135,18 @@ async fn the_vectors_of_writing() {
     redis.assert_time_left_about("rw", 10).await;
 }
 
-async fn listening(redis: &EngineOnRedis) -> impl futures_util::Stream<Item = redis::Msg> + Unpin + use<> {
-    Box::pin(redis.subscribe_to_all().await.into_on_message())
-}
-
-async fn next_of(messages: &mut (impl futures_util::Stream<Item = redis::Msg> + Unpin)) -> (String, String) {
-    let message = tokio::time::timeout(LONG_TIMEOUT, messages.next())
-        .await
-        .unwrap()
-        .unwrap();
-    (
-        message.get_channel_name().to_owned(),
-        message.get_payload::<String>().unwrap(),
-    )
-}
-
 /// The last reader publishes `0`, which wakes one Redisson waiter per process. `1` wakes all of them.
 #[test(wire)]
 async fn messages_are_redissons_and_no_others() {
     let redis = EngineOnRedis::new().await;
-    let mut received = listening(&redis).await;
+    let mut subscriber = Subscriber::new(&redis).await;
 
     for (name, channel) in [("x", "redisson_rwlock:{x}"), ("{x}:y", "redisson_rwlock:{x}:y")] {
         let (read, write) = sides(name);
         let one = owner();
         let two = owner();
-        let assert_published = async |received: &mut _, message: &str| {
-            let reported: (String, String) = next_of(received).await;
-            assert_eq!(reported, (channel.to_owned(), message.to_owned()));
+        let mut assert_published = async |message: &str| {
+            assert_eq!(subscriber.received(&redis).await, [published(channel, message)]);
         };
 
         redis.granted(&asking(&read, &one)).await;
@@ -177,7 +154,7 @@ async fn messages_are_redissons_and_no_others() {
         redis.renew(vec![renewing(&read, &one)]).await.unwrap();
         assert_eq!(redis.release(&read, &one).await, FREED, "others read");
         assert_eq!(redis.release(&read, &two).await, Ok(Released::Freed { receivers: 1 }));
-        assert_published(&mut received, "0").await;
+        assert_published("0").await;
 
         redis.granted(&asking(&write, &one.writing())).await;
         assert_eq!(redis.release(&read, &one).await, Ok(Released::NotThere));
@@ -185,23 +162,19 @@ async fn messages_are_redissons_and_no_others() {
             redis.release(&write, &one.writing()).await,
             Ok(Released::Freed { receivers: 1 })
         );
-        assert_published(&mut received, "1").await;
+        assert_published("1").await;
 
         redis.granted(&asking(&read, &one)).await;
         assert_eq!(redis.force_release(&write).await, Ok(false));
         assert_eq!(redis.force_release(&read).await, Ok(true));
-        assert_published(&mut received, "0").await;
+        assert_published("0").await;
 
         redis.granted(&asking(&write, &one.writing())).await;
         assert_eq!(redis.convert(&read, &one.writing()).await, Ok(READING));
-        assert_published(&mut received, "1").await;
+        assert_published("1").await;
 
         redis.ask::<()>(&["FLUSHALL"]).await;
     }
-
-    // No other message was published, because this marker is the next to arrive.
-    redis.ask::<u64>(&["PUBLISH", "end", "end"]).await;
-    assert_eq!(next_of(&mut received).await.0, "end");
 }
 
 const READING: Acquired = Acquired::Granted {
@@ -368,39 +341,13 @@ async fn delete_hold(redis: &EngineOnRedis, target: &Target, owner: &Owner) {
     redis.ask::<u64>(&["DEL", &key]).await;
 }
 
-/// One script call renews up to 100 holds.
-#[test(wire)]
-async fn two_hundred_readers_of_many_names_take_two_scripts() {
-    let redis = EngineOnRedis::new().await;
-    let mut entries = Vec::new();
-    for number in 0..200 {
-        let (read, _) = sides(&format!("lock{}", number % 20));
-        let entry = renewing(&read, &owner());
-        redis.granted(&asking(&read, &entry.owner)).await;
-        entries.push(entry);
-    }
-
-    // The first renewal loads the script, so that the second can be counted.
-    redis.renew(entries.clone()).await.unwrap();
-
-    let before = redis.server.calls("evalsha").await;
-    let answers = redis.renew(entries).await.unwrap();
-    assert!(answers.iter().all(|answer| *answer == Ok(Renewed::Held)));
-    assert_eq!(redis.server.calls("evalsha").await - before, 2);
-}
-
 #[test(wire)]
 async fn neither_a_release_nor_a_writer_examines_a_crowd_of_readers() {
     let redis = EngineOnRedis::new().await;
     let (read, write) = sides("crowd");
     let readers: Vec<_> = (0..800).map(|_| owner()).collect();
     for reader in &readers {
-        redis
-            .granted(&Acquire {
-                lease_ms: 600_000,
-                ..asking(&read, reader)
-            })
-            .await;
+        redis.granted(&for_seconds(&read, reader, 600)).await;
     }
 
     let before = redis.server.total_commands().await;

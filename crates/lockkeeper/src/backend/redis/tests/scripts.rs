@@ -40,10 +40,7 @@ async fn a_server_that_forgot_the_scripts_is_given_them_unseen() {
         assert_eq!(redis.inspect(&target).await.holders.len(), 1);
 
         forget().await;
-        assert_eq!(
-            redis.release(&target, &owner).await,
-            Ok(Released::Freed { receivers: 0 })
-        );
+        assert_eq!(redis.release(&target, &owner).await, FREED);
 
         forget().await;
         assert_eq!(redis.force_release(&target).await, Ok(false));
@@ -59,7 +56,7 @@ async fn a_restarted_server_is_used_again() {
     let (first, _) = redis.granted(&asking(&target, &owner)).await;
 
     redis.server.restart_empty();
-    let again = lockkeeper_testkit::wait_until("a grant", LONG_TIMEOUT, async || {
+    let again = wait_until("a grant", LONG_TIMEOUT, async || {
         match redis.acquire(&asking(&target, &super::owner())).await {
             Ok(Acquired::Granted { first_token, .. }) => Ok(first_token),
             other => Err(other),

@@ -7,39 +7,11 @@
 use std::assert_matches;
 use std::collections::BTreeSet;
 
-use futures_util::StreamExt;
-use lockkeeper_testkit::wait_until;
-use redis::aio::PubSub;
-
 use super::*;
 use crate::backend::recipes::stored::NEVER;
 use crate::base::kind::ObjectKind;
 use crate::engine::{Action, Busy, COUNTING_SEMAPHORE, Cause, LATCH, ObjectSpec, Operation, Outcome, SEMAPHORE};
 use crate::error::Refusal;
-
-/// A separate client that subscribes to every channel.
-struct Subscriber(PubSub);
-
-impl Subscriber {
-    async fn new(redis: &EngineOnRedis) -> Self {
-        Self(redis.subscribe_to_all().await)
-    }
-
-    /// Returns the messages since the last call, in order. Publishes a marker to find their end.
-    async fn received(&mut self, redis: &EngineOnRedis) -> Vec<(String, String)> {
-        let _: u64 = redis.ask(&["PUBLISH", "mark", "mark"]).await;
-
-        let mut received = Vec::new();
-        let mut messages = self.0.on_message();
-        loop {
-            let message = messages.next().await.expect("the connection lives");
-            if message.get_channel_name() == "mark" {
-                return received;
-            }
-            received.push((message.get_channel_name().to_owned(), message.get_payload().unwrap()));
-        }
-    }
-}
 
 fn of(kind: &'static ObjectSpec, name: &str) -> Arc<Target> {
     Arc::new(Target::new(kind, Name::new(name).unwrap()))
@@ -66,17 +38,6 @@ fn bytes(owner: &Owner) -> BTreeSet<Vec<u8>> {
         .permits()
         .map(|id| (0..32).step_by(2).map(|place| byte(id, place)).collect())
         .collect()
-}
-
-fn leased(target: &Arc<Target>, owner: &Owner, lease_ms: u64) -> Acquire {
-    Acquire {
-        lease_ms,
-        ..asking(target, owner)
-    }
-}
-
-fn published(channel: &str, message: &str) -> (String, String) {
-    (channel.to_owned(), message.to_owned())
 }
 
 /// An acquire on a counting semaphore.
@@ -262,7 +223,7 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
     assert_eq!(messages_seen.received(&redis).await, [published(channel, "3")]);
 
     let short = ids(1);
-    redis.granted(&leased(&target, &short, 1_000)).await;
+    redis.granted(&Acquire::new(&target, &short, 1_000)).await;
     assert_eq!(stored(&redis, &target).await, "2");
 
     // Redisson takes the other two permits, without an expiry. A further caller must wait for the short one.
@@ -274,7 +235,7 @@ async fn leased_permits_are_kept_as_redisson_keeps_them() {
     let next = ids(1);
     let granted = wait_until("the end of the short one", LONG_TIMEOUT, async || {
         matches!(
-            redis.acquire(&leased(&target, &next, 30_000)).await,
+            redis.acquire(&Acquire::new(&target, &next, 30_000)).await,
             Ok(Acquired::Granted { .. })
         )
     });
@@ -333,7 +294,7 @@ async fn assert_set_of_held_permits(redis: &EngineOnRedis, expected: BTreeSet<Ve
 
 /// Leaves one permit fewer available, without a holder that could expire.
 async fn acquire_and_delete_a_permit(redis: &EngineOnRedis, target: &Arc<Target>) {
-    redis.granted(&leased(target, &ids(1), 30_000)).await;
+    redis.granted(&Acquire::new(target, &ids(1), 30_000)).await;
 
     // This score is above every real expiry, and below `NEVER`.
     let below_never = "900000000000000";
@@ -356,8 +317,8 @@ async fn any_next_step_reclaims_expired_permits() {
     operate(&redis, &target, set(10)).await;
     let kept = ids(3);
     let ended = ids(3);
-    redis.granted(&leased(&target, &kept, 30_000)).await;
-    redis.granted(&leased(&target, &ended, 1)).await;
+    redis.granted(&Acquire::new(&target, &kept, 30_000)).await;
+    redis.granted(&Acquire::new(&target, &ended, 1)).await;
 
     // The count includes the three expired permits, while the stored number is still 10 - 3 - 3.
     wait_until("three have ended", LONG_TIMEOUT, async || {
@@ -396,12 +357,12 @@ async fn without_memory_nothing_new_is_taken_and_holders_continue() {
 
     let held = ids(2);
     let taker = owner();
-    redis.granted(&leased(&target, &held, 20_000)).await;
+    redis.granted(&Acquire::new(&target, &held, 20_000)).await;
     redis.granted(&taking(&counter, &taker, 2)).await;
 
     let _: () = redis.ask(&["CONFIG", "SET", "maxmemory", "1"]).await;
     for refused in [
-        redis.acquire(&leased(&target, &ids(1), 20_000)).await,
+        redis.acquire(&Acquire::new(&target, &ids(1), 20_000)).await,
         redis.acquire(&asking(&counter, &owner())).await,
     ] {
         assert_matches!(&refused, Err(error) if matches!(error.cause, Cause::Refused(Refusal::OutOfMemory, _)));

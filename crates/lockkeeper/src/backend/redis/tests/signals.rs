@@ -3,7 +3,7 @@
 //! A channel is *live* while the server has confirmed its subscription. Its count rises with each message, and also
 //! when the connection is lost.
 
-use lockkeeper_testkit::{Matcher, Proxy, RedisFeature, real_time, wait_until};
+use lockkeeper_testkit::{Matcher, Proxy, RedisFeature, real_time};
 use tokio::runtime::Handle;
 
 use super::*;
@@ -29,9 +29,9 @@ async fn wait_for_signal(channel: &Channel, seen: u64) {
 }
 
 /// Publishes on a subscribed channel and waits for the signal.
-async fn assert_delivered(redis: &EngineOnRedis, channel: &Channel) {
+async fn assert_delivered(server: &RedisServer, channel: &Channel) {
     let seen = channel.count();
-    redis.ask::<u64>(&["PUBLISH", channel.name(), "0"]).await;
+    let _: u64 = server.query(&redis::Cmd::publish(&**channel.name(), 0)).await;
     wait_for_signal(channel, seen).await;
 }
 
@@ -54,15 +54,15 @@ async fn messages_reach_their_channel_and_nothing_stays_subscribed() {
     wait_for_channels(&redis, &["a", "b"]).await;
 
     let quiet = b.channel().count();
-    assert_delivered(&redis, a.channel()).await;
+    assert_delivered(&redis.server, a.channel()).await;
     assert_eq!(b.channel().count(), quiet);
 
     drop(a);
-    assert_delivered(&redis, again.channel()).await;
+    assert_delivered(&redis.server, again.channel()).await;
 
     drop(again);
     wait_for_channels(&redis, &["b"]).await;
-    assert_delivered(&redis, b.channel()).await;
+    assert_delivered(&redis.server, b.channel()).await;
 
     drop(b);
     wait_for_channels(&redis, &[]).await;
@@ -114,7 +114,7 @@ async fn a_cut_connection_is_reported_and_every_channel_is_resubscribed() {
     }
 
     let any_channel = subscriptions[123].channel();
-    assert_delivered(&redis, any_channel).await;
+    assert_delivered(&redis.server, any_channel).await;
     subscriptions.truncate(1);
     wait_for_channels(&redis, &["channel0"]).await;
 }
@@ -134,7 +134,7 @@ async fn a_server_that_was_away_is_listened_to_again() {
     redis.server.restart_empty();
     for subscription in [&subscription, &later] {
         wait_until_live(subscription.channel()).await;
-        assert_delivered(&redis, subscription.channel()).await;
+        assert_delivered(&redis.server, subscription.channel()).await;
     }
 }
 
@@ -150,16 +150,16 @@ async fn a_refused_subscription_does_not_spoil_the_next() {
 
     let refused = redis.engine.listen("forbidden");
     let allowed = subscribed(&redis, "allowed").await;
-    assert_delivered(&redis, allowed.channel()).await;
+    assert_delivered(&redis.server, allowed.channel()).await;
 
     let next = subscribed(&redis, "allowed2").await;
-    assert_delivered(&redis, next.channel()).await;
+    assert_delivered(&redis.server, next.channel()).await;
     assert!(!refused.channel().is_live());
 
     // The subscription is retried. Changing a user's channels disconnects its subscribers, so this also reconnects.
     redis.ask::<()>(&["ACL", "SETUSER", "bob", "&forbidden"]).await;
     wait_until_live(refused.channel()).await;
-    assert_delivered(&redis, refused.channel()).await;
+    assert_delivered(&redis.server, refused.channel()).await;
 }
 
 /// After rapid subscribes and unsubscribes, the last one decides the channel's state.
@@ -173,7 +173,7 @@ async fn channels_that_come_and_go_quickly_end_as_wanted() {
         let subscription = redis.engine.listen("a");
         if round % 3 == 0 {
             wait_until_live(subscription.channel()).await;
-            assert_delivered(&redis, subscription.channel()).await;
+            assert_delivered(&redis.server, subscription.channel()).await;
         }
         if round % 5 == 0 {
             tokio::task::yield_now().await;
@@ -182,11 +182,11 @@ async fn channels_that_come_and_go_quickly_end_as_wanted() {
     }
 
     let last = subscribed(&redis, "a").await;
-    assert_delivered(&redis, last.channel()).await;
+    assert_delivered(&redis.server, last.channel()).await;
 
     drop(last);
     wait_for_channels(&redis, &["other"]).await;
-    assert_delivered(&redis, other.channel()).await;
+    assert_delivered(&redis.server, other.channel()).await;
 }
 
 /// The subscriber task shares the test's thread, so it finds all changes of a round at once.
@@ -230,28 +230,9 @@ async fn an_engine_that_is_gone_leaves_no_connection() {
 
     // The subscription still works without the engine. The connections close once it is dropped too.
     drop(engine);
-    assert_delivered_on(&server, subscription.channel()).await;
+    assert_delivered(&server, subscription.channel()).await;
 
     drop(subscription);
-    wait_until("the connections to be closed", LONG_TIMEOUT, async || {
-        let clients = server.client_list().await;
-        match clients
-            .iter()
-            .filter(|client| client.name().contains(":lockkeeper-"))
-            .count()
-        {
-            0 => Ok(()),
-            some => Err(some),
-        }
-    })
-    .await;
+    wait_for_our_connections(&server, 0).await;
     drop(keeper);
-}
-
-async fn assert_delivered_on(server: &RedisServer, channel: &Channel) {
-    let seen = channel.count();
-    server
-        .query::<u64>(redis::cmd("PUBLISH").arg(&**channel.name()).arg("0"))
-        .await;
-    wait_for_signal(channel, seen).await;
 }

@@ -6,7 +6,6 @@
 
 use std::assert_matches;
 
-use lockkeeper_testkit::wait_until;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -17,8 +16,6 @@ use crate::backend::recipes::keys::CLOCK_KEY;
 use crate::base::kind::ObjectKind;
 use crate::engine::{Cause, EntryRequest, FAIR_MUTEX, IfBusy, Notice};
 use crate::error::{Effect, Refusal};
-
-const FREED: Result<Released, StepError> = Ok(Released::Freed { receivers: 0 });
 
 /// The member of the clock key whose score is the high-water mark. Every new token must exceed that score.
 const HIGH_WATER_MARK: &str = "";
@@ -353,33 +350,4 @@ async fn an_unknown_error_for_hdel_is_not_taken_for_a_lost_hold() {
 
     let released = unlock(&redis, &hold).await;
     assert_eq!(released.map_err(|error| error.effect), Err(Effect::Possible));
-}
-
-/// `WAIT` would block while a replica is missing, even though the script wrote nothing.
-#[test(wire, paused)]
-async fn a_name_that_was_just_busy_waits_for_no_replica() {
-    let _stopped = stop_timers();
-    let redis = warm_engine().await;
-    let step = asking(&target(Layout::Redisson, "a"), &owner());
-    redis.granted(&step).await;
-
-    let url = format!("{}?replicas=1", redis.server.url());
-    let config = RedisConfig::from_url(&url).unwrap();
-    let engine = RedisEngine::connect(
-        config,
-        Arc::new(HandClock::default()),
-        tokio::runtime::Handle::current(),
-    )
-    .await;
-    let engine: &dyn Engine = &*engine.unwrap();
-
-    let assert_busy = async || {
-        let refused = engine.ask(StepOrigin::Caller, asking(&step.target, &owner()), 6 * LONG_TIMEOUT);
-        assert_matches!(refused.await.unwrap().reply, Acquired::Busy(_));
-    };
-    assert_busy().await;
-    let waits = redis.server.calls("wait").await;
-
-    assert_busy().await;
-    assert_eq!(redis.server.calls("wait").await, waits);
 }

@@ -6,7 +6,7 @@
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use futures_util::FutureExt;
-use lockkeeper_testkit::{Matcher, Proxy, wait_until};
+use lockkeeper_testkit::{Matcher, Proxy};
 
 use super::*;
 use crate::backend::redis::connection::Connection;
@@ -178,30 +178,6 @@ async fn an_equal_mark_is_written_again() {
     }
 
     assert!(redis.ask::<i64>(&["PTTL", &job.mark_key()]).await > 600_000);
-}
-
-#[test(wire)]
-async fn many_callers_share_one_attempt_to_connect() {
-    let server = RedisServer::start();
-    let proxy = Proxy::start(server.address());
-    let redis = EngineOnRedis::through(server, &proxy.url(), |config| config).await;
-    redis
-        .granted(&asking(&target(Layout::Redisson, "warm"), &owner()))
-        .await;
-
-    // Cut the foreground and the background connection.
-    let before = proxy.connections();
-    assert_eq!(proxy.reset_all(), 2);
-
-    let redis = &redis;
-    let calls = (0..100).map(|number| async move {
-        let acquire = asking(&target(Layout::Redisson, &format!("lock{number}")), &owner());
-        wait_until("a grant", LONG_TIMEOUT, async || redis.acquire(&acquire).await).await
-    });
-    futures_util::future::join_all(calls).await;
-
-    let made = proxy.connections() - before;
-    assert!(made < 5, "{made}: more than one only if it takes long");
 }
 
 /// Callers are cancelled at any moment. The remaining callers still get their own replies.

@@ -280,7 +280,7 @@ async fn each_base_permission_is_needed() {
 
 async fn wait_for_refusal(trial: &Trial, command: &str) {
     let wanted = ("command".to_owned(), command.to_owned());
-    lockkeeper_testkit::wait_until("a refusal", LONG_TIMEOUT, async || {
+    wait_until("a refusal", LONG_TIMEOUT, async || {
         let refused = trial.refused().await;
         if refused.contains(&wanted) {
             Ok(())
