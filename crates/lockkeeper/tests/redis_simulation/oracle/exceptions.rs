@@ -297,9 +297,25 @@ fn holder_is_cut_off_from_restart(overlap: &Overlap<'_>) -> bool {
 fn idle_holder_has_silent_connections(overlap: &Overlap<'_>) -> bool {
     overlap.restarts_of_granting_server().any(|run| {
         let mut handshakes = overlap.victim.handshakes(run.node);
-        let has_found_restart = handshakes.any(|time| run.started <= time && time + TIME_TO_CHECK < overlap.until);
+        let is_in_time = |time| time + TIME_TO_CHECK < overlap.until;
+        let has_found_restart =
+            handshakes.any(|time| run.started <= time && is_in_time(ready_from(overlap, run, time)));
         overlap.victim.was_silent(run) && !has_found_restart
     })
+}
+
+/// When the server has last refused a holder that has `connected` only during the overlap. It may have restarted again.
+fn ready_from(overlap: &Overlap<'_>, run: &Run, connected: Duration) -> Duration {
+    if connected < overlap.from {
+        return connected;
+    }
+
+    let is_not_ready = |request: &&Request| match &request.reply {
+        Reply::Error(error) => error.starts_with("CLUSTERDOWN") || error.starts_with("LOADING"),
+        _ => false,
+    };
+    let requests = (overlap.victim.requests_to(run.node)).take_while(|request| request.time < overlap.until);
+    (requests.filter(is_not_ready)).fold(connected, |ready, request| ready.max(request.time))
 }
 
 fn process_is_new_after_restart(overlap: &Overlap<'_>) -> bool {
