@@ -33,9 +33,8 @@ use super::config::RedisConfig;
 use super::confirmation::Confirmer;
 use super::reply::info_field;
 use crate::base::clock::{Clock, Moment};
-use crate::base::lock;
 use crate::base::random::HashSet;
-use crate::base::watch;
+use crate::base::{SETUP_TARGET, lock, watch};
 use crate::engine::{Cause, Step, StepError};
 use crate::error::Refusal;
 
@@ -353,6 +352,7 @@ impl State {
 
         if self.warned_of.insert(address) {
             tracing::warn!(
+                target: SETUP_TARGET,
                 server = %self.master.config.server(), master = %shown(self.rule.address), other = %shown(address),
                 "the host name leads to two masters, which can grant the same lock; demote one"
             );
