@@ -211,6 +211,11 @@ impl Rule {
         self.mode == Mode::Automatic
     }
 
+    /// How many replicas the master has listed last.
+    pub(crate) const fn online(&self) -> u32 {
+        self.replicas.online
+    }
+
     pub(super) const fn has_excuse(&self) -> bool {
         self.excuse.is_some()
     }

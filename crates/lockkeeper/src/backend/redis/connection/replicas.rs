@@ -63,7 +63,7 @@ impl Connection {
         }
     }
 
-    /// Parses a reply to `ROLE`, and adds what the sentinels know.
+    /// Parses a reply to `ROLE`, and adds what the sentinels know. A replica that has left may have been promoted.
     fn census_from(&self, role: &Value) -> Result<Census, StepError> {
         if self.server.is_spread() {
             return Err(self.server.spread_error());
@@ -78,6 +78,9 @@ impl Connection {
             link: ReplicaLink::Online,
         };
         let listed = listed_replicas(role).ok_or_else(not_understood)?;
+        if listed.len() < self.confirmer().rule().online() as usize {
+            self.server.master.hint.notify_one();
+        }
         Ok(Census {
             listed: listed.iter().map(online).collect(),
             known_to_voters: self.server.sentinels.as_ref().map_or(Ok(0), |all| all.known_replicas()),

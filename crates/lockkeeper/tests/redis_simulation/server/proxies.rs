@@ -1,0 +1,46 @@
+//! A proxy leads to a promoted replica, and keeps its connections to the old master.
+
+use lockkeeper::{HoldState, Keeper};
+use tokio::time::{sleep, timeout};
+
+use crate::fixture::{MASTER, REPLICA, Setup, Site, locking, ms, secs};
+
+fn switch_to_replica(site: &Site) {
+    site.promote(REPLICA);
+    site.point_proxy(REPLICA);
+}
+
+async fn lock_once(keeper: &Keeper) {
+    keeper.mutex("used").lock().await.unwrap().unlock().await.unwrap();
+}
+
+/// A waiter writes nothing, so it excuses no replica. The old master's copy of the lock expires with its lease.
+#[test(paused)]
+async fn a_waiter_follows_before_the_old_copy_expires() {
+    let site = Site::new(Setup::Proxy, 1);
+    let [holder, waiter] = [site.connect("").await.unwrap(), site.connect("").await.unwrap()];
+    let guard = holder.mutex("a").lock().await.unwrap();
+    let mut waiting = locking(&waiter.mutex("a").max_wait(secs(120)));
+    site.wait_for_subscriber(MASTER, "a").await;
+
+    switch_to_replica(&site);
+
+    assert!(timeout(secs(60), &mut waiting).await.is_err(), "two holders");
+    assert_eq!(guard.state(), HoldState::Held);
+}
+
+/// The old master grants the lock at once, but the keeper waits a second for its replica.
+#[test(paused, model = [1_u64, 100_u64])]
+async fn an_idle_keeper_gets_no_guard_from_the_old_master(latency_ms: u64) {
+    let site = Site::new(Setup::Proxy, 1);
+    let idle = site.connect("").await.unwrap();
+    lock_once(&idle).await;
+    site.set_latency(idle.process, REPLICA, ms(latency_ms));
+
+    switch_to_replica(&site);
+    let _guard = site.connect("").await.unwrap().mutex("a").lock().await.unwrap();
+    sleep(secs(5)).await;
+
+    let second = idle.mutex("a").max_wait(secs(10)).lock().await;
+    assert!(second.is_err(), "two holders");
+}
