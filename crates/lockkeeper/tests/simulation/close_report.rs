@@ -6,8 +6,10 @@ use std::task::{Context, Wake, Waker};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, select_all};
 use lockkeeper::{Keeper, Lease};
+use tokio::time::sleep;
 
-use crate::fixture::secs;
+use crate::fixture::fleet::{Fleet, STORES, Store};
+use crate::fixture::{ms, secs, spawn};
 
 /// Finishes a task as soon as it is woken, as another thread may before the waking one goes on.
 #[derive(Default)]
@@ -80,4 +82,19 @@ async fn an_earlier_release_of_other_permits_does_not_count() {
     let freed = keeper.close().await.freed;
 
     assert_eq!(freed.len(), 1, "{freed:?}");
+}
+
+/// Closing withdraws the waiter's entry, which is a release too.
+#[test(paused, model = STORES)]
+async fn it_omits_a_lock_that_was_unlocked_earlier_and_is_now_only_awaited(store: Store) {
+    let fleet = Fleet::on(store);
+    let (link, keeper) = fleet.process(Keeper::builder());
+    let mutex = keeper.mutex("a");
+    mutex.lock().await.unwrap().unlock().await.unwrap();
+    let _held = fleet.keeper().mutex("a").lock().await.unwrap();
+    let _waiter = spawn(async move { mutex.lock().await });
+    sleep(secs(1)).await;
+    link.set_latency(ms(20));
+
+    assert_eq!(keeper.close().await.freed, [""; 0]);
 }
