@@ -304,7 +304,7 @@ fn idle_holder_has_silent_connections(overlap: &Overlap<'_>) -> bool {
     })
 }
 
-/// When the server has last refused a holder that has `connected` only during the overlap. It may have restarted again.
+/// Until when the server has served no script of a holder that has `connected` only during the overlap.
 fn ready_from(overlap: &Overlap<'_>, run: &Run, connected: Duration) -> Duration {
     if connected < overlap.from {
         return connected;
@@ -314,8 +314,11 @@ fn ready_from(overlap: &Overlap<'_>, run: &Run, connected: Duration) -> Duration
         Reply::Error(error) => error.starts_with("CLUSTERDOWN") || error.starts_with("LOADING"),
         _ => false,
     };
-    let requests = (overlap.victim.requests_to(run.node)).take_while(|request| request.time < overlap.until);
-    (requests.filter(is_not_ready)).fold(connected, |ready, request| ready.max(request.time))
+    let is_served = |request: &&Request| request.script_key().is_some() && !matches!(request.reply, Reply::Error(_));
+    let requests =
+        (overlap.victim.requests_to(run.node)).filter(|request| (connected..overlap.until).contains(&request.time));
+    let refusals = requests.take_while(|request| !is_served(request)).filter(is_not_ready);
+    refusals.last().map_or(connected, |request| request.time)
 }
 
 fn process_is_new_after_restart(overlap: &Overlap<'_>) -> bool {
