@@ -4,15 +4,6 @@ use std::collections::BTreeMap;
 
 use super::*;
 
-async fn ttl(redis: &EngineOnRedis, key: &str) -> i64 {
-    redis.ask(&["PTTL", key]).await
-}
-
-/// Whether a TTL in milliseconds is `wanted`, or up to 2 s less.
-fn is_about(ttl: i64, wanted: i64) -> bool {
-    (wanted - 2000..=wanted).contains(&ttl)
-}
-
 #[test(wire)]
 async fn redissons_lock_is_a_hash_of_its_owner_and_its_grant_record() {
     let redis = EngineOnRedis::new().await;
@@ -28,13 +19,8 @@ async fn redissons_lock_is_a_hash_of_its_owner_and_its_grant_record() {
         fields,
         BTreeMap::from([(owner.as_str().to_owned(), "1".to_owned()), record])
     );
-    assert!(is_about(ttl(&redis, "x").await, 30_000));
-    assert!(
-        redis
-            .busy(&target)
-            .await
-            .is_some_and(|left| is_about(left.cast_signed(), 30_000))
-    );
+    redis.assert_time_left_about("x", 30).await;
+    assert!((28_000..=30_000).contains(&redis.busy(&target).await.unwrap()));
 
     // A release leaves only the clock key, which all names share.
     assert_eq!(redis.release(&target, &owner).await, FREED);
@@ -52,7 +38,7 @@ async fn the_plain_lock_is_a_string_that_peers_understand() {
     let owner = owner();
     redis.granted(&asking(&target, &owner)).await;
     assert_eq!(redis.ask::<String>(&["GET", "x"]).await, owner.as_str());
-    assert!(is_about(ttl(&redis, "x").await, 30_000));
+    redis.assert_time_left_about("x", 30).await;
 
     // A peer's `SET NX` fails while we hold the lock. After our release it succeeds, and keeps us out.
     let peer: Option<String> = redis.ask(&["SET", "x", "peer", "NX", "PX", "10000"]).await;
@@ -111,6 +97,6 @@ async fn every_key_has_a_ttl() {
     }
 
     for key in redis.server.keys().await {
-        assert!(ttl(&redis, &key).await > 0, "{key}");
+        assert!(redis.ask::<i64>(&["PTTL", &key]).await > 0, "{key}");
     }
 }

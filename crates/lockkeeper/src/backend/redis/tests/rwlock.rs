@@ -22,15 +22,6 @@ fn for_seconds(target: &Arc<Target>, owner: &Owner, seconds: u64) -> Acquire {
 }
 
 impl EngineOnRedis {
-    /// Asserts a TTL of `seconds`, or up to 3 s less.
-    async fn assert_time_left_about(&self, key: &str, seconds: i64) {
-        let left: i64 = self.ask(&["PTTL", key]).await;
-        assert!(
-            (seconds * 1_000 - 3_000..=seconds * 1_000).contains(&left),
-            "{key} has {left}, not {seconds} s"
-        );
-    }
-
     async fn fields(&self, key: &str) -> BTreeMap<String, String> {
         self.ask(&["HGETALL", key]).await
     }
