@@ -47,6 +47,9 @@ pub(crate) trait MasterConnection: Send + Sync + 'static {
 
     fn now(&self) -> Moment;
 
+    /// Fails if the keeper has moved to another master.
+    fn check_current(&self) -> Result<(), StepError>;
+
     fn census(&self, detail: CensusDetail) -> BoxFuture<'_, Result<Census, StepError>>;
 
     /// Sends `WAIT`, and returns how many replicas have all earlier writes of this connection.

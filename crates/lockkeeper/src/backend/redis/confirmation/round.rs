@@ -136,7 +136,8 @@ async fn run_round(connection: &Arc<dyn MasterConnection>) -> Result<(), StepErr
             next
         };
         stage = match next {
-            Next::Confirmed => return Ok(()),
+            // With an excuse, the round may have sent no `WAIT` that could have failed.
+            Next::Confirmed => return connection.check_current(),
             Next::Unconfirmed(cause) => return Err(StepError::possible(cause)),
             Next::Census(reached) => {
                 take_census(&**connection).await?;

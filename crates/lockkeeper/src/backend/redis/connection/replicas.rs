@@ -6,7 +6,7 @@ use futures_util::future::{BoxFuture, join};
 use redis::{Cmd, Value, cmd};
 use tokio::time::{Instant, sleep_until};
 
-use super::Connection;
+use super::{Connection, moved_away};
 use crate::backend::redis::confirmation::{
     Census, CensusDetail, Confirmer, ListedReplica, MasterConnection, Objection, Question, ReplicaLink, Rounds,
     Verdict, Wait, unless_question_refused,
@@ -155,6 +155,10 @@ impl MasterConnection for Connection {
 
     fn now(&self) -> Moment {
         self.server.now()
+    }
+
+    fn check_current(&self) -> Result<(), StepError> {
+        (!self.master.has_moved()).ok_or_else(moved_away)
     }
 
     fn census(&self, detail: CensusDetail) -> BoxFuture<'_, Result<Census, StepError>> {

@@ -82,7 +82,7 @@ impl Master {
         })
     }
 
-    fn has_moved(&self) -> bool {
+    pub(super) fn has_moved(&self) -> bool {
         matches!(self.retired.get(), Some(Change::Failover | Change::Move { .. }))
     }
 
