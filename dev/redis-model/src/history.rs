@@ -120,7 +120,7 @@ pub enum Condition {
 }
 
 /// A time in which a server was in some condition.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct Spell {
     /// The server.
     pub node: NodeId,

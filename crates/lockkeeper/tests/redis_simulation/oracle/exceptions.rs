@@ -16,7 +16,7 @@ use crate::search::scenario::{Confirmation, Scenario};
 pub(super) const TIME_TO_CHECK: Duration = secs(1);
 
 /// For how long after a fault a keeper may still wait with its next attempt to connect.
-const CONNECT_INTERVAL: Duration = secs(5);
+pub(super) const CONNECT_INTERVAL: Duration = secs(5);
 
 /// For how long after a server is ready a new process can overlap: the pause, and the two seconds in which a cluster's
 /// master refuses keys.
@@ -27,6 +27,9 @@ const REFUSAL_LAPSES_AFTER: Duration = secs(31);
 
 /// The voters excuse no replica that has been missing for less.
 const SHORTEST_EXCUSED_ABSENCE: Duration = secs(2);
+
+/// For this long a keeper may wait for the voters, and so have no `WAIT` under way.
+const ONE_POLL: Duration = ms(500);
 
 /// For how long the voters' last contact with a master, and a keeper's poll of them, may still count.
 const VOUCHING_LASTS: Duration = secs(4);
@@ -149,9 +152,9 @@ fn was_excused(case: &Case<'_>, promotion: &Promotion) -> bool {
     let has_voters = case.scenario.setup.has_voters();
     // Without voters, the old master's later writes are a matter of following the host name.
     let last_write = promotion.time + if has_voters { VOUCHING_LASTS } else { Duration::ZERO };
-    let absences = case.history.spells_of(promotion.node, Condition::Missing);
+    let absences = noticed_absences(case, promotion.node);
 
-    let mut absences = absences.filter(|absence| absence.began < promotion.time);
+    let mut absences = absences.iter().filter(|absence| absence.began < promotion.time);
     case.scenario.confirmation == Confirmation::Default
         && absences.any(|absence| {
             let is_during = |time| (absence.began.saturating_sub(ms(5))..=last_write).contains(&time);
@@ -165,6 +168,18 @@ fn was_excused(case: &Case<'_>, promotion: &Promotion) -> bool {
                 is_excusable && !has_confirmed_since(case, absence, write.node, write.time)
             })
         })
+}
+
+/// A replica's absences. One goes on across a return that a keeper can miss, as the replica "has just returned".
+fn noticed_absences(case: &Case<'_>, replica: NodeId) -> Vec<Spell> {
+    let mut absences: Vec<Spell> = Vec::new();
+    for spell in case.history.spells_of(replica, Condition::Missing) {
+        match absences.last_mut() {
+            Some(last) if spell.began.saturating_sub(last.ended) < ONE_POLL => last.ended = spell.ended,
+            _ => absences.push(*spell),
+        }
+    }
+    absences
 }
 
 /// The keeper's requests whose replies can have decided whether a write counts.

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use lockkeeper_redis_model::{NodeId, Reply};
+use lockkeeper_redis_model::{Fault, NodeId, Reply};
 
 use super::case::{Case, Overlap, Split};
-use super::exceptions::{Exception, TIME_TO_CHECK};
+use super::exceptions::{CONNECT_INTERVAL, Exception, TIME_TO_CHECK};
 use crate::fixture::{Setup, ms, secs};
 use crate::search::scenario::Confirmation;
 
@@ -133,7 +133,14 @@ fn last_sight(
     last_stretch(start.max(case.first_contact()), end, length, |time| {
         is_wanted(case.history.answer_of_resolver(case.hold.process, time))
             && case.obstacles(server, time, time + STEP).next().is_none()
+            && !may_hang(case, server, time)
     })
+}
+
+/// "If an attempt to reach a server hangs, the next follows after five seconds."
+fn may_hang(case: &Case<'_>, server: NodeId, time: Duration) -> bool {
+    let mut recent = case.obstacles(server, time.saturating_sub(CONNECT_INTERVAL), time);
+    recent.any(|record| matches!(record.fault, Fault::SilentConnections(..)) && time < record.began + CONNECT_INTERVAL)
 }
 
 const STEP: Duration = ms(10);
