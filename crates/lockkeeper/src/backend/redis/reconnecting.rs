@@ -128,11 +128,11 @@ impl ReconnectingConnection {
         state.open_connection().is_none() && !self.pace.is_connecting()
     }
 
-    /// Drops a connection to a retired master, and forgets that master's errors if the keeper `has_moved`.
-    pub(super) fn reset(&self, has_moved: bool) {
+    /// Drops a connection to a retired master, and if it `is_urgent`, also the backoff from that master.
+    pub(super) fn reset(&self, is_urgent: bool) {
         let mut state = write_lock(&self.state);
         state.connection = state.open_connection();
-        if has_moved {
+        if is_urgent {
             self.pace.reset();
         }
     }

@@ -162,13 +162,9 @@ impl ConnectPace {
         }
     }
 
-    /// Forgets the failures and the overload, because another server has taken over.
+    /// Lets the next attempt begin at once, because another server has taken over. One that is running goes on.
     pub(crate) fn reset(&self) {
-        let mut history = lock(&self.history);
-        *history = AttemptHistory {
-            running: Weak::clone(&history.running),
-            ..AttemptHistory::default()
-        };
+        *lock(&self.history) = AttemptHistory::default();
         self.last_error.send_replace(None);
     }
 

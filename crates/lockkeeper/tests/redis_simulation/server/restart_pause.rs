@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::{join, try_join_all};
 use lockkeeper::{Effect, Error, HoldState, Keeper, Lease, LossReason, Refusal};
-use lockkeeper_redis_model::{DataKept, Deployment, Fault, Restart, Topology};
+use lockkeeper_redis_model::{DataKept, Deployment, Fault, Restart, Step, Topology};
 use tokio::time::{Instant, sleep};
 
 use crate::fixture::{Client, MASTER, REPLICA, SOON, Setup, Site, locking, ms, secs, soon, timed, wait_until};
@@ -279,4 +279,21 @@ async fn another_master_that_has_been_up_for_long_is_not_paused() {
     site.crash(MASTER);
 
     assert_acquires_without_pause(&keeper).await;
+}
+
+/// The keeper's attempt to connect for its renewals hangs, but a caller's new connection finds the restart.
+#[test(paused)]
+async fn the_holds_are_checked_at_once_although_an_earlier_attempt_hangs() {
+    let site = one_server();
+    let client = site.connect("connect-timeout=30s").await.unwrap();
+    let guard = client.mutex("held").lock().await.unwrap();
+
+    site.restart(MASTER, DataKept::Nothing);
+    soon("a new connection", site.next(Step::Accept)).await;
+    site.begin(Fault::SilentConnections(client.process, MASTER));
+    sleep(ms(500)).await;
+    client.latch("any").count().await.unwrap();
+
+    let (_, took) = timed(guard.lost()).await;
+    assert!(took < ms(100), "{took:?}");
 }
