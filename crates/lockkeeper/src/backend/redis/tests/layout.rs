@@ -1,8 +1,12 @@
 //! Stored keys and published messages. In Redisson's layout they must match Redisson's.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use super::*;
+
+/// The lease of 30 s, or up to 2 s less.
+const FRESH_TTL_MS: RangeInclusive<u64> = 28_000..=30_000;
 
 #[test(wire)]
 async fn redissons_lock_is_a_hash_of_its_owner_and_its_grant_record() {
@@ -19,8 +23,8 @@ async fn redissons_lock_is_a_hash_of_its_owner_and_its_grant_record() {
         fields,
         BTreeMap::from([(owner.as_str().to_owned(), "1".to_owned()), record])
     );
-    redis.assert_time_left_about("x", 30).await;
-    assert!((28_000..=30_000).contains(&redis.busy(&target).await.unwrap()));
+    assert!(FRESH_TTL_MS.contains(&redis.ask::<u64>(&["PTTL", "x"]).await));
+    assert!(FRESH_TTL_MS.contains(&redis.busy(&target).await.unwrap()));
 
     // A release leaves only the clock key, which all names share.
     assert_eq!(redis.release(&target, &owner).await, FREED);
@@ -38,7 +42,7 @@ async fn the_plain_lock_is_a_string_that_peers_understand() {
     let owner = owner();
     redis.granted(&asking(&target, &owner)).await;
     assert_eq!(redis.ask::<String>(&["GET", "x"]).await, owner.as_str());
-    redis.assert_time_left_about("x", 30).await;
+    assert!(FRESH_TTL_MS.contains(&redis.ask::<u64>(&["PTTL", "x"]).await));
 
     // A peer's `SET NX` fails while we hold the lock. After our release it succeeds, and keeps us out.
     let peer: Option<String> = redis.ask(&["SET", "x", "peer", "NX", "PX", "10000"]).await;

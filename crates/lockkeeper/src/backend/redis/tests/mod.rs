@@ -112,12 +112,6 @@ impl EngineOnRedis {
         self.server.query(&command).await
     }
 
-    /// Asserts a TTL of `seconds`, or up to 3 s less.
-    async fn assert_time_left_about(&self, key: &str, seconds: i64) {
-        let left: i64 = self.ask(&["PTTL", key]).await;
-        assert!((0..=3_000).contains(&(seconds * 1_000 - left)), "{key} has {left} ms");
-    }
-
     /// Runs `steps`, and returns their result and the number of their requests. It is exact after [`stop_timers`].
     async fn counting<T>(&self, steps: impl Future<Output = T>) -> (T, u64) {
         let before = self.engine.round_trips();

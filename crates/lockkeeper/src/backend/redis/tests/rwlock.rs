@@ -22,6 +22,12 @@ fn for_seconds(target: &Arc<Target>, owner: &Owner, seconds: u64) -> Acquire {
 }
 
 impl EngineOnRedis {
+    /// Asserts a TTL of `seconds`, or up to 3 s less.
+    async fn assert_time_left_about(&self, key: &str, seconds: i64) {
+        let left: i64 = self.ask(&["PTTL", key]).await;
+        assert!((0..=3_000).contains(&(seconds * 1_000 - left)), "{key} has {left} ms");
+    }
+
     async fn fields(&self, key: &str) -> BTreeMap<String, String> {
         self.ask(&["HGETALL", key]).await
     }
