@@ -19,7 +19,7 @@ pub enum Lane {
     Wire,
     /// Like [`Wire`](Self::Wire), for the other cases and deployments.
     Stores,
-    /// Needs a real clock, and so a machine that does nothing else.
+    /// Needs a real clock, and so a machine whose other work has a lower priority.
     Timed,
     /// Load, chaos, browsers, and every case on every deployment.
     Long,
@@ -41,7 +41,9 @@ impl Lane {
             Self::Model => 2,
             // These wait for a server more than they compute.
             Self::Wire | Self::Stores => 3,
-            Self::Timed | Self::Long | Self::Packets => 1,
+            // These sleep for most of their time, so three of them still leave a core half idle.
+            Self::Timed => 3,
+            Self::Long | Self::Packets => 1,
         };
         MAX_WIDTH.min(per_core * cores)
     }
