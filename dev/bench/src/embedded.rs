@@ -25,6 +25,8 @@ enum Caller {
     Campaigns,
     Reads,
     Writes,
+    /// The first half of the crowd writes, and the second half reads.
+    WritesOrReads,
     SharesPermits,
     HoldsPermit,
     CountsPermits,
@@ -32,13 +34,14 @@ enum Caller {
     Meets,
 }
 
-const CROWDS: [(&str, Caller); 11] = [
+const CROWDS: [(&str, Caller); 12] = [
     ("mutex", Caller::Locks),
     ("fair mutex", Caller::LocksFairly),
     ("multi lock", Caller::LocksTwo),
     ("election", Caller::Campaigns),
     ("readers", Caller::Reads),
     ("writers", Caller::Writes),
+    ("readers behind as many writers", Caller::WritesOrReads),
     ("semaphore with 4 permits", Caller::SharesPermits),
     ("semaphore with a permit for each", Caller::HoldsPermit),
     ("counting semaphore", Caller::CountsPermits),
@@ -72,8 +75,8 @@ async fn serve_crowd(caller: Caller, size: u32) -> Result<(), Error> {
 
     let all_inside = Arc::new(Barrier::new(size as usize));
     let mut callers = JoinSet::new();
-    for _ in 0..size {
-        callers.spawn(caller.call(keeper.clone(), size, Arc::clone(&all_inside)));
+    for number in 0..size {
+        callers.spawn(caller.call(keeper.clone(), number, size, Arc::clone(&all_inside)));
     }
     // The runtime has one thread, so this task runs when all callers have begun to wait.
     tokio::spawn(yield_now()).await.expect("it does not panic");
@@ -90,7 +93,7 @@ impl Caller {
             Self::Locks | Self::LocksTwo => Box::new(keeper.mutex(NAME).lock().await?),
             Self::LocksFairly => Box::new(keeper.fair_mutex(NAME).lock().await?),
             Self::Campaigns => Box::new(keeper.election(NAME).campaign().await?),
-            Self::Reads | Self::Writes => Box::new(keeper.rwlock(NAME).write().await?),
+            Self::Reads | Self::Writes | Self::WritesOrReads => Box::new(keeper.rwlock(NAME).write().await?),
             Self::SharesPermits => Box::new(keeper.semaphore(NAME).permits(4).acquire_many(4).await?),
             Self::HoldsPermit => {
                 let semaphore = keeper.semaphore(NAME).permits(size);
@@ -113,13 +116,14 @@ impl Caller {
         }
     }
 
-    async fn call(self, keeper: Keeper, size: u32, all_inside: Arc<Barrier>) -> Result<(), Error> {
+    async fn call(self, keeper: Keeper, number: u32, size: u32, all_inside: Arc<Barrier>) -> Result<(), Error> {
         match self {
             Self::Locks => keeper.mutex(NAME).lock().await.map(drop),
             Self::LocksFairly => keeper.fair_mutex(NAME).lock().await.map(drop),
             Self::LocksTwo => keeper.multi_lock([NAME, "second"]).lock().await.map(drop),
             Self::Campaigns => keeper.election(NAME).campaign().await.map(drop),
-            Self::Writes => keeper.rwlock(NAME).write().await.map(drop),
+            Self::WritesOrReads if number >= size / 2 => keeper.rwlock(NAME).read().await.map(drop),
+            Self::Writes | Self::WritesOrReads => keeper.rwlock(NAME).write().await.map(drop),
             Self::SharesPermits => keeper.semaphore(NAME).permits(4).acquire().await.map(drop),
             Self::AwaitsLatch => keeper.latch(NAME).wait().await.map(drop),
             Self::Meets => keeper.barrier(NAME, size).wait().await.map(drop),

@@ -37,7 +37,7 @@ pub(crate) struct Acquire {
     pub(crate) permits: u32,
     /// The total number of permits that the caller has declared for a semaphore with leased permits.
     ///
-    /// The step sets this total first, even if the semaphore then turns out to be busy.
+    /// A later call may have replaced it, so engines read [`total`](Self::total).
     pub(crate) total_permits: Option<u32>,
     pub(crate) if_busy: IfBusy,
     /// How many milliseconds a caller without a queue entry gives the head of a free fair mutex to acquire it.
@@ -69,6 +69,12 @@ impl Acquire {
             candidate: None,
             requests: Arc::new(InFlightRequests::new()),
         }
+    }
+
+    /// The total that the step sets first, even if the semaphore then turns out to be busy.
+    pub(crate) fn total(&self) -> Option<u32> {
+        let own = self.total_permits?;
+        Some(self.target.latest_total.get().unwrap_or(own))
     }
 
     /// Whether the step shows no sign of contention. Redis may then use a cheaper script.

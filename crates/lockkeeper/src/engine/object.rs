@@ -11,6 +11,7 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::OnceLock;
 
+use super::total::LatestTotal;
 use crate::base::kind::ObjectKind;
 use crate::base::name::Name;
 use crate::base::owner::{Owner, OwnerSource};
@@ -44,7 +45,7 @@ pub(crate) static FAIR_MUTEX: ObjectSpec = ObjectSpec {
 pub(crate) static JOB: ObjectSpec = ObjectSpec::new(ObjectKind::Job);
 /// The read side of a read-write lock.
 pub(crate) static READER: ObjectSpec = ObjectSpec {
-    local_callers: LocalCallers::Apart,
+    local_callers: LocalCallers::Together,
     ..ObjectSpec::new(ObjectKind::RwLock)
 };
 /// The write side of a read-write lock.
@@ -130,6 +131,9 @@ pub(crate) enum LocalCallers {
     /// Each caller has its own hold. Callers do not wait for each other in the process, because the server orders them.
     /// So each waiting caller gets a private wait queue, in which it is alone.
     Apart,
+    /// Readers, which all hold at once. Those that wait share one wait queue if they can share a ticket, and are
+    /// otherwise `Apart`.
+    Together,
     /// Each caller has its own hold. Waiting callers share one wait queue, and only the first of them sends requests.
     Queued,
     /// Like `Queued`, but many callers can hold at once. So the queue sends requests for several waiters at a time.
@@ -181,11 +185,6 @@ impl ObjectSpec {
     /// stored result of the acquire shows that. Once that result has expired, the client cannot undo the grant.
     pub(crate) fn is_leased(&self) -> bool {
         self.kind != ObjectKind::CountingSemaphore
-    }
-
-    /// Whether the callers of one process wait in one queue.
-    pub(crate) fn has_local_queue(&self) -> bool {
-        self.local_callers != LocalCallers::Apart
     }
 
     /// Whether other libraries may release the object without a signal, so that waiters must also poll. That is so for
@@ -256,6 +255,7 @@ pub(crate) struct Target {
     pub(crate) spec: &'static ObjectSpec,
     pub(crate) name: Name,
     pub(crate) support: Support,
+    pub(crate) latest_total: LatestTotal,
     /// The cache of [`derived`](Self::derived).
     derived: OnceLock<Box<dyn Any + Send + Sync>>,
 }
@@ -265,6 +265,7 @@ impl Target {
         Self {
             spec,
             support: Support::of(spec),
+            latest_total: LatestTotal::default(),
             derived: OnceLock::new(),
             name,
         }
@@ -289,6 +290,11 @@ impl Target {
             ServerQueue::Tickets => permits == 1 || self.spec.is_leased(),
             ServerQueue::None | ServerQueue::HandOff | ServerQueue::InOrder | ServerQueue::Session => false,
         }
+    }
+
+    /// Whether the callers that wait together enter with one ticket.
+    pub(crate) fn shares_ticket(&self) -> bool {
+        self.spec.local_callers == LocalCallers::Together && self.has_tickets_for(1)
     }
 
     /// Whether the server stores an entry for each single waiter, and wakes each on a channel of its own.

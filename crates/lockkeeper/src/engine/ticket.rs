@@ -15,6 +15,8 @@ pub(crate) struct Ticket {
     pub(crate) number: Option<u64>,
     /// How long the caller has waited. The server needs that only to choose the number.
     pub(crate) waited_ms: u64,
+    /// Whether further readers will enter with this ticket. A grant then does not remove it.
+    pub(crate) is_shared: bool,
 }
 
 /// How an acquire takes part in the ticket queue.

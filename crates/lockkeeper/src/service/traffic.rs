@@ -66,6 +66,8 @@ pub(super) enum RequestClass {
     NewJob,
     /// The later requests of a job. Other replicas are waiting for those, so they overtake the new jobs.
     StartedJob,
+    /// Inspections and forced releases, which are not retried. They and a burst of locks do not delay each other.
+    Inspection,
     /// All other requests, such as first attempts and operations.
     Call,
 }
@@ -74,12 +76,14 @@ pub(super) enum RequestClass {
 #[derive(Debug)]
 pub(super) struct ServerTraffic {
     /// The slots of each [`RequestClass`].
-    slots: [Semaphore; 6],
+    slots: [Semaphore; 7],
     /// The slots for requests that callers send from their own futures.
     direct: Semaphore,
     direct_for_jobs: Semaphore,
     /// When the server last replied to any request of this keeper.
     answered: AtomicMoment,
+    /// When it last replied to a request that is not retried. [`Core::last_answer`] counts no error, nor every read.
+    pub(super) inspected: AtomicMoment,
     backlog: AtomicUsize,
     /// Admits the attempts that wait because of [`MAX_BACKLOG`].
     room: Notify,
@@ -95,11 +99,13 @@ impl Default for ServerTraffic {
                 MAX_JOB_CALLS,
                 MAX_JOB_CALLS,
                 MAX_CALLS,
+                MAX_CALLS,
             ]
             .map(Semaphore::new),
             direct: Semaphore::new(MAX_CALLS),
             direct_for_jobs: Semaphore::new(MAX_DIRECT_JOB_CALLS),
             answered: AtomicMoment::default(),
+            inspected: AtomicMoment::default(),
             backlog: AtomicUsize::new(0),
             room: Notify::new(),
         }

@@ -6,7 +6,7 @@
 use std::assert_matches;
 use std::time::Duration;
 
-use futures_util::future::{join_all, poll_immediate};
+use futures_util::future::{join, join_all, poll_immediate};
 use lockkeeper::simulation::{Flavour, Matcher, ModelOptions, Network, RedisModel, SessionModel, SessionOptions, seed};
 use lockkeeper::{Error, HoldState, Keeper, Layout, Lease, MutexGuard, Unlocked};
 use tokio::task::JoinHandle;
@@ -429,4 +429,35 @@ async fn a_waiter_does_not_queue_behind_a_burst() {
     let (guard, took) = waiter.await.unwrap();
     assert!(guard.is_ok(), "{guard:?}");
     assert!(took <= secs(1) + SHORT_QUEUE, "{took:?}");
+}
+
+#[test(paused, model = FAMILIES)]
+async fn a_burst_of_inspections_waits_for_slots(family: Family) {
+    let _seeded = seed(1);
+    let network = Network::new();
+    let [keeper, other] = keepers(&network, family).await;
+    let _held = unrelated_hold(&other).await;
+
+    let inspections = (0..BURST).map(async |_| keeper.inspect_holders("unrelated").await.unwrap().is_held());
+    let queries = (0..BURST).map(async |_| keeper.mutex("unrelated").is_locked().await.unwrap());
+    let (inspected, queried) = within_an_hour(join(join_all(inspections), join_all(queries))).await;
+
+    assert!(inspected.into_iter().chain(queried).all(|is_held| is_held));
+}
+
+#[test(paused)]
+async fn a_burst_of_inspections_fails_quickly_on_a_silent_server() {
+    let _seeded = seed(1);
+    let network = Network::new();
+    let [keeper, _] = keepers(&network, Family::Redis).await;
+    network.on(Matcher::requests()).black_hole();
+
+    let (ended, took) = timed(join_all((0..BURST).map(|_| keeper.inspect_holders("a")))).await;
+
+    assert!(
+        ended
+            .iter()
+            .all(|ended| matches!(ended, Err(Error::Unreachable { .. })))
+    );
+    assert!(took <= 2 * RESPONSE_TIMEOUT, "{took:?}");
 }

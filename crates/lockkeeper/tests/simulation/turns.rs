@@ -139,7 +139,7 @@ async fn writers_that_arrive_after_the_grant_share_one_entry(store: Store) {
 }
 
 #[test(paused, model = SESSION_STORES)]
-async fn detached_writers_time_out_on_time(store: Store) {
+async fn separated_writers_time_out_on_time(store: Store) {
     let fleet = Fleet::on(store);
     let cohort = Cohort::of(&fleet, 3, |lock| lock.max_wait(secs(1))).await;
     assert_eq!(settled_queue_length(&fleet).await, 3);
@@ -152,7 +152,7 @@ async fn detached_writers_time_out_on_time(store: Store) {
 }
 
 #[test(paused, model = SESSION_STORES)]
-async fn a_detached_writer_that_times_out_before_its_first_reply_reports_a_busy_lock(store: Store) {
+async fn a_separated_writer_that_times_out_before_its_first_reply_reports_a_busy_lock(store: Store) {
     let fleet = Fleet::on(store);
     let cohort = Cohort::of(&fleet, 3, |lock| lock.max_wait(SETTLE)).await;
 
@@ -162,7 +162,7 @@ async fn a_detached_writer_that_times_out_before_its_first_reply_reports_a_busy_
 }
 
 #[test(paused, model = SESSION_STORES)]
-async fn detached_writers_use_up_their_attempts(store: Store) {
+async fn separated_writers_use_up_their_attempts(store: Store) {
     let fleet = Fleet::on(store);
     let cohort = Cohort::of(&fleet, 3, |lock| lock.polling(Polling::every(secs(1)).attempts(2))).await;
     assert_eq!(settled_queue_length(&fleet).await, 3);
@@ -173,7 +173,7 @@ async fn detached_writers_use_up_their_attempts(store: Store) {
 }
 
 #[test(paused, model = SESSION_STORES)]
-async fn a_cancelled_detached_writer_removes_its_entry(store: Store) {
+async fn a_cancelled_separated_writer_removes_its_entry(store: Store) {
     let fleet = Fleet::on(store);
     let cohort = Cohort::of(&fleet, 3, |lock| lock).await;
     assert_eq!(settled_queue_length(&fleet).await, 3);
@@ -185,7 +185,7 @@ async fn a_cancelled_detached_writer_removes_its_entry(store: Store) {
 }
 
 #[test(paused, model = SESSION_STORES)]
-async fn closing_fails_the_detached_writers(store: Store) {
+async fn closing_fails_the_separated_writers(store: Store) {
     let fleet = Fleet::on(store);
     let cohort = Cohort::of(&fleet, 3, |lock| lock).await;
     assert_eq!(settled_queue_length(&fleet).await, 3);

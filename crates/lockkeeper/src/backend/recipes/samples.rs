@@ -51,6 +51,7 @@ pub(crate) fn ticket(id: &Owner) -> Ticket {
         permits: 1,
         number: None,
         waited_ms: 100,
+        is_shared: false,
     }
 }
 
@@ -88,6 +89,7 @@ pub(crate) fn operations(spec: &ObjectSpec) -> Vec<Action> {
         ],
         ObjectKind::Semaphore => vec![
             Action::SetPermits(3),
+            Action::DeclarePermits(4),
             Action::CountPermits,
             Action::DrainPermits,
             Action::RemovePermits,

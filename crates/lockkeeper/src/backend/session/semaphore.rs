@@ -70,7 +70,7 @@ impl Contender {
     /// Each round looks at the latest snapshot, and chooses the next change.
     async fn apply_for_permits(&mut self) -> Result<Standing, StepError> {
         let ids: Vec<_> = self.step.owner.permits().map(Owner::from_text).collect();
-        let declared = self.step.total_permits.map(i64::from);
+        let mut declared = self.step.total().map(i64::from);
         let will_wait = self.step.if_busy.entry.is_some();
         let mut change = NameChange::of(&self.step.target.name);
 
@@ -114,6 +114,11 @@ impl Contender {
                 continue;
             }
             kind?;
+
+            // A caller that has added its permits has left the queue. A lowered total would now cost it its place.
+            if own.is_empty() {
+                declared = self.step.total().map(i64::from);
+            }
 
             let stored = RecordFields::of(snapshot)?;
             let stored_total = total_of(stored.as_ref())?;
@@ -343,6 +348,7 @@ fn apply(draft: &mut RecordDraft<'_>, action: Action) -> DraftOutcome {
             }
         }
         (Action::SetPermits(total), record) => _ = set_total(record, signed(total)),
+        (Action::DeclarePermits(total), record) => _ = set_total(record, total.into()),
         (Action::AddPermits { permits, if_there }, record) if total.is_some() || !if_there => {
             let total = total.unwrap_or(0) + permits;
             if total.unsigned_abs() >= Token::LIMIT {

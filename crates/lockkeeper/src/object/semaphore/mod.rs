@@ -106,7 +106,7 @@ impl Semaphore {
     /// the first acquire creates the semaphore, applies a changed number, or restores it after data loss. Lowering the
     /// total does not revoke held permits. Callers then wait until fewer than `total` are held. Within one keeper, the
     /// latest call's total also replaces those of the queued calls. One that wants more fails with [`Error::Invalid`].
-    /// A change waits behind a queued call that declares no total, and can cost the process its place on the server.
+    /// A change reaches the server at once, even from behind other waiters, and costs none of them its place.
     ///
     /// On Redis, the total replaces a different number only if that is known to be a semaphore's: permits are held, or
     /// Lockkeeper has set or declared the total within the last 40 days. Otherwise the number may be your application's

@@ -8,6 +8,7 @@ use super::waiter::LocalWaiter;
 use crate::base::lease::whole_milliseconds;
 use crate::engine::ticket_timing::POLLER_JOINS_AFTER;
 use crate::engine::{Channel, ELECTION, Rank, ReturnTicket, Step, StepOrigin, Target, Ticket, TicketRole, WRITER};
+use crate::service::lock;
 use crate::service::traffic::RequestClass;
 
 /// How an attempt takes part in the queue. Each case is the [`TicketRole`] of that name, still without its ticket.
@@ -88,8 +89,10 @@ impl TicketSlot {
             permits: waiter.request.spec.permits,
             number: None,
             waited_ms: 0,
+            is_shared: false,
         });
         ticket.waited_ms = whole_milliseconds(waited);
+        ticket.is_shared = ticket.number.is_some() && lock(&queue.state).is_place_shared();
         ticket.clone()
     }
 
@@ -99,9 +102,14 @@ impl TicketSlot {
         }
     }
 
-    /// Forgets the ticket, which the server has removed with its grant.
+    /// The ticket, if the readers behind the head enter with it too.
+    pub(super) fn shared(&self) -> Option<Ticket> {
+        self.ticket.clone().filter(|ticket| ticket.is_shared)
+    }
+
+    /// Forgets the ticket if the server has removed it with its grant.
     pub(super) fn note_grant(&mut self) {
-        self.ticket = None;
+        self.ticket.take_if(|ticket| !ticket.is_shared);
     }
 
     /// Returns the ticket in the background, with one request. If that fails, the ticket costs the others one turn.

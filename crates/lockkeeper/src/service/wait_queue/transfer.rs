@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 
 use super::conversion::Conversion;
 use super::revocation::Withdrawal;
-use super::state::DirectRole;
+use super::state::QueueState;
 use super::{GuardInner, WaitQueue};
 use crate::base::clock::Moment;
 use crate::base::kind::ObjectKind;
@@ -148,7 +148,7 @@ impl WaitQueue {
 
         // A closing keeper waits for a direct attempt, and then for the revocation that it leaves.
         self.update(|state| self.check_open().map(|()| state.begin_direct()))?;
-        let _end_direct = DropGuard::new((), |()| self.update(|state| state.end_direct(DirectRole::Independent)));
+        let _end_direct = DropGuard::new((), |()| self.update(QueueState::end_direct));
         let revoke = DropGuard::new((), |()| self.revoke(&attempt, Withdrawal::Failed));
 
         let began = core.now();
@@ -158,12 +158,12 @@ impl WaitQueue {
             let outcome = attempt.run(core, StepOrigin::Caller, retry_deadline).await;
             let grant = self.transferred(outcome, "resuming")?;
             let (first_token, block) = (token.get(), 1);
-            let guard = self.guard_of(Grant {
+            let grant = Grant {
                 first_token,
                 block,
                 ..grant
-            });
-            Ok::<_, Error>(guard)
+            };
+            Ok::<_, Error>(self.guard_of(grant, core.now()))
         };
 
         // After an outage, a short lease can be used up when its grant arrives. A second run starts the lease anew.

@@ -107,6 +107,14 @@ async fn use_semaphore(one: &Keeper, other: &Keeper) {
     semaphore.add_permits(1).await.unwrap();
     semaphore.available_permits().await.unwrap();
     semaphore.drain_permits().await.unwrap();
+
+    let declare = async {
+        sleep(secs(1)).await;
+        semaphore.clone().permits(2).acquire().await
+    };
+    let (first, second) = try_join!(biased; semaphore.acquire(), declare).unwrap();
+    first.unlock().await.unwrap();
+    second.unlock().await.unwrap();
     semaphore.remove().await.unwrap();
 }
 

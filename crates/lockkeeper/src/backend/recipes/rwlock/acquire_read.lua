@@ -12,6 +12,7 @@
 -- ARGV[4]  timeout    of the request, in microseconds: a use-by more than twice this far ahead is invalid
 -- ARGV[5]  ticket     "<permits> <id>", or empty if the caller has no ticket
 -- ARGV[6]  number     the ticket's number, or empty if it has none yet
+-- ARGV[7]  is_shared  1 if the ticket stays after a grant, because further readers will enter with it; otherwise 0
 --
 -- Reply    {${DONE}, server time}               granted; a retry gets the same reply
 --          {${BUSY}, server time, left, retry}  a writer holds or waits, and `left` is the TTL of the lock or -1. Ask

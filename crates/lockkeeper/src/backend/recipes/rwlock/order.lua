@@ -48,9 +48,9 @@ local function reader_turn(mode)
   return {${BUSY}, now, left, retry, enqueue_reader(mode, writer)}
 end
 
--- Removes the ticket of a reader that has entered.
+-- Removes the ticket of a reader that has entered, unless others will enter with it.
 local function reader_entered()
-  if ARGV.ticket ~= '' then
+  if ARGV.ticket ~= '' and ARGV.is_shared == '0' then
     pcall('ZREM', KEYS.readers, ARGV.ticket)
   end
 end

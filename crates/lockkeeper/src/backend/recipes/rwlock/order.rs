@@ -61,11 +61,11 @@ fn enqueue_reader(store: &mut Store<'_>, target: &Target, ticket: &Ticket, lock:
     Some(rank(store, number, signed(writers_ahead) + i64::from(lock.is_some())))
 }
 
-/// Removes the ticket of a reader that has entered.
+/// Removes the ticket of a reader that has entered, unless others will enter with it.
 ///
 /// The key's TTL stays as it is. If each reader extended it, the ticket of a dead one would never expire.
 pub(super) fn reader_entered(store: &mut Store<'_>, step: &Acquire) {
-    if let Some(ticket) = step.ticket_role.ticket() {
+    if let Some(ticket) = step.ticket_role.ticket().filter(|ticket| !ticket.is_shared) {
         store.remove_score(&step.target.readers_key(), &ticket.member());
     }
 }

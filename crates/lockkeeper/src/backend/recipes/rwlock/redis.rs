@@ -48,6 +48,7 @@ impl Calls for RwLockSteps {
                         &window,
                         &ticket_argument(ticket),
                         &number_argument(ticket),
+                        &u64::from(ticket.is_some_and(|ticket| ticket.is_shared)),
                     ],
                 )
             }

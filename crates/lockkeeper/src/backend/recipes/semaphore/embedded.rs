@@ -23,7 +23,7 @@ impl Steps for SemaphoreSteps {
 
         // An acquire may *declare* the semaphore's total number of permits. That total is stored even if the acquire
         // then finds too few permits.
-        let has_total_grown = match step.total_permits {
+        let has_total_grown = match step.total() {
             Some(total) => declare(store, target, total)?,
             None => false,
         };

@@ -85,13 +85,25 @@ pub(super) fn declare(store: &mut Store<'_>, target: &Target, total: u32) -> Res
     Ok(before.is_none_or(|before| available > before))
 }
 
+/// Declares a total without an acquire, and wakes the waiters if that has made permits available.
+fn declare_and_publish(store: &mut Store<'_>, target: &Target, total: u32) -> Result<Outcome, StepError> {
+    let has_grown = declare(store, target, total)?;
+    let available = i64::from(total) - count_leased(store, target);
+    if has_grown && available > 0 {
+        store.publish(target.channel(), available);
+    }
+    Ok(Outcome::Number(1))
+}
+
 /// Performs an operation of either semaphore.
 ///
 /// Most actions return 1 if they have taken effect, and otherwise 0. A drain returns how many permits it has removed.
 pub(super) fn operate(store: &mut Store<'_>, step: &Operation) -> Result<Outcome, StepError> {
     let target = &*step.target;
-    if step.action == Action::CountPermits {
-        return count(store, target);
+    match step.action {
+        Action::CountPermits => return count(store, target),
+        Action::DeclarePermits(total) => return declare_and_publish(store, target, total),
+        _ => {}
     }
 
     let available = reclaim(store, target)?;

@@ -10,6 +10,21 @@ local function announce(available)
   return available > 0 and publish(KEYS.channel, available) or 0
 end
 
+-- Stores a declared total over the counter `available`, and returns the new counter. Returns nil instead of replacing a
+-- number without leased permits or a kind record, which may be the application's data.
+local function declare(total, available)
+  local leased = call('ZCOUNT', KEYS.leased, 0, '+inf')
+  local declared = total - leased
+  if declared ~= available then
+    if available and leased == 0 and kind_on_record(KEYS.kind_record) ~= 'semaphore' then
+      return nil
+    end
+    call('SET', KEYS.counter, integer(declared), 'KEEPTTL')
+  end
+  record_kind('semaphore')
+  return declared
+end
+
 -- Makes expired permits available again, and returns the new count. INCRBY comes first, so that a server that is out of
 -- memory refuses the script before it has changed anything.
 local function reclaim(available)

@@ -20,7 +20,7 @@ mod transfer;
 mod waiting_session;
 
 use std::future::pending;
-use std::mem::take;
+use std::mem::{replace, take};
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -314,9 +314,13 @@ impl Contender {
     /// Performs an acquire step. It asks the servers only if the last result is missing or may be out of date.
     async fn acquire(&mut self) -> Result<Acquired, StepError> {
         let is_fresh = self.engine.now().since(self.confirmed) < RESULT_TTL;
+        let total = self.step.total();
+        let has_new_total = replace(&mut self.step.total_permits, total) != total;
+
         let is_known = match self.standing {
             Standing::Idle | Standing::Waiting { .. } if self.has_unread_busy => true,
             Standing::Idle => false,
+            Standing::Waiting { .. } if has_new_total => false,
             // A recent busy result is reused only if a watch will report any change. One with a `time_left` is not
             // reused, because that time has shrunk since.
             Standing::Waiting { busy, .. } => is_fresh && self.watch.is_some() && busy.time_left_ms.is_none(),

@@ -113,6 +113,7 @@ impl ClockedEngine {
                 permits,
                 number: None,
                 waited_ms: 0,
+                is_shared: false,
             },
         }
     }

@@ -34,7 +34,7 @@ pub(super) fn mode_of(queue: &Arc<WaitQueue>) -> Box<dyn EntryMode> {
     }
 }
 
-/// Lets the direct attempt of a caller that will wait ask for a queue entry, where that needs no subscription.
+/// Lets a lead that will wait ask for a queue entry, where that needs no subscription.
 pub(super) fn request_directly(queue: &WaitQueue, attempt: &mut Attempt, request: &Request, started: Moment) {
     // The entry of an ordinary mutex on Redis stands for the whole process, and a release drops it unless the process
     // is subscribed. So the dispatcher asks for that one.

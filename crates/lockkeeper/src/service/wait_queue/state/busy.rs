@@ -1,6 +1,6 @@
 //! What the wait queue does after a busy reply.
 //!
-//! The dispatcher, or a caller after its direct attempt, reports the reply to `found_busy`. The state remembers it,
+//! The dispatcher or the lead reports the reply to `found_busy`. The state remembers it,
 //! sets the pause before the next attempt, and fails the waiters for which this was the last attempt.
 
 use std::sync::Arc;
@@ -43,6 +43,9 @@ impl QueueState {
     ) {
         self.note_busy_reply(waiter, busy, settings, now);
         self.last_wait = Some(now);
+        if busy.cause == BusyCause::PermitsNotSet {
+            self.note_missing_total();
+        }
 
         // `waiter` may have left while its request was in flight. The reply need not apply to the new head, which may
         // want fewer permits, for example. That head then gets its own attempt without a pause.
@@ -81,9 +84,8 @@ impl QueueState {
         self.mode.found_busy();
 
         // A direct attempt has claimed no place before its request. Its caller spends its whole wait in this one.
-        self.dispatcher
-            .place
-            .get_or_insert(Place::taken_for(waiter, waiter.since));
+        let place = Place::taken_for(waiter, waiter.since);
+        self.dispatcher.place.get_or_insert(place).found_busy();
 
         let expires = busy.time_left_ms.map(|left| now.plus(Duration::from_millis(left)));
         let recheck = now.plus(settings.recheck_plain);
@@ -106,6 +108,13 @@ impl QueueState {
         } else {
             RetryTrigger::AtOnce
         }
+    }
+
+    /// Notes a busy reply to a probe. The head's pause stays as it is.
+    pub(super) fn probe_found_busy(&mut self, now: Moment) {
+        self.last_busy = now;
+        self.last_wait = Some(now);
+        self.mode.found_busy();
     }
 
     /// Notes that the attempt for a follower (`followers.rs`) was not granted. It affects no waiter.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::cohort::Cohort;
 use super::countdown::Countdown;
 use super::place::Place;
 use crate::base::clock::Moment;
@@ -18,8 +19,9 @@ pub(super) struct DispatcherState {
     pub(super) is_running: bool,
     /// The pause before the next attempt.
     pub(super) pause: Option<DispatcherPause>,
-    /// Whether a semaphore's stored total may differ from the latest one. That ends the pause after a busy reply.
-    pub(super) must_declare_total: bool,
+    /// Whether a semaphore's total must be stored before the next attempt (`total.rs`).
+    pub(super) is_declaration_due: bool,
+    pub(super) declared_at: Option<Moment>,
     /// Set with a pause that waits for signals, if the waiter has a ticket.
     pub(super) countdown: Option<Countdown>,
     /// When the attempt in flight began. A waiter that times out uses this to tell an unreachable server from a busy
@@ -29,10 +31,9 @@ pub(super) struct DispatcherState {
     /// The attempt whose owner id waits in the server's queue. The dispatcher runs this same attempt again, so that the
     /// process keeps its position there.
     pub(super) entry: Option<Arc<Attempt>>,
-    /// Set from the first attempt until the dispatcher gets a grant.
+    /// Set from the first attempt until the dispatcher gets a grant. Readers keep it until their cohort has entered.
     pub(super) place: Option<Place>,
-    /// The waiters that have arrived before this time are the current cohort (`cohort.rs`).
-    pub(super) cohort_formed: Option<Moment>,
+    pub(super) cohort: Option<Cohort>,
     pub(super) subscription: Option<(Topic, Arc<Channel>)>,
 }
 
@@ -106,18 +107,23 @@ pub(in crate::service::wait_queue) enum DispatcherStep {
     /// Sleep until the pause ends, or until the given shared hold is lost.
     Pause(DispatcherPause, Option<Arc<Hold>>),
     Subscribe(Topic),
+    /// Declare a semaphore's total, although nobody waits.
+    DeclareTotal,
     Attempt(Arc<LocalWaiter>, AttemptPlan),
 }
 
 /// What the dispatcher asks for in one round.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(in crate::service::wait_queue) struct AttemptPlan {
     /// How many fencing tokens the head's attempt reserves.
     pub(crate) block: u32,
-    /// How many waiters behind the head get an attempt at the same time.
-    pub(crate) followers: usize,
+    /// The waiters behind the head that get an attempt at the same time.
+    pub(crate) followers: Vec<Arc<LocalWaiter>>,
 }
 
 impl AttemptPlan {
-    pub(crate) const SINGLE: Self = Self { block: 1, followers: 0 };
+    pub(crate) const SINGLE: Self = Self {
+        block: 1,
+        followers: Vec::new(),
+    };
 }

@@ -14,7 +14,7 @@ use crate::base::clock::Moment;
 use crate::base::timeouts::{NO_REPLY_AFTER, RetryDeadline};
 use crate::error::Error;
 use crate::service::Settings;
-use crate::service::attempt::{Request, WaitTimeout};
+use crate::service::attempt::WaitTimeout;
 use crate::service::retry::FailureStreak;
 use crate::service::wait_queue::waiter::LocalWaiter;
 
@@ -37,6 +37,18 @@ impl QueueState {
         }
     }
 
+    /// Adds the transient failures of a probe to the outage so far, from which its caller gets its error.
+    pub(super) fn probe_failed(&mut self, waiter: &Arc<LocalWaiter>, failures: FailureStreak) {
+        self.mode.failed(waiter, &failures);
+
+        // Only the dispatcher can find out that the outage has ended, so it must not sleep on after a busy reply.
+        if self.failures.is_none() {
+            self.dispatcher.pause = None;
+            self.wake_dispatcher();
+        }
+        self.failures = Some(failures.after(self.failures.take()));
+    }
+
     /// Fails every waiter that wants the same kind of hold as `waiter`, because it would get the same error.
     fn fail_for_good(&mut self, waiter: &LocalWaiter, failures: FailureStreak) {
         self.dispatcher.pause = None;
@@ -48,7 +60,7 @@ impl QueueState {
     }
 
     /// Adds transient failures to the outage so far, and pauses before the next attempt.
-    fn back_off(&mut self, failures: FailureStreak, settings: &Settings, now: Moment) {
+    pub(super) fn back_off(&mut self, failures: FailureStreak, settings: &Settings, now: Moment) {
         self.fail_unretryable(now);
 
         let outage = failures.after(self.failures.take());
@@ -89,20 +101,22 @@ impl QueueState {
     ///
     /// An attempt normally gives up once the server has been silent for the setting `unreachable_after`. But a waiter
     /// without a wait timeout must fail that long after the outage *began*. If earlier attempts have already failed,
-    /// its attempt therefore gets only the rest of that time. For example, 7 seconds into an outage, it gets 3 of the
+    /// the attempt therefore gets only the rest of that time. For example, 7 seconds into an outage, it gets 3 of the
     /// default 10 seconds.
-    pub(crate) fn retry_deadline(&self, request: &Request, settings: &Settings, now: Moment) -> RetryDeadline {
-        let silence = match &self.failures {
-            Some(outage) if request.wait_timeout == WaitTimeout::Unlimited => silence_left(outage, settings, now),
-            _ => settings.unreachable_after,
-        };
+    pub(crate) fn retry_deadline(&self, settings: &Settings, now: Moment) -> RetryDeadline {
+        let is_unlimited = |waiter: &&Arc<LocalWaiter>| waiter.request.wait_timeout == WaitTimeout::Unlimited;
+        let counts_from = self.failures.as_ref().and_then(|outage| {
+            let first = self.waiters.iter().find(is_unlimited)?;
+            Some(outage.since().max(first.since))
+        });
+        let silence = counts_from.map_or(settings.unreachable_after, |since| silence_left(since, settings, now));
         RetryDeadline::for_silence(silence, now)
     }
 }
 
-/// How much longer an outage may last until it fails the waiters without a wait timeout.
-fn silence_left(outage: &FailureStreak, settings: &Settings, now: Moment) -> Duration {
-    let left = outage.since().plus(settings.unreachable_after).since(now);
+/// How much longer an outage may last until it fails a waiter without a wait timeout, for which it counts `since`.
+fn silence_left(since: Moment, settings: &Settings, now: Moment) -> Duration {
+    let left = since.plus(settings.unreachable_after).since(now);
 
     // With too little time, the attempt would fail even if the server has recovered.
     if left < NO_REPLY_AFTER {

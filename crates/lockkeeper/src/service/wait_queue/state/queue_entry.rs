@@ -18,12 +18,9 @@ use crate::service::attempt::{Attempt, Grant};
 
 impl QueueState {
     /// Keeps an attempt that was not granted for the next request, or else revokes it. Returns whether it was kept.
-    ///
-    /// An attempt that was kept before is revoked, because this one replaces it.
     pub(crate) fn keep_entry(&mut self, attempt: &Arc<Attempt>) -> bool {
         if self.is_worth_keeping(attempt) {
-            let replaced = self.dispatcher.entry.replace(Arc::clone(attempt));
-            self.commands.revoke = replaced;
+            self.dispatcher.entry = Some(Arc::clone(attempt));
             true
         } else {
             self.discard(attempt);
@@ -32,7 +29,7 @@ impl QueueState {
     }
 
     /// Revokes an attempt that was not granted, if it may have left something on the server.
-    pub(crate) fn discard(&mut self, attempt: &Arc<Attempt>) {
+    pub(super) fn discard(&mut self, attempt: &Arc<Attempt>) {
         self.commands.revoke = attempt.needs_revocation().then(|| Arc::clone(attempt));
     }
 

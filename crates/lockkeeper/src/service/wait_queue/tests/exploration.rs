@@ -8,17 +8,20 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{ClockedQueue, trying, waiting};
+use super::{CORE, ClockedQueue, trying, waiting};
 use crate::base::clock::Moment;
 use crate::base::token::Token;
 use crate::engine::{
     Audience, Busy, Cause, FENCED_MUTEX, MUTEX, ObjectSpec, Released, SEMAPHORE, Seen, SignalTable, StepError,
-    Subscription,
+    Subscription, WRITER,
 };
+use crate::service::attempt::{Attempt, AttemptOutcome, Request};
 use crate::service::hold::Hold;
 use crate::service::hold_end::HoldEnd;
 use crate::service::retry::FailureStreak;
-use crate::service::wait_queue::state::{Admission, DirectRole, DispatcherPause, DispatcherStep};
+use crate::service::wait_queue::state::{
+    Admission, AfterDirect, DirectCaller, DirectEnd, DirectRole, DispatcherPause, DispatcherStep,
+};
 use crate::service::wait_queue::waiter::LocalWaiter;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -31,6 +34,8 @@ enum Event {
     Grant,
     Busy,
     Fail,
+    /// The newest attempt in flight becomes the oldest.
+    Overtake,
     Signal,
     Unlock,
     ReleaseReply,
@@ -39,7 +44,7 @@ enum Event {
     Tick,
 }
 
-const EVENTS: [Event; 12] = [
+const EVENTS: [Event; 13] = [
     Event::Lock,
     Event::TryLock,
     Event::CancelHead,
@@ -47,6 +52,7 @@ const EVENTS: [Event; 12] = [
     Event::Grant,
     Event::Busy,
     Event::Fail,
+    Event::Overtake,
     Event::Signal,
     Event::Unlock,
     Event::ReleaseReply,
@@ -54,7 +60,7 @@ const EVENTS: [Event; 12] = [
     Event::Tick,
 ];
 
-const OBJECTS: [&ObjectSpec; 3] = [&MUTEX, &FENCED_MUTEX, &SEMAPHORE];
+const OBJECTS: [&ObjectSpec; 4] = [&MUTEX, &FENCED_MUTEX, &SEMAPHORE, &WRITER];
 
 /// The state of the dispatcher's task.
 enum Task {
@@ -67,12 +73,17 @@ enum Task {
 /// An attempt in flight.
 enum Sent {
     Direct {
-        role: DirectRole,
+        caller: DirectCaller,
+        request: Box<Request>,
         since: Moment,
-        waits: bool,
     },
     /// The waiter, the number of tokens that it asks for, and the signals seen before the attempt.
     Dispatched(Arc<LocalWaiter>, u32, Seen),
+}
+
+fn lost_request(now: Moment) -> FailureStreak {
+    let error = StepError::possible(Cause::no_reply("reply", "host", Duration::from_millis(1)));
+    FailureStreak::of(error, now)
 }
 
 struct Model {
@@ -128,8 +139,17 @@ impl Model {
         );
     }
 
+    fn is_mutex(&self) -> bool {
+        [&MUTEX, &FENCED_MUTEX].contains(&self.queue.target.spec)
+    }
+
+    fn has_lead(&self) -> bool {
+        let is_lead = |sent: &Sent| matches!(sent, Sent::Direct { caller, .. } if caller.role == DirectRole::Lead);
+        self.sent.iter().any(is_lead)
+    }
+
     fn holds_mutex(&self) -> bool {
-        self.queue.target.spec != &SEMAPHORE && self.guards.iter().any(|hold| hold.is_live())
+        self.is_mutex() && self.guards.iter().any(|hold| hold.is_live())
     }
 
     /// Whether the event can happen now. New callers stop at four, which keeps the number of orders small.
@@ -151,6 +171,7 @@ impl Model {
             },
             Event::Grant => !self.sent.is_empty() && self.guards.is_empty(),
             Event::Busy | Event::Fail => !self.sent.is_empty(),
+            Event::Overtake => self.sent.len() > 1 && self.history.last() != Some(&Event::Overtake),
             Event::Signal | Event::Tick => matches!(self.dispatcher, Task::Asleep(..) | Task::AwaitingReply),
             Event::Unlock => !self.guards.is_empty(),
             Event::ReleaseReply => self.releases > 0,
@@ -171,6 +192,7 @@ impl Model {
             Event::CancelHead => _ = self.queue.state.leave(&self.waiters.pop_front().unwrap()),
             Event::Dispatch => self.dispatch(),
             Event::Grant | Event::Busy | Event::Fail => self.reply(event),
+            Event::Overtake => self.sent.rotate_right(1),
             Event::Signal => self.subscription.channel().signal(),
             Event::Unlock => {
                 let hold = self.guards.pop_front().unwrap();
@@ -208,13 +230,18 @@ impl Model {
     }
 
     fn arrive(&mut self, waits: bool) {
-        match self.queue.arrive(&if waits { waiting() } else { trying() }) {
-            Admission::Direct(role) => {
+        let request = if waits { waiting() } else { trying() };
+        match self.queue.arrive(&request) {
+            Admission::Direct(caller) => {
+                let is_lead = caller.role == DirectRole::Lead;
+                self.check(!is_lead || !self.has_lead(), "only one caller leads");
+                let may_probe = !waits || self.queue.target.spec == &SEMAPHORE;
+                self.check(is_lead || may_probe, "a further caller for a lock only queues");
                 self.check(!self.holds_mutex(), "no request is sent for a held mutex");
                 self.check(!waits || self.waiters.is_empty(), "a new waiter does not overtake");
                 self.sent.push_back(Sent::Direct {
-                    role,
-                    waits,
+                    caller,
+                    request: Box::new(request),
                     since: self.queue.now(),
                 });
             }
@@ -240,8 +267,10 @@ impl Model {
                 self.queue.state.subscribed(topic, channel);
                 Task::Ready
             }
+            DispatcherStep::DeclareTotal => panic!("a total is declared after {:?}", self.history),
             DispatcherStep::Attempt(waiter, plan) => {
-                let is_releasing = self.queue.target.spec != &SEMAPHORE && self.releases > 0;
+                self.check(!self.has_lead(), "attempts follow the lead");
+                let is_releasing = self.is_mutex() && self.releases > 0;
                 self.check(!self.holds_mutex() && !is_releasing, "attempts follow the release");
                 self.sent
                     .push_back(Sent::Dispatched(waiter, plan.block, channel.seen(Audience::All)));
@@ -251,42 +280,58 @@ impl Model {
     }
 
     fn reply(&mut self, event: Event) {
-        let now = self.queue.now();
-        let (waiter, seen) = match self.sent.pop_front().unwrap() {
-            Sent::Direct { role, waits, since } => {
-                self.queue.state.end_direct(role);
-                if event == Event::Grant {
-                    let hold = self.grant(1);
-                    let token = self.queue.state.next_token(&hold);
-                    return self.add_guard(&hold, token);
-                } else if !waits {
-                    return;
-                }
+        match self.sent.pop_front().unwrap() {
+            Sent::Direct { caller, request, since } => self.reply_to_caller(event, caller, &request, since),
+            Sent::Dispatched(waiter, block, seen) => self.reply_to_dispatcher(event, &waiter, block, seen),
+        }
+    }
 
-                let waiter = self.queue.state.enqueue_by_arrival(&waiting(), since);
-                let earlier = self.waiters.iter().take_while(|other| other.since < since).count();
-                self.waiters.insert(earlier, Arc::clone(&waiter));
-                if event == Event::Busy && self.queue.state.defers_to_head(&waiter, role) {
-                    return;
-                }
-                (waiter, None)
-            }
-            Sent::Dispatched(waiter, block, seen) => {
-                self.dispatcher = Task::Ready;
-                if event == Event::Grant {
-                    let hold = self.grant(block);
-                    return self.hand_off_or_release(&hold, true);
-                }
-                (waiter, Some(seen))
-            }
+    fn reply_to_caller(&mut self, event: Event, caller: DirectCaller, request: &Request, started: Moment) {
+        let now = self.queue.now();
+        let attempt = Arc::new(Attempt::new(&CORE, &self.queue.target, request, 1));
+        let outcome = match event {
+            Event::Grant => AttemptOutcome::Granted(attempt.grant(now, 1, 1)),
+            Event::Busy => AttemptOutcome::Busy(Busy::until(None)),
+            _ => AttemptOutcome::Failed(lost_request(now)),
+        };
+        let end = DirectEnd {
+            caller,
+            request,
+            started,
+            attempt: &attempt,
+            outcome,
+            open: Ok(()),
         };
 
+        match self.queue.state.direct_ended(end, &self.queue.settings, now) {
+            AfterDirect::Holds(_) => {
+                let hold = self.grant(1);
+                let token = self.queue.state.next_token(&hold);
+                self.add_guard(&hold, token);
+            }
+            AfterDirect::Waits(waiter) => {
+                let earlier = self.waiters.partition_point(|other| other.serial < waiter.serial);
+                self.waiters.insert(earlier, waiter);
+            }
+            AfterDirect::Refused(_) | AfterDirect::Failed(_) => {
+                self.check(request.wait_timeout == trying().wait_timeout, "only a try gives up");
+            }
+        }
+        self.queue.state.direct_caller_done(caller);
+    }
+
+    fn reply_to_dispatcher(&mut self, event: Event, waiter: &Arc<LocalWaiter>, block: u32, seen: Seen) {
+        self.dispatcher = Task::Ready;
+        let now = self.queue.now();
         let ClockedQueue { state, settings, .. } = &mut self.queue;
-        if event == Event::Busy {
-            state.found_busy(&waiter, Busy::until(None), seen, settings, now);
-        } else {
-            let error = StepError::possible(Cause::no_reply("reply", "host", Duration::from_millis(1)));
-            state.failed(&waiter, FailureStreak::of(error, now), settings, now);
+
+        match event {
+            Event::Grant => {
+                let hold = self.grant(block);
+                self.hand_off_or_release(&hold, true);
+            }
+            Event::Busy => state.found_busy(waiter, Busy::until(None), Some(seen), settings, now),
+            _ => state.failed(waiter, lost_request(now), settings, now),
         }
     }
 

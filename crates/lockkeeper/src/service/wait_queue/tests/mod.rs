@@ -78,6 +78,12 @@ impl ClockedQueue {
         }
     }
 
+    /// Adds a waiter to the empty queue, for which the dispatcher has made no attempt yet.
+    fn first_waiter(&mut self, request: &Request) -> Arc<LocalWaiter> {
+        let now = self.now();
+        self.state.adopt(&LocalWaiter::new(request.clone(), 0, now), now)
+    }
+
     fn next(&mut self) -> DispatcherStep {
         self.state.next(&self.settings, Moment::ZERO, self.now())
     }
@@ -149,7 +155,7 @@ fn polling(polling: Polling) -> Request {
 #[test]
 fn the_first_caller_asks_and_later_ones_wait_for_the_outcome() {
     let mut queue = ClockedQueue::new(&MUTEX);
-    assert_matches!(queue.arrive(&waiting()), Admission::Direct(DirectRole::First));
+    assert_matches!(queue.arrive(&waiting()), Admission::Direct(caller) if caller.role == DirectRole::Lead);
     assert_matches!(queue.arrive(&waiting()), Admission::Queued(_));
     assert!(queue.state.commands.start_dispatcher);
     assert!(queue.is_pausing());
@@ -167,14 +173,12 @@ fn a_try_does_not_ask_while_this_process_holds_the_lock() {
 
     // After 15 s without a renewal, the hold is doubtful. The try then needs a request.
     queue.now += 15_000;
-    assert_matches!(queue.arrive(&trying()), Admission::Direct(DirectRole::Independent));
+    assert_matches!(queue.arrive(&trying()), Admission::Direct(caller) if caller.role == DirectRole::Probe);
 }
 
 #[test]
 fn a_try_does_not_overtake_waiters() {
     let mut queue = ClockedQueue::new(&FENCED_MUTEX);
-    assert_matches!(queue.arrive(&waiting()), Admission::Direct(_));
-    queue.state.end_direct(DirectRole::First);
     let hold = queue.grant(&waiting());
     let waiter = queue.queued(&waiting());
 
@@ -193,14 +197,13 @@ fn a_try_does_not_overtake_waiters() {
 
     // That reply counts for only 100 ms (`recheck_plain`). A later try asks the server itself.
     queue.now += 200;
-    assert_matches!(queue.arrive(&trying()), Admission::Direct(DirectRole::Independent));
+    assert_matches!(queue.arrive(&trying()), Admission::Direct(caller) if caller.role == DirectRole::Probe);
 }
 
 #[test]
 fn a_busy_reply_concerns_only_the_caller_who_asked() {
     let mut queue = ClockedQueue::new(&SEMAPHORE);
-    assert_matches!(queue.arrive(&waiting()), Admission::Direct(_));
-    let greedy = queue.state.enqueue_by_arrival(&waiting().with_permits(5), queue.now());
+    let greedy = queue.first_waiter(&waiting().with_permits(5));
     let modest = queue.queued(&waiting());
     assert!(Arc::ptr_eq(&queue.expect_attempt(), &greedy));
     assert!(!queue.state.commands.wake_dispatcher);
@@ -220,7 +223,7 @@ fn a_busy_reply_concerns_only_the_caller_who_asked() {
 fn the_last_attempt_of_one_caller_is_no_pause_for_the_next() {
     let mut queue = ClockedQueue::new(&SEMAPHORE);
     let once_more = polling(Polling::every(Duration::from_secs(30)).attempts(2));
-    let first = queue.state.enqueue_by_arrival(&once_more, queue.now());
+    let first = queue.first_waiter(&once_more);
     let next = queue.queued(&waiting());
     assert!(Arc::ptr_eq(&queue.expect_attempt(), &first));
 
@@ -235,7 +238,7 @@ fn the_last_attempt_of_one_caller_is_no_pause_for_the_next() {
 fn the_pause_of_a_polling_waiter_is_not_inherited() {
     let mut queue = ClockedQueue::new(&MUTEX);
     let rarely = polling(Polling::every(Duration::from_secs(30)));
-    let first = queue.state.enqueue_by_arrival(&rarely, queue.now());
+    let first = queue.first_waiter(&rarely);
     let next = queue.queued(&waiting());
     assert!(Arc::ptr_eq(&queue.expect_attempt(), &first));
 
@@ -249,7 +252,7 @@ fn the_pause_of_a_polling_waiter_is_not_inherited() {
 #[test]
 fn an_equal_waiter_resumes_the_pause_of_one_that_left() {
     let mut queue = ClockedQueue::new(&MUTEX);
-    let first = queue.state.enqueue_by_arrival(&waiting(), queue.now());
+    let first = queue.first_waiter(&waiting());
     queue.queued(&waiting());
     queue.expect_attempt();
     queue.find_busy(&first);
@@ -261,7 +264,7 @@ fn an_equal_waiter_resumes_the_pause_of_one_that_left() {
 #[test]
 fn an_outage_counts_from_the_arrival_of_each_waiter() {
     let mut queue = ClockedQueue::new(&MUTEX);
-    let old = queue.state.enqueue_by_arrival(&waiting(), queue.now());
+    let old = queue.first_waiter(&waiting());
     queue.time_out(&old);
     queue.now += 7_500;
 
@@ -302,7 +305,7 @@ fn an_outage_counts_from_an_answer_to_others_in_the_middle_of_an_attempt() {
     use Server::{AnswersAnother, Silent};
 
     let mut queue = ClockedQueue::new(&MUTEX);
-    let waiter = queue.state.enqueue_by_arrival(&waiting(), queue.now());
+    let waiter = queue.first_waiter(&waiting());
     let mut last_answer = Moment::ZERO;
 
     // Reports one failed attempt, in which each request times out after 2 s.
@@ -338,7 +341,7 @@ fn an_outage_counts_from_an_answer_to_others_in_the_middle_of_an_attempt() {
 #[test]
 fn a_guard_that_is_not_picked_up_is_taken_back() {
     let mut queue = ClockedQueue::new(&MUTEX);
-    let waiter = queue.state.enqueue_by_arrival(&waiting(), queue.now());
+    let waiter = queue.first_waiter(&waiting());
     queue.expect_attempt();
 
     let hold = queue.grant(&waiting());
@@ -435,7 +438,7 @@ fn only_a_semaphore_asks_for_as_many_waiters_as_were_just_granted_or_released() 
 
     for (spec, expected) in [(&SEMAPHORE, of_semaphore), (&WRITER, [0; 6])] {
         let mut queue = ClockedQueue::new(spec);
-        let head = queue.state.enqueue_by_arrival(&waiting(), queue.now());
+        let head = queue.first_waiter(&waiting());
         let mut requests = vec![waiting(); 8];
         requests[5] = waiting().with_permits(2);
         for request in &requests {
@@ -460,7 +463,7 @@ fn only_a_semaphore_asks_for_as_many_waiters_as_were_just_granted_or_released() 
             let subscription = crate::engine::Engine::subscribe(&*CORE.engine, &queue.target, &Topic::CHANGE);
             queue.state.subscribed(Topic::CHANGE, subscription.channel());
             if let DispatcherStep::Attempt(_, plan) = queue.next() {
-                found.push(plan.followers);
+                found.push(plan.followers.len());
             }
         }
 

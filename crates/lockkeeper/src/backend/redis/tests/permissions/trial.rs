@@ -501,6 +501,7 @@ impl Trial {
                 self.renew(&target, &first, 1_000).await;
             }
 
+            act(Action::DeclarePermits(4)).await;
             act(Action::SetPermits(1)).await;
             self.queue_up(&target).await;
             self.release(&target, &first).await;

@@ -353,6 +353,7 @@ impl Moves {
                 life_ms: self.life(),
             },
             3 | 4 if target.spec == &SEMAPHORE => Action::SetPermits(self.random.u64(0..9)),
+            5 if target.spec == &SEMAPHORE => Action::DeclarePermits(self.random.u32(1..9)),
             3..7 => Action::AddPermits {
                 permits: self.random.i64(-3..6),
                 if_there: self.random.bool(),

@@ -26,6 +26,7 @@ impl Moves {
             permits: [1, 1, 2][index],
             number: [None, None, None, Some(5), Some(6), Some(1 << 51)][self.random.usize(0..6)],
             waited_ms: [0, 8, 500][self.random.usize(0..3)],
+            is_shared: self.random.u32(0..4) == 0,
         }
     }
 

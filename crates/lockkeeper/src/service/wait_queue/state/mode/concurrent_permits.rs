@@ -3,19 +3,16 @@
 //! With one attempt for each round trip, a semaphore with many permits would stay mostly unused. So the dispatcher also
 //! makes attempts for some *followers*, the waiters behind the head. It makes as many as are likely to be granted.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::{LocalMode, QueueView};
+use super::{LocalMode, MAX_CONCURRENT_ATTEMPTS, QueueView, Route};
 use crate::base::clock::Moment;
 use crate::service::Settings;
+use crate::service::attempt::Request;
 use crate::service::hold::Hold;
 use crate::service::retry::FailureStreak;
 use crate::service::wait_queue::state::dispatching::{AttemptPlan, DispatcherState};
 use crate::service::wait_queue::waiter::LocalWaiter;
-
-/// The most attempts that one dispatcher has in flight.
-const MAX_CONCURRENT_ATTEMPTS: usize = 100;
 
 #[derive(Debug, Default)]
 pub(super) struct ConcurrentPermits {
@@ -26,11 +23,17 @@ pub(super) struct ConcurrentPermits {
 }
 
 impl LocalMode for ConcurrentPermits {
-    fn plan_attempt(&mut self, waiters: &VecDeque<Arc<LocalWaiter>>, _settings: &Settings) -> AttemptPlan {
+    fn admit(&mut self, queue: &QueueView<'_>, request: &Request, _now: Moment) -> Route {
+        queue.route_for_permits(request)
+    }
+
+    fn plan_attempt(&mut self, queue: &QueueView<'_>, _settings: &Settings) -> AttemptPlan {
+        let waiters = queue.waiters;
         let likely = std::mem::take(&mut self.freed).max(self.grants_in_a_row);
         let behind = waiters.iter().take(likely.min(MAX_CONCURRENT_ATTEMPTS)).skip(1);
+        let followers = behind.take_while(|waiter| waiter.waits_like(&waiters[0]));
         AttemptPlan {
-            followers: behind.take_while(|waiter| waiter.waits_like(&waiters[0])).count(),
+            followers: followers.cloned().collect(),
             ..AttemptPlan::SINGLE
         }
     }

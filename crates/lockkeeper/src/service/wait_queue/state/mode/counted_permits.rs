@@ -6,10 +6,11 @@
 
 use std::sync::Arc;
 
-use super::LocalMode;
+use super::{LocalMode, QueueView, Route};
 use crate::base::clock::Moment;
 use crate::base::timeouts::RETRY_WINDOW;
 use crate::error::Effect;
+use crate::service::attempt::Request;
 use crate::service::retry::FailureStreak;
 use crate::service::wait_queue::waiter::LocalWaiter;
 
@@ -20,6 +21,10 @@ pub(super) struct CountedPermits {
 }
 
 impl LocalMode for CountedPermits {
+    fn admit(&mut self, queue: &QueueView<'_>, request: &Request, _now: Moment) -> Route {
+        queue.route_for_permits(request)
+    }
+
     fn take_unretryable(&mut self, now: Moment) -> Vec<(Arc<LocalWaiter>, FailureStreak)> {
         self.in_doubt
             .extract_if(.., |(_, failures)| now.since(failures.sent) >= RETRY_WINDOW)

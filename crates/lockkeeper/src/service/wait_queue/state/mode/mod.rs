@@ -5,46 +5,56 @@
 //! | [`SharedMutex`] | the ordinary and the fenced mutex | one hold for the whole process, and its local hand-offs |
 //! | [`ConcurrentPermits`] | the semaphore | attempts for several waiters at once |
 //! | [`CountedPermits`] | the counting semaphore | care for permits that never expire |
+//! | [`Readers`] | the readers of a read-write lock on Redis | attempts for a whole cohort at once |
 //! | [`SeparateHolds`] | all others | nothing |
 
 mod concurrent_permits;
 mod counted_permits;
 mod fairness_pause;
+mod readers;
 mod shared_mutex;
 
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use self::concurrent_permits::ConcurrentPermits;
 use self::counted_permits::CountedPermits;
+use self::readers::Readers;
 use self::shared_mutex::SharedMutex;
 use super::dispatching::{AttemptPlan, DispatcherPause, DispatcherState};
-use super::{Admission, DirectRole};
+use super::{DirectRole, Holds};
 use crate::base::clock::Moment;
 use crate::base::token::Token;
 use crate::engine::Target;
 use crate::engine::object::LocalCallers;
 use crate::service::Settings;
-use crate::service::attempt::{Request, WaitTimeout};
+use crate::service::attempt::{HoldSpec, Request, WaitTimeout};
 use crate::service::hold::Hold;
 use crate::service::retry::FailureStreak;
 use crate::service::wait_queue::waiter::LocalWaiter;
+
+/// The most attempts that one dispatcher has in flight.
+const MAX_CONCURRENT_ATTEMPTS: usize = 100;
 
 pub(super) fn of(target: &Target) -> Box<dyn LocalMode> {
     match target.spec.local_callers {
         LocalCallers::OneHold | LocalCallers::HandOff => Box::new(SharedMutex::of(target)),
         LocalCallers::Concurrent => Box::<ConcurrentPermits>::default(),
         LocalCallers::Queued if !target.spec.is_leased() => Box::<CountedPermits>::default(),
-        LocalCallers::Queued | LocalCallers::Apart => Box::new(SeparateHolds),
+        LocalCallers::Together if target.shares_ticket() => Box::new(Readers),
+        LocalCallers::Queued | LocalCallers::Apart | LocalCallers::Together => Box::new(SeparateHolds),
     }
 }
 
 /// What a mode may read of its queue.
 pub(super) struct QueueView<'a> {
+    pub(super) target: &'a Target,
     pub(super) waiters: &'a VecDeque<Arc<LocalWaiter>>,
-    pub(super) holds: &'a [Arc<Hold>],
+    pub(super) holds: &'a Holds,
     pub(super) dispatcher: &'a DispatcherState,
+    pub(super) has_lead: bool,
     /// Since when at least one release has been in flight.
     pub(super) releasing_since: Option<Moment>,
 }
@@ -53,6 +63,26 @@ impl QueueView<'_> {
     pub(super) fn is_idle(&self) -> bool {
         self.waiters.is_empty() && !self.dispatcher.is_running
     }
+
+    /// The route of a caller of a semaphore. Many can hold at once, so each may make a direct attempt.
+    fn route_for_permits(&self, request: &Request) -> Route {
+        // Without an entry, there is no reason to make the dispatcher wait for a lead.
+        let needs_lead = self.target.wakes_each_waiter() && !self.has_lead;
+        match request.wait_timeout {
+            WaitTimeout::Try => Route::Direct(DirectRole::Probe),
+            _ if !self.is_idle() => Route::Queue,
+            _ if needs_lead => Route::Direct(DirectRole::Lead),
+            _ => Route::Direct(DirectRole::Probe),
+        }
+    }
+}
+
+/// What a caller does when it arrives.
+pub(super) enum Route {
+    Direct(DirectRole),
+    Queue,
+    /// A try fails without a request. The value is the holder's remaining time, if known.
+    Busy(Option<Duration>),
 }
 
 /// Why this process itself keeps the dispatcher from making an attempt.
@@ -72,14 +102,16 @@ pub(super) trait LocalMode: fmt::Debug + Send {
     // Decisions.
 
     /// The hold that the local callers use one after another.
-    fn shared_hold<'a>(&self, _holds: &'a [Arc<Hold>]) -> Option<&'a Arc<Hold>> {
+    fn shared_hold<'a>(&self, _holds: &'a Holds) -> Option<&'a Arc<Hold>> {
         None
     }
 
-    /// What a new caller does instead of waiting in the queue.
-    fn admit(&mut self, queue: &QueueView<'_>, request: &Request, _now: Moment) -> Option<Admission> {
-        let is_try = request.wait_timeout == WaitTimeout::Try;
-        (is_try || queue.is_idle()).then_some(Admission::Direct(DirectRole::Independent))
+    fn admit(&mut self, queue: &QueueView<'_>, request: &Request, _now: Moment) -> Route {
+        match request.wait_timeout {
+            WaitTimeout::Try => Route::Direct(DirectRole::Probe),
+            _ if queue.is_idle() && !queue.has_lead => Route::Direct(DirectRole::Lead),
+            _ => Route::Queue,
+        }
     }
 
     /// `answered` is when the server last replied to any request of the keeper.
@@ -98,8 +130,13 @@ pub(super) trait LocalMode: fmt::Debug + Send {
         None
     }
 
-    fn plan_attempt(&mut self, _waiters: &VecDeque<Arc<LocalWaiter>>, _settings: &Settings) -> AttemptPlan {
+    fn plan_attempt(&mut self, _queue: &QueueView<'_>, _settings: &Settings) -> AttemptPlan {
         AttemptPlan::SINGLE
+    }
+
+    /// The index of the waiter that gets a hold with this spec.
+    fn receiver(&self, waiters: &VecDeque<Arc<LocalWaiter>>, spec: &HoldSpec) -> Option<usize> {
+        (waiters.front()?.request.spec == *spec).then_some(0)
     }
 
     /// Takes the fencing token for the next guard of `hold`.
@@ -118,8 +155,6 @@ pub(super) trait LocalMode: fmt::Debug + Send {
     }
 
     // Events.
-
-    fn first_direct_ended(&mut self) {}
 
     fn granted(&mut self, _hold: &Hold, _now: Moment) {}
 

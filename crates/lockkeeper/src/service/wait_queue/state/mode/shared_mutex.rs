@@ -3,11 +3,10 @@
 //! While the process holds, acquires or releases the mutex, its other callers send no request. When a caller unlocks,
 //! the next waiter gets a new guard for the same hold, until the hand-off budget is used up.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::fairness_pause::FairnessPause;
-use super::{LocalMode, Obstacle, QueueView};
+use super::{LocalMode, Obstacle, QueueView, Route};
 use crate::base::clock::Moment;
 use crate::base::timeouts::RetryDeadline;
 use crate::base::token::Token;
@@ -16,8 +15,7 @@ use crate::service::Settings;
 use crate::service::attempt::{Request, WaitTimeout};
 use crate::service::hold::{Hold, HoldState};
 use crate::service::wait_queue::state::dispatching::{AttemptPlan, DispatcherPause, DispatcherState};
-use crate::service::wait_queue::state::{Admission, DirectRole};
-use crate::service::wait_queue::waiter::LocalWaiter;
+use crate::service::wait_queue::state::{DirectRole, Holds};
 
 #[derive(Debug)]
 pub(super) struct SharedMutex {
@@ -25,8 +23,6 @@ pub(super) struct SharedMutex {
     /// The number of guards that the current hold has had.
     tokens_used: u32,
     budget_since: Moment,
-    /// When the [first](DirectRole::First) direct attempt began, while it is in flight.
-    first_direct: Option<Moment>,
     /// Whether a caller has had to wait for another local caller since the queue was last empty.
     is_contended: bool,
     fairness: FairnessPause,
@@ -38,7 +34,6 @@ impl SharedMutex {
             hands_off_locally: target.hands_off_locally(),
             tokens_used: 0,
             budget_since: Moment::ZERO,
-            first_direct: None,
             is_contended: false,
             fairness: FairnessPause::default(),
         }
@@ -46,26 +41,25 @@ impl SharedMutex {
 }
 
 impl LocalMode for SharedMutex {
-    fn shared_hold<'a>(&self, holds: &'a [Arc<Hold>]) -> Option<&'a Arc<Hold>> {
-        holds.first()
+    fn shared_hold<'a>(&self, holds: &'a Holds) -> Option<&'a Arc<Hold>> {
+        holds.values().next()
     }
 
-    fn admit(&mut self, queue: &QueueView<'_>, request: &Request, now: Moment) -> Option<Admission> {
-        let is_taken = !queue.holds.is_empty() || self.first_direct.is_some();
+    /// A try can lead too, because a later caller would only find the mutex held by that try.
+    fn admit(&mut self, queue: &QueueView<'_>, request: &Request, now: Moment) -> Route {
+        let is_taken = !queue.holds.is_empty() || queue.has_lead;
         if !is_taken && queue.is_idle() && self.fairness_pause_end(queue.dispatcher, now).is_none() {
-            self.first_direct = Some(now);
-            return Some(Admission::Direct(DirectRole::First));
+            return Route::Direct(DirectRole::Lead);
         }
         if request.wait_timeout == WaitTimeout::Try {
-            return Some(known_busy(queue, now).unwrap_or(Admission::Direct(DirectRole::Independent)));
+            return known_busy(queue, now).unwrap_or(Route::Direct(DirectRole::Probe));
         }
 
         self.is_contended |= is_taken || queue.releasing_since.is_some();
-        None
+        Route::Queue
     }
 
-    /// A direct attempt or an unlock runs in a caller's future, which may never be polled again. So the dispatcher
-    /// waits for those only for a while.
+    /// An unlock runs in a caller's future, which may never be polled again. So the dispatcher waits only for a while.
     fn obstacle(
         &mut self,
         queue: &QueueView<'_>,
@@ -73,18 +67,10 @@ impl LocalMode for SharedMutex {
         answered: Moment,
         now: Moment,
     ) -> Option<Obstacle> {
-        if let Some(hold) = queue.holds.first() {
+        if let Some(hold) = queue.holds.values().next() {
             return Some(Obstacle::Held {
                 deadline: hold.deadline(),
             });
-        }
-
-        if let Some(since) = self.first_direct {
-            let until = since.plus(settings.response_timeout.saturating_add(settings.pickup_timeout));
-            if now < until {
-                return Some(Obstacle::Pause(DispatcherPause::until(until)));
-            }
-            self.first_direct = None;
         }
 
         if let Some(since) = queue.releasing_since {
@@ -113,7 +99,8 @@ impl LocalMode for SharedMutex {
         self.fairness.until(dispatcher.signals(), now)
     }
 
-    fn plan_attempt(&mut self, waiters: &VecDeque<Arc<LocalWaiter>>, settings: &Settings) -> AttemptPlan {
+    fn plan_attempt(&mut self, queue: &QueueView<'_>, settings: &Settings) -> AttemptPlan {
+        let waiters = queue.waiters;
         let is_wanted_again = self.is_contended || waiters.len() > 1;
         let mut plan = AttemptPlan::SINGLE;
         if self.hands_off_locally && is_wanted_again && waiters[0].request.spec.max_hold.is_none() {
@@ -140,10 +127,6 @@ impl LocalMode for SharedMutex {
             self.fairness.count_grant(now);
         }
         Some(self.next_token(hold))
-    }
-
-    fn first_direct_ended(&mut self) {
-        self.first_direct = None;
     }
 
     fn granted(&mut self, hold: &Hold, now: Moment) {
@@ -182,14 +165,14 @@ impl LocalMode for SharedMutex {
 }
 
 /// The result of a try that needs no request.
-fn known_busy(queue: &QueueView<'_>, now: Moment) -> Option<Admission> {
-    if let Some(hold) = queue.holds.first() {
+fn known_busy(queue: &QueueView<'_>, now: Moment) -> Option<Route> {
+    if let Some(hold) = queue.holds.values().next() {
         // Only the server knows whether a doubtful hold still exists.
-        return (hold.state(now) == HoldState::Held).then(|| Admission::Busy(Some(hold.deadline().since(now))));
+        return (hold.state(now) == HoldState::Held).then(|| Route::Busy(Some(hold.deadline().since(now))));
     }
 
     // If the dispatcher has just found the lock busy, a request could succeed only by overtaking the waiters.
     let busy = queue.dispatcher.last_busy_reply?;
     let is_fresh = !queue.waiters.is_empty() && now < busy.fresh_until;
-    is_fresh.then(|| Admission::Busy(busy.expires.map(|expires| expires.since(now))))
+    is_fresh.then(|| Route::Busy(busy.expires.map(|expires| expires.since(now))))
 }

@@ -52,8 +52,28 @@ async fn for_a_write_lock(store: Store) {
     assert_served_in_order(store, async |keeper| keeper.rwlock("a").write().await).await;
 }
 
+#[test(paused, model = STORES)]
+async fn for_calls_at_the_same_moment(store: Store) {
+    let fleet = Fleet::on(store);
+    let held = fleet.keeper().semaphore("a").permits(1).acquire().await.unwrap();
+    let semaphore = fleet.keeper().semaphore("a");
+
+    let served = RefCell::new(Vec::new());
+    let callers = (0..5).map(async |number| {
+        let _permit = semaphore.acquire().await.unwrap();
+        served.borrow_mut().push(number);
+    });
+    let release = async {
+        sleep(secs(1)).await;
+        drop(held);
+    };
+    join!(biased; join_all(callers), release);
+
+    assert_eq!(served.take(), [0, 1, 2, 3, 4]);
+}
+
 #[test(paused)]
-async fn the_replies_to_later_pollers_do_not_end_the_pause_of_the_first() {
+async fn later_pollers_do_not_end_the_pause_of_the_first() {
     let fleet = Fleet::on(Store::Redis);
     let _held = fleet.keeper().rwlock("a").write().await.unwrap();
     let (link, keeper) = fleet.process(Keeper::builder());
@@ -67,7 +87,7 @@ async fn the_replies_to_later_pollers_do_not_end_the_pause_of_the_first() {
     .await;
 
     let calls = link.calls(&acquires("a"));
-    assert_eq!(calls.iter().filter(|call| call.at < ms(500)).count(), 10);
+    assert_eq!(calls.iter().filter(|call| call.at < ms(500)).count(), 1);
 }
 
 #[test(paused, model = SESSION_STORES)]
