@@ -42,7 +42,7 @@ impl SharedMutex {
 
 impl LocalMode for SharedMutex {
     fn shared_hold<'a>(&self, holds: &'a Holds) -> Option<&'a Arc<Hold>> {
-        holds.values().next()
+        only_hold(holds)
     }
 
     /// A try can lead too, because a later caller would only find the mutex held by that try.
@@ -67,7 +67,7 @@ impl LocalMode for SharedMutex {
         answered: Moment,
         now: Moment,
     ) -> Option<Obstacle> {
-        if let Some(hold) = queue.holds.values().next() {
+        if let Some(hold) = only_hold(queue.holds) {
             return Some(Obstacle::Held {
                 deadline: hold.deadline(),
             });
@@ -164,9 +164,14 @@ impl LocalMode for SharedMutex {
     }
 }
 
+/// Each local hand-off asks several times, so this builds no iterator.
+fn only_hold(holds: &Holds) -> Option<&Arc<Hold>> {
+    Some(holds.first_key_value()?.1)
+}
+
 /// The result of a try that needs no request.
 fn known_busy(queue: &QueueView<'_>, now: Moment) -> Option<Route> {
-    if let Some(hold) = queue.holds.values().next() {
+    if let Some(hold) = only_hold(queue.holds) {
         // Only the server knows whether a doubtful hold still exists.
         return (hold.state(now) == HoldState::Held).then(|| Route::Busy(Some(hold.deadline().since(now))));
     }
