@@ -18,8 +18,9 @@ fn assert_unsupported<T: std::fmt::Debug>(outcome: Result<T, Error>) {
 #[test(stores, multi_thread)]
 async fn unsupported_objects_are_rejected_before_anything_is_sent() {
     let redis = ProxiedRedis::from(THREE);
-    // A keeper that has locked before may still send requests in the background.
-    let keeper = Keeper::connect_lazy(&redis.url()).unwrap();
+    // A keeper that has locked before, or writes its process record, sends requests in the background.
+    let builder = Keeper::builder().record_process(false);
+    let keeper = builder.connect_lazy(&redis.url()).unwrap();
 
     for mutex in [keeper.fair_mutex("a"), keeper.redisson_fenced_mutex("a")] {
         let error = mutex.lock().await.unwrap_err();
