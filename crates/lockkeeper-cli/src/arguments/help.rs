@@ -33,10 +33,11 @@ const COMMON: [(&str, &str); 12] = [
 ];
 
 /// The ids and texts of the arguments that only `--help` shows.
-const OTHERS: [(&str, &str); 14] = [
+const OTHERS: [(&str, &str); 15] = [
     ("password_file", "The server's password (or LOCKKEEPER_PASSWORD)"),
     ("time_zone", "The cron time zone"),
     ("at_most_once", "With --once-per: never retry a failed run"),
+    ("tries", "With --once-per: the most tries in all"),
     ("permits", "With --as permit: how many may run at once"),
     ("layout", "The format on Redis"),
     ("all", "Acquire all of several NAMEs, or none"),
@@ -54,8 +55,8 @@ const OTHERS: [(&str, &str); 14] = [
 fn essentials(own_codes: &str) -> String {
     format!(
         "\
-COMMAND gets LOCKKEEPER_NAME and, if the lock is exclusive, its fencing token LOCKKEEPER_TOKEN. If the lock is lost, \
-COMMAND and all its descendants get SIGTERM, and then SIGKILL.
+COMMAND gets LOCKKEEPER_NAME, and an exclusive lock's fencing token as LOCKKEEPER_TOKEN. After a loss, it and its \
+descendants get SIGTERM and SIGKILL.
 
 Exit codes: COMMAND's own, or 64 bad usage, 69 server unreachable, {own_codes}, 128+n ended by signal n.
 

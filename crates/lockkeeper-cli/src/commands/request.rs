@@ -40,6 +40,7 @@ pub(super) enum LockType {
         schedule: Schedule,
         time_zone: Option<String>,
         is_at_most_once: bool,
+        tries: Option<u32>,
     },
     Leadership {
         candidate: Option<String>,

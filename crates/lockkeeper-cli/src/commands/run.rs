@@ -142,6 +142,7 @@ fn request(arguments: &RunArguments, resumed: Option<DetachedHold>) -> LockReque
                 schedule: schedule.clone(),
                 time_zone: arguments.time_zone.clone(),
                 is_at_most_once: arguments.at_most_once,
+                tries: arguments.tries,
             },
             (Kind::Fair, _) => LockType::Fair,
             (Kind::Read, _) => LockType::Read,

@@ -38,15 +38,18 @@ fn in_any_case(character: char) -> String {
     format!("[{lower}{upper}]").repeat(lower.len())
 }
 
-/// Whether the page's words for a holder contain `part`. They have only the abbreviated owner id, which is no secret.
+/// Whether the page's words for a holder or for failed tries contain `part`.
+///
+/// They have only the abbreviated owner id, which is no secret.
 pub(super) fn has_holder(lock: &LockReport, part: &str) -> bool {
     let part = part.to_lowercase();
     let abbreviated = abbreviation_for(lock);
-    lock.holders.iter().any(|holder| {
+    let mut holders = lock.holders.iter().map(|holder| {
         let alarm = if holder.overdue { ", not renewed" } else { "" };
-        let words = format!("{}{alarm} {}", holder.description, abbreviated(&holder.owner));
-        words.to_lowercase().contains(&part)
-    })
+        format!("{}{alarm} {}", holder.description, abbreviated(&holder.owner))
+    });
+    let has_part = |words: String| words.to_lowercase().contains(&part);
+    holders.any(has_part) || lock.failed_tries.iter().map(ToString::to_string).any(has_part)
 }
 
 #[cfg(test)]

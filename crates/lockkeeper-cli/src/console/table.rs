@@ -77,6 +77,8 @@ struct PatternTotals {
     disconnected: usize,
     /// Locks with a holder whose session has missed its renewals.
     overdue: usize,
+    /// Jobs with failed tries.
+    failed: usize,
 }
 
 #[derive(Serialize)]
@@ -119,6 +121,7 @@ impl TablePage {
             totals.waiters += lock.waiters.len();
             totals.disconnected += usize::from(lock.holders.iter().any(|one| one.connected == Some(false)));
             totals.overdue += usize::from(lock.holders.iter().any(|one| one.overdue));
+            totals.failed += usize::from(lock.failed_tries.is_some());
         }
 
         // The sort is stable, so locks of equal rank stay in the order of their names.

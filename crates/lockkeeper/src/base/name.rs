@@ -122,7 +122,7 @@ impl Name {
     /// The reserved name that belongs to this job. It has two uses, which do not collide:
     ///
     /// - A store with sessions keeps the job's mark under it.
-    /// - On every store, its own mark is the job's *start mark* (`service/start_mark.rs`).
+    /// - On every store, its own mark is the job's *start mark* (`service/job/start_mark.rs`).
     pub(crate) fn with_mark_suffix(&self) -> Self {
         Self::from_parts(self.prefix(), &[self.as_str(), MARK_SUFFIX].concat())
     }

@@ -38,8 +38,11 @@ pub enum LossReason {
     /// The leader of an election resigned, or work under the lock was cancelled or panicked.
     #[error("its holder has resigned")]
     Resigned,
-    /// The guard was unlocked, dropped, upgraded, downgraded, detached or left to expire, or its work has returned. Only a
-    /// [view](crate::HoldView) that outlives its guard reports this.
+    /// The work of `run`, `carry` or a job has returned an error. The lock itself was not lost.
+    #[error("its work has failed")]
+    WorkFailed,
+    /// The guard was unlocked, dropped, upgraded, downgraded, detached or left to expire, or its work has returned `Ok`.
+    /// Only what outlives its guard reports this, such as a [view](crate::HoldView).
     #[error("it was released")]
     Released,
 }
@@ -83,6 +86,7 @@ labels! {
         HeldByAnother => "held_by_another",
         Forked => "forked",
         Resigned => "resigned",
+        WorkFailed => "work_failed",
         Released => "released",
     }
 }

@@ -19,7 +19,7 @@ macro_rules! chapters {
 
 chapters! {
     tutorial connecting testing redisson switching mutexes leases cancellation fencing detached_holds
-    read_write_locks semaphores latches_and_barriers leaders_and_jobs recipes failover managed postgres
+    read_write_locks semaphores latches_and_barriers leaders jobs recipes failover managed postgres
     etcd_and_zookeeper kubernetes shutdown monitoring security maintenance migration timeouts limitations
 }
 

@@ -15,8 +15,8 @@ use crate::service::meters::Counted;
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct Stats {
-    /// The number of currently valid holds. Each member of a multi lock counts, but a guard with several permits counts
-    /// once.
+    /// The number of current holds, including those that only a [view](crate::HoldView) keeps. Each member of a multi
+    /// lock counts, but a guard with several permits counts once.
     pub held: usize,
     /// The number of acquiring calls currently in progress. A call on several locks counts for each lock that it is
     /// trying or waiting for.
@@ -84,7 +84,7 @@ impl Keeper {
 
         for queue in self.core.queues.all() {
             let (holds, waiting) = queue.users();
-            stats.held += holds.iter().filter(|hold| !hold.is_lost(now)).count();
+            stats.held += holds.iter().filter(|hold| hold.is_kept_at(now)).count();
             stats.waiting += waiting;
         }
 

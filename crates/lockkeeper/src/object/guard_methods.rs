@@ -88,7 +88,8 @@ macro_rules! hold_methods {
             /// Completes when the hold is lost, no later than the deadline.
             ///
             /// The future is cancel safe. It does not borrow the guard, so it can move to another task. It
-            /// keeps no lock once the guard is dropped.
+            /// keeps no lock once the guard is dropped. [`HoldView::lost`](crate::HoldView::lost) lists what else
+            /// completes it.
             ///
             /// # Examples
             /// ```

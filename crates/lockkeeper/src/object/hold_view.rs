@@ -5,7 +5,6 @@
 //! output.
 
 use std::fmt;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -125,7 +124,8 @@ impl<T> HoldView<T> {
 
     /// The state of the hold by the local clock. `Lost` tells the work to stop, even if this view still keeps the lock.
     ///
-    /// After an unlock, a dropped guard or an error of the work, the reason is [`LossReason::Released`].
+    /// After an unlock or a dropped guard, the reason is [`LossReason::Released`]. After an error of the work, it is
+    /// [`LossReason::WorkFailed`].
     #[must_use]
     pub fn state(&self) -> HoldState {
         worst(self.holds.iter().map(SingleView::state))
@@ -140,11 +140,18 @@ impl<T> HoldView<T> {
         self.holds.iter().map(SingleView::margin).min().unwrap_or_default()
     }
 
-    /// Completes when the hold is lost, no later than the deadline.
+    /// Completes when the work under the lock must stop, and says why.
     ///
-    /// It also completes when the keeper is closed, the candidate resigns, or `run` or `carry` is cancelled or panics.
-    /// The release then waits for it, as for a view. After an unlock, it never completes. After an error of the work or
-    /// a dropped guard, it keeps no lock, and completes only if the lock is really lost while a view is left.
+    /// - The hold is lost. That is known no later than the deadline.
+    /// - The keeper is closed, the candidate resigns, or `run` or `carry` is cancelled or panics. The release then waits
+    ///   for this future, as for a view.
+    /// - The work returns an error ([`LossReason::WorkFailed`]), or the guard is dropped while a view is left
+    ///   ([`LossReason::Released`]). This future then keeps no lock.
+    ///
+    /// It never completes after work that returns `Ok`, an unlock, a detach, an upgrade or a downgrade, or after a guard
+    /// that is dropped without a view.
+    ///
+    /// With [re-entry](crate::Scope), the error of inner work is reported only when the outermost guard ends.
     ///
     /// The future is cancel safe.
     pub fn lost(&self) -> impl Future<Output = LossReason> + Send + use<T> {
@@ -185,7 +192,7 @@ pub(super) fn loss_of(guards: &[Arc<GuardInner>]) -> impl Future<Output = LossRe
 async fn first_loss(watchers: Vec<SingleView>) -> LossReason {
     select_all(watchers.iter().map(SingleView::ended).map(Box::pin)).await;
     if let HoldState::Lost(reason) = worst(watchers.iter().map(SingleView::state))
-        && reason != LossReason::Released
+        && (reason != LossReason::Released || watchers.iter().any(SingleView::is_left_to_views))
     {
         return reason;
     }
@@ -253,28 +260,15 @@ impl SingleView {
         self.hold.margin()
     }
 
-    /// Whether the views of this very guard keep the hold, in this process.
+    /// Whether this very guard has left the hold to its views.
     fn is_left_to_views(&self) -> bool {
-        self.hold.is_left_to_views() && self.hold.is_of_this_process() && !self.hold.users.has_handed_off(self.token)
+        self.hold.is_left_to_views() && !self.hold.users.has_handed_off(self.token)
     }
 
     /// Waits until the hold is lost or released.
     async fn ended(&self) {
-        loop {
-            // Register for changes before reading the state, so that no change in between is missed.
-            let mut changed = pin!(self.hold.changes().notified());
-            changed.as_mut().enable();
-            if matches!(self.state(), HoldState::Lost(_)) && !self.is_left_to_views() {
-                return;
-            }
-
-            tokio::select! {
-                biased;
-                () = changed => {}
-                // The timer only wakes this loop. The clock check above decides.
-                () = self.core.sleep_until(self.hold.deadline()) => {}
-            }
-        }
+        let has_ended = || matches!(self.state(), HoldState::Lost(_)).then_some(());
+        self.hold.wait_for(&self.core, has_ended).await;
     }
 }
 
@@ -282,11 +276,10 @@ impl SingleView {
 pub(super) fn worst(states: impl Iterator<Item = HoldState>) -> HoldState {
     states.fold(HoldState::Held, |worst, state| match (worst, state) {
         // A set that has lost one lock releases or resigns the others, which must not hide that loss.
-        (HoldState::Lost(LossReason::Released | LossReason::Resigned), HoldState::Lost(reason))
-            if reason != LossReason::Released =>
-        {
-            HoldState::Lost(reason)
-        }
+        (
+            HoldState::Lost(LossReason::Released | LossReason::Resigned | LossReason::WorkFailed),
+            HoldState::Lost(reason),
+        ) if reason != LossReason::Released => HoldState::Lost(reason),
         // The first loss stays, and `Held` changes nothing. In all other cases the next state wins.
         (state @ HoldState::Lost(_), _) | (state, HoldState::Held) | (_, state) => state,
     })

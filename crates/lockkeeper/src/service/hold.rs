@@ -4,12 +4,14 @@
 //! creates it from a grant. `service/renewal.rs` moves its deadline with each confirmed renewal, and the guards read
 //! its state.
 
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 
+use super::Core;
 use super::attempt::{Grant, HoldSpec};
 use super::hold_end::{HoldEnd, Report, TimeLeft};
 use super::hold_users::HoldUsers;
@@ -174,7 +176,6 @@ impl Hold {
         }
 
         match self.end.get() {
-            Some(end @ HoldEnd::LeftToViews) => HoldState::Lost(self.later_end.get().unwrap_or(end).reason()),
             Some(end) => HoldState::Lost(end.reason()),
             None if now >= doubtful_from => HoldState::Doubtful,
             None => HoldState::Held,
@@ -278,9 +279,9 @@ impl Hold {
         self.last_end().is_none_or(HoldEnd::is_interruption)
     }
 
-    /// Whether only its views keep the hold, and nobody has told their `lost` futures.
+    /// Whether its guard has left the hold to its views. Its `lost` futures then keep no lock.
     pub(crate) fn is_left_to_views(&self) -> bool {
-        self.last_end() == Some(&HoldEnd::LeftToViews)
+        matches!(self.end.get(), Some(HoldEnd::LeftToViews(_)))
     }
 
     fn last_end(&self) -> Option<&HoldEnd> {
@@ -288,7 +289,7 @@ impl Hold {
     }
 
     pub(super) fn is_released(&self) -> bool {
-        self.end.get() == Some(&HoldEnd::Released)
+        self.end.get().is_some_and(HoldEnd::is_release)
     }
 
     /// Whether the hold has ended although nothing was wrong with it.
@@ -313,7 +314,7 @@ impl Hold {
         }
 
         self.changed.notify_waiters();
-        if *why != HoldEnd::Released {
+        if !why.is_release() {
             self.lost.notify_waiters();
         }
         self.log_end_of_term(why);
@@ -381,17 +382,15 @@ impl Hold {
         self.end_later(&HoldEnd::Released);
     }
 
-    /// Marks the hold as released, or returns why it is lost by `now`.
-    pub(super) fn mark_released(&self, now: Moment) -> Result<(), LossReason> {
+    /// Ends the hold with a [`release`](HoldEnd::is_release), or returns why it is lost by `now`.
+    pub(super) fn mark_released(&self, release: &HoldEnd, now: Moment) -> Result<(), LossReason> {
         if let HoldState::Lost(reason) = self.state(now) {
             return Err(reason);
         }
 
-        self.end_first(&HoldEnd::Released);
-        match self.end.get() {
-            Some(HoldEnd::Released) | None => Ok(()),
-            Some(loss) => Err(loss.reason()),
-        }
+        self.end_first(release);
+        let loss = self.end.get().filter(|end| !end.is_release());
+        loss.map_or(Ok(()), |loss| Err(loss.reason()))
     }
 
     /// Notes a confirmed renewal that was sent at `sent`, and on which the holder may rely for `trusted`.
@@ -424,15 +423,25 @@ impl Hold {
         self.doubtful_from.set(self.grant.since);
     }
 
-    /// Notified when the hold ends or its deadline moves.
-    pub(crate) fn changes(&self) -> &Notify {
-        &self.changed
+    /// Waits until `check` returns a value. It runs when the hold ends or its deadline moves, and at that deadline.
+    pub(crate) async fn wait_for<T>(&self, core: &Core, check: impl Fn() -> Option<T>) -> T {
+        loop {
+            // Register for changes before the check, so that no change in between is missed.
+            let mut changed = pin!(self.changed.notified());
+            changed.as_mut().enable();
+            if let Some(value) = check() {
+                return value;
+            }
+
+            // The timer only wakes this loop. The check decides, by the clock.
+            core.timeout_at(self.deadline(), changed).await;
+        }
     }
 
     /// Waits until the hold is marked as lost. A release does not end the wait.
     pub(super) async fn marked_lost(&self) {
         let lost = self.lost.notified();
-        if matches!(self.end.get(), None | Some(HoldEnd::Released)) {
+        if self.end.get().is_none_or(HoldEnd::is_release) {
             lost.await;
         }
     }

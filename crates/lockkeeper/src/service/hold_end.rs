@@ -7,8 +7,10 @@ use crate::error::LossReason;
 pub(crate) enum HoldEnd {
     /// Its holder is done, or nothing is left of its work.
     Released,
-    /// Its guard was dropped or its work has failed, and a view is left.
-    LeftToViews,
+    /// Its work has failed, and has left a `lost` future, but no view.
+    ReleasedAfterError,
+    /// Its guard was dropped or its work has failed, as the reason says, and a view is left.
+    LeftToViews(LossReason),
     /// Its leader has resigned, or its work was cut short.
     Resigned,
     KeeperClosed,
@@ -44,12 +46,19 @@ pub(super) struct EndRules {
 impl HoldEnd {
     /// Whether this only tells the work to stop. The hold stays, and is renewed, while it winds down.
     pub(super) const fn is_interruption(&self) -> bool {
-        matches!(self, Self::LeftToViews | Self::Resigned | Self::KeeperClosed)
+        matches!(self, Self::LeftToViews(_) | Self::Resigned | Self::KeeperClosed)
+    }
+
+    /// Whether the holder has ended the hold, and releases it at once.
+    pub(super) const fn is_release(&self) -> bool {
+        matches!(self, Self::Released | Self::ReleasedAfterError)
     }
 
     pub(super) const fn rules(&self) -> EndRules {
         let (report, time_left) = match self {
-            Self::Released | Self::LeftToViews | Self::Resigned => (Report::Silent, TimeLeft::RestOfLease),
+            Self::Released | Self::ReleasedAfterError | Self::LeftToViews(_) | Self::Resigned => {
+                (Report::Silent, TimeLeft::RestOfLease)
+            }
             Self::KeeperClosed => (Report::Info, TimeLeft::RestOfLease),
             Self::Expired(_) => (Report::Warning, TimeLeft::Margin),
             Self::GoneOnServer => (Report::Warning, TimeLeft::Nothing),
@@ -61,10 +70,11 @@ impl HoldEnd {
     /// What the guard and its views report.
     pub(super) fn reason(&self) -> LossReason {
         match self {
-            Self::Released | Self::LeftToViews => LossReason::Released,
+            Self::Released => LossReason::Released,
+            Self::ReleasedAfterError => LossReason::WorkFailed,
             Self::Resigned => LossReason::Resigned,
             Self::KeeperClosed => LossReason::KeeperClosed,
-            Self::Expired(reason) => reason.clone(),
+            Self::LeftToViews(reason) | Self::Expired(reason) => reason.clone(),
             Self::GoneOnServer | Self::Replaced => LossReason::GoneOnServer,
         }
     }

@@ -149,9 +149,7 @@ impl HoldUsers {
 
         let are_gone = users.are_gone();
         drop(users);
-        if are_gone {
-            self.release();
-        } else {
+        if !(are_gone && self.release()) {
             self.changed.notify_waiters();
         }
     }
@@ -221,6 +219,12 @@ impl HoldUsers {
     /// Waits until the release of a hold that winds down has begun.
     pub(super) async fn wait_ended(&self) {
         notified_until(&self.changed, || matches!(self.wait(), Wait::NotBegun | Wait::Over)).await;
+    }
+
+    /// Like [`wait_ended`](Self::wait_ended), but also waits for the views that have outlasted the hold.
+    pub(crate) async fn released_without_views(&self) {
+        let is_over = |users: &Users| users.wait == Wait::NotBegun || (users.wait == Wait::Over && users.views == 0);
+        notified_until(&self.changed, || is_over(&lock(&self.state))).await;
     }
 
     /// Like [`wait_ended`](Self::wait_ended), but at most for the rest of the lease.

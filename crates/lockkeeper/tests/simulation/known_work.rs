@@ -5,12 +5,14 @@ use std::future::pending;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use lockkeeper::{Error, HoldState, HoldView, Keeper, Lease, LossReason, MutexGuard, Scope, Unlocked};
+use futures_util::future::BoxFuture;
+use lockkeeper::{Error, HoldState, HoldView, JobRun, Keeper, Lease, LossReason, MutexGuard, Scope, Unlocked};
+use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::fixture::fleet::{Fleet, SESSION_STORES, STORES, Store};
-use crate::fixture::{Warnings, duration_of, hourly, locking, ms, secs, spawn, timed, within_an_hour};
+use crate::fixture::{Warnings, duration_of, hourly, locking, ms, secs, spawn, timed};
 use crate::winding_down::{assert_just_after, stop_slowly};
 
 const LEASE: Duration = secs(30);
@@ -403,7 +405,7 @@ async fn a_try_right_after_the_last_view_finds_the_lock_free(store: Store) {
 }
 
 #[test(paused, model = STORES)]
-async fn a_watcher_neither_keeps_the_lock_nor_gets_an_alarm(store: Store) {
+async fn a_watcher_gets_no_alarm_when_the_work_is_done(store: Store) {
     let fleet = Fleet::on(store);
     let warnings = Warnings::collect();
     let [keeper, other] = [(); 2].map(|()| fleet.keeper());
@@ -411,55 +413,111 @@ async fn a_watcher_neither_keeps_the_lock_nor_gets_an_alarm(store: Store) {
     let guard = keeper.mutex("dropped").lock().await.unwrap();
     let mut watchers = vec![spawn(guard.lost()), spawn(guard.view().lost())];
     drop(guard);
-    let failing = keeper.mutex("failed").lock().await.unwrap().run(async |hold| {
-        watchers.push(spawn(hold.lost()));
-        work_blindly(hold, ms(500));
-        Err::<(), _>(Error::Closed)
-    });
-    failing.await.unwrap_err();
+    let guard = keeper.mutex("unlocked").lock().await.unwrap();
+    let mut views = vec![guard.view()];
+    guard.unlock().await.unwrap();
+    views.push(keeper.mutex("ok").run(async |hold| Ok::<_, Error>(hold)).await.unwrap());
+    watchers.extend(views.iter().map(|view| spawn(view.lost())));
 
-    assert_just_after(duration_of(other.mutex("failed").lock()).await, ms(500));
     drop(other.mutex("dropped").try_lock().await.unwrap());
     sleep(FOR_EVER).await;
     assert!(!watchers.iter().any(JoinHandle::is_finished));
     assert_eq!(warnings.total(), 0);
 }
 
+/// Fails after it has started a worker, which keeps a view for `kept` if that is set. Sends the worker's watcher.
+async fn fail_with_worker(
+    hold: impl Into<HoldView<()>>,
+    kept: Option<Duration>,
+    to: oneshot::Sender<BoxFuture<'static, LossReason>>,
+) -> Result<(), Error> {
+    let hold = hold.into();
+    assert!(to.send(hold.lost().boxed()).is_ok());
+    kept.map(|kept| work_blindly(hold, kept));
+    Err(Error::Closed)
+}
+
+/// The watcher is polled only after the release, which it must not delay.
 #[test(paused, model = STORES)]
-async fn a_watcher_learns_when_the_lock_really_ends_under_a_view(store: Store) {
+async fn an_error_tells_the_watchers(store: Store) {
+    for (call, kept) in ["run", "carry", "job", "set"]
+        .map(|call| [(call, None), (call, Some(ms(500)))])
+        .concat()
+    {
+        let fleet = Fleet::on(store);
+        let warnings = Warnings::collect();
+        let [keeper, other] = [(); 2].map(|()| fleet.keeper());
+        let (to, watcher) = oneshot::channel();
+
+        let has_failed = match call {
+            "run" => (keeper.mutex("a").run(|hold| fail_with_worker(hold, kept, to)).await).is_err(),
+            "carry" => (keeper.mutex("a").carry(|hold| fail_with_worker(hold, kept, to)).await).is_err(),
+            "job" => {
+                let work = |run: JobRun| fail_with_worker(run.hold().clone(), kept, to);
+                hourly(&keeper, "a").run(work).await.is_err()
+            }
+            _ => {
+                let set = keeper.multi_lock(["a", "b"]);
+                set.run(|hold| fail_with_worker(hold, kept, to)).await.is_err()
+            }
+        };
+
+        assert!(has_failed);
+        match kept {
+            Some(kept) => assert_just_after(duration_of(other.mutex("a").lock()).await, kept),
+            None => drop(other.mutex("a").try_lock().await.unwrap()),
+        }
+        let reason = watcher.await.unwrap().now_or_never();
+        assert_eq!(reason.as_ref().map(LossReason::as_str), Some("work_failed"), "{call}");
+        assert_eq!(warnings.total(), 0);
+    }
+}
+
+#[test(paused, model = STORES)]
+async fn an_error_tells_the_watcher_although_a_local_caller_waits(store: Store) {
+    let fleet = Fleet::on(store);
+    let keeper = fleet.keeper();
+    let (earlier, guard, waiter) = in_a_local_queue(&keeper).await;
+    let (to, watcher) = oneshot::channel();
+
+    guard.run(|hold| fail_with_worker(hold, None, to)).await.unwrap_err();
+
+    assert_just_after(duration_of(waiter).await, Duration::ZERO);
+    assert!(watcher.await.unwrap().now_or_never().is_some());
+    assert_eq!(earlier.lost().now_or_never(), None);
+}
+
+#[test(paused, model = STORES)]
+async fn a_dropped_guard_tells_the_worker_that_has_its_view(store: Store) {
     let fleet = Fleet::on(store);
     let [keeper, other] = [(); 2].map(|()| fleet.keeper());
-    let mutex = |name| keeper.mutex(name);
+    let guard = keeper.mutex("a").lock().await.unwrap();
+    let watcher = guard.lost();
+    stop_slowly(guard.view(), BATCH);
 
-    for (mutex, reason, within) in [
-        (mutex("forced"), LossReason::GoneOnServer, secs(0)..LEASE / 2),
-        (
-            mutex("fixed").lease(Lease::fixed(LEASE)),
-            LossReason::DeadlinePassed,
-            LEASE - secs(2)..LEASE,
-        ),
-        (
-            mutex("limited").max_hold(secs(60)),
-            LossReason::MaxHoldReached,
-            secs(59)..secs(61),
-        ),
-        (
-            mutex("forgotten"),
-            LossReason::MaxHoldReached,
-            LONGEST - MARGIN..LONGEST + MARGIN,
-        ),
+    drop(guard);
+
+    assert_eq!(keeper.stats().held, 1);
+    assert_just_after(duration_of(other.mutex("a").lock()).await, BATCH);
+    assert_eq!(keeper.stats().held, 0);
+    assert_eq!(watcher.now_or_never(), Some(LossReason::Released));
+}
+
+#[test(paused, model = STORES)]
+async fn a_view_keeps_no_lock_that_has_really_ended(store: Store) {
+    let fleet = Fleet::on(store);
+    let [keeper, other] = [(); 2].map(|()| fleet.keeper());
+
+    for (mutex, end) in [
+        (keeper.mutex("fixed").lease(Lease::fixed(LEASE)), LEASE),
+        (keeper.mutex("limited").max_hold(secs(60)), secs(60) + MARGIN),
+        (keeper.mutex("forgotten"), LONGEST + MARGIN),
     ] {
         let view = mutex.lock().await.unwrap().view();
-        if view.name() == "forced" {
-            other.force_unlock("forced").await.unwrap();
-        }
 
-        let (found, took) = timed(within_an_hour(view.lost())).await;
-        assert!(
-            found == reason && within.contains(&took),
-            "{view:?}: {found:?} after {took:?}"
-        );
-        assert_just_after(duration_of(other.mutex(view.name()).lock()).await, view.margin());
+        let took = duration_of(other.mutex(view.name()).lock()).await;
+
+        assert!((end - MARGIN..end + ms(100)).contains(&took), "{view:?}: {took:?}");
     }
 }
 

@@ -412,6 +412,21 @@ fn the_command_knows_its_try_and_show_counts_the_failed_ones() {
 }
 
 #[test(wire)]
+fn calls_whose_tries_are_used_up_say_so() {
+    let server = RedisServer::start();
+    let limited = || outcome(&call(&server, &["--tries", "2"], "echo $LOCKKEEPER_TRY; exit 3"));
+
+    assert_eq!([(); 2].map(|()| limited().printed), ["1\n", "2\n"]);
+    let refused = call(&server, &["--tries", "2"], "echo ran");
+    assert_eq!((code(&refused), &refused.stdout[..]), (1, &b""[..]));
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("its tries are used up (2 failed)"));
+    assert_eq!(show(&server, "job")["failed_tries"]["count"], 2);
+
+    assert_eq!(outcome(&call(&server, &[], "echo $LOCKKEEPER_TRY")), success("3\n"));
+    assert_eq!(limited(), success(""));
+}
+
+#[test(wire)]
 async fn one_machine_runs_the_job_after_the_memory_was_full() {
     let server = RedisServer::builder().config("maxmemory", "1").start();
     let end_outage = async {

@@ -82,6 +82,28 @@ async fn a_crashed_reader_has_its_own_time_and_raises_no_alarm_once_it_has_expir
 }
 
 #[test(long, multi_thread)]
+async fn a_failed_job_is_found_and_shown_while_its_retry_runs() {
+    let server = RedisServer::start();
+    let keeper = lockkeeper::Keeper::connect(&server.url()).await.unwrap();
+    let job = keeper.job("report").once_per(std::time::Duration::from_hours(400 * 24));
+    job.run(async |_| Err::<(), _>(lockkeeper::Error::Closed))
+        .await
+        .unwrap_err();
+    let _healthy = keeper.mutex("orders").lock().await.unwrap();
+    let _retry = holder(&server, &["--once-per", "400d"], "report").await;
+
+    let console = Console::start(&server, &[]).await;
+    let Some(browser) = open_browser(DESK, &console.url).await else {
+        return;
+    };
+
+    wait_for_text(&browser, &row("report"), "after 1 failed try for").await;
+    wait_for_text(&browser, "#failed", "1 failed").await;
+    browser.click("#failed").await;
+    wait_for_page(&browser, "report", "1–1 of 1").await;
+}
+
+#[test(long, multi_thread)]
 async fn locks_are_seen_as_they_change_and_markup_is_text() {
     let server = RedisServer::start();
     write_redisson_objects(&server).await;

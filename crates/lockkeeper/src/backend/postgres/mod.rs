@@ -20,6 +20,7 @@ mod database;
 mod diagnosis;
 pub(crate) mod error;
 mod listen;
+mod marks;
 mod pool;
 mod primary;
 mod procedure;

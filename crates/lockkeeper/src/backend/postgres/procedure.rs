@@ -2,7 +2,7 @@
 //!
 //! The procedures are in `sql/v1/procedures.sql`. `perform_v1` is the general one, and takes the name of a *step*, such
 //! as `heartbeat` or `list`, and a JSON request. `add_v1` and `remove_v1` are faster special cases (see
-//! `transaction/typed.rs`). All reply with JSON.
+//! `transaction/typed.rs`). All reply with JSON. Only the marks of jobs use a plain statement (`marks.rs`).
 
 use tokio_postgres::types::{ToSql, Type};
 
@@ -15,10 +15,17 @@ use crate::engine::StepError;
 const UNCOUNTED_STEPS: [&str; 4] = ["heartbeat", "entries", "missing", "poll"];
 
 #[derive(Debug)]
+enum Statement {
+    /// The procedure with this name. Its last parameter is `INOUT`, and returns the reply.
+    Call(&'static str),
+    /// The function makes the text from the quoted name of the schema.
+    Plain(fn(&str) -> String),
+}
+
+#[derive(Debug)]
 pub(super) struct ProcedureCall {
-    procedure: &'static str,
-    /// The arguments from the session's id on. `run` adds `flush_lock` before them. After them it adds `NULL` for the
-    /// `INOUT` parameter in which the procedure returns its reply.
+    statement: Statement,
+    /// The arguments from the second on. `run` adds `flush_lock` before them.
     arguments: Vec<(Box<dyn ToSql + Send + Sync>, Type)>,
     pub(super) purpose: SchemaUse,
     /// Whether the call counts as a round trip in the keeper's statistics.
@@ -27,9 +34,18 @@ pub(super) struct ProcedureCall {
 
 impl ProcedureCall {
     pub(super) fn new(procedure: &'static str, session: Option<i64>) -> Self {
+        Self::of(Statement::Call(procedure)).with(session, Type::INT8)
+    }
+
+    /// A statement that takes the place of a procedure. `text` gets the quoted name of the schema.
+    pub(super) fn of_statement(text: fn(&str) -> String) -> Self {
+        Self::of(Statement::Plain(text))
+    }
+
+    fn of(statement: Statement) -> Self {
         Self {
-            procedure,
-            arguments: vec![(Box::new(session), Type::INT8)],
+            statement,
+            arguments: Vec::new(),
             purpose: SchemaUse::Change,
             is_counted: true,
         }
@@ -67,11 +83,14 @@ impl ProcedureCall {
                 .iter()
                 .map(|(value, its_type)| (&**value as _, its_type.clone())),
         );
-        let places: String = (1..=values.len()).map(|number| format!("${number}, ")).collect();
-        let statement = format!(
-            "CALL {}.{}({places}NULL)",
-            connection.config.quoted_schema, self.procedure
-        );
+        let schema = &connection.config.quoted_schema;
+        let statement = match self.statement {
+            Statement::Call(procedure) => {
+                let places: String = (1..=values.len()).map(|number| format!("${number}, ")).collect();
+                format!("CALL {schema}.{procedure}({places}NULL)")
+            }
+            Statement::Plain(text) => text(schema),
+        };
 
         let reply = connection.call(&statement, &values).await?;
         match reply.as_deref() {

@@ -29,6 +29,7 @@ use serde_json::json;
 use super::calls::{CallKind, CallQueue};
 use super::database::{ExpiryReason, PostgresDatabase, ROWS_PER_PAGE, successor};
 use super::error::{SETTLED, session_gone};
+use super::marks::MarkRow;
 use super::removals::UnflushedRemovals;
 use super::rows::{EntryNumbers, EntryRow, RowKey, escape, is_overdue, unescape};
 use super::transaction::TransactRequest;
@@ -424,8 +425,7 @@ impl Session for PostgresSession {
     }
 
     fn add_mark<'a>(&'a self, name: &'a Name, start: i64, ttl: Duration) -> SessionFuture<'a, ()> {
-        let request = json!({ "name": escape(name.as_str()), "start": start, "ms": whole_milliseconds(ttl) });
-        self.checked(self.database.marks.step(Some(self.id), "add_mark", request))
+        self.database.marks.add_mark(MarkRow::new(name, start, ttl)).boxed()
     }
 
     fn is_crowded<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, bool> {

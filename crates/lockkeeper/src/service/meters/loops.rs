@@ -71,6 +71,13 @@ impl JobMeters {
     }
 }
 
+impl Drop for JobMeters {
+    /// No loop is left to clear the gauge, so an alert on it would fire until the process ends.
+    fn drop(&mut self) {
+        self.set_failed_tries(0);
+    }
+}
+
 pub(crate) struct LeaderMeter(Name);
 
 impl LeaderMeter {

@@ -6,9 +6,11 @@
 mod crowds;
 mod outages;
 mod random;
+mod random_loops;
 mod recording;
 mod repeating;
 mod schedules;
+mod slots;
 mod tries;
 mod waiting;
 

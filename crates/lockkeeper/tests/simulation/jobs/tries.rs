@@ -153,6 +153,49 @@ async fn loops_that_start_share_one_more_try_and_such_tries_are_five_minutes_apa
 }
 
 #[test(paused, model = STORES)]
+async fn loops_that_start_add_no_try_to_a_chosen_number(store: Store) {
+    for tries in [1, 2, 5] {
+        let service = Service::on(store);
+        let mut starts = Vec::new();
+        for _ in 0..3 {
+            let replica = service.replica();
+            spawn(replica.job.clone().tries(tries).repeat(service.work(&replica, ALWAYS)));
+            starts.extend(service.starts_within(secs(600)).await);
+        }
+
+        assert_eq!(numbers(&starts), Vec::from_iter(1..=tries));
+        let repaired = call_together(&service, 1, DAY, Duration::ZERO).await;
+        assert_eq!(numbers(&repaired), [tries + 1]);
+    }
+}
+
+#[test(paused, model = STORES)]
+async fn deployments_during_the_last_pause_do_not_cost_the_last_try(store: Store) {
+    for between_deployments in [secs(190), secs(100), secs(45)] {
+        let service = Service::on(store);
+        let deploy = || {
+            let replica = service.replica();
+            let job = replica.keeper.job("job").once_per(secs(600));
+            spawn(job.repeat(service.work(&replica, ALWAYS)));
+            replica.keeper
+        };
+
+        let mut keeper = deploy();
+        assert_eq!(service.starts_within(secs(200)).await.len(), 4);
+        let deploying = async {
+            for _ in 0..10 {
+                std::mem::replace(&mut keeper, deploy()).close().await;
+                sleep(between_deployments).await;
+            }
+        };
+        drop(tokio::time::timeout(secs(409), deploying).await);
+
+        let starts = service.starts_within(Duration::ZERO).await;
+        assert_eq!(numbers(&starts).first(), Some(&5), "{between_deployments:?}");
+    }
+}
+
+#[test(paused, model = STORES)]
 async fn work_that_ends_its_process_is_counted(store: Store) {
     // The process starts again while its lock is still there, or after that.
     for downtime in [secs(1), secs(40)] {
@@ -177,11 +220,11 @@ async fn work_that_ends_its_process_is_counted(store: Store) {
 
         let starts = tokio::select! {
             biased;
-            starts = service.starts_within(secs(2_000)) => starts,
+            starts = service.starts_within(secs(20_000)) => starts,
             () = supervise => panic!("a hundred crashes"),
         };
 
-        assert_eq!(numbers(&starts[..6]), [1, 2, 3, 4, 5, 6]);
+        assert_eq!(numbers(&starts), Vec::from_iter(1..=10));
         let is_spaced = |[one, next]: &[Start; 2]| next.at - one.at >= secs(300);
         assert!(
             starts[4].at > secs(400) && starts[5..].array_windows().all(is_spaced),
@@ -221,7 +264,46 @@ async fn the_pause_begins_when_the_view_of_a_failed_try_is_dropped(store: Store)
 
     assert_pauses(&starts, &[55.0]);
     assert_ne!(starts[0].replica, starts[1].replica);
-    assert!(!watchers.try_iter().any(|watcher| watcher.is_finished()));
+    assert!(watchers.try_iter().all(|watcher| watcher.is_finished()));
+}
+
+#[test(paused, model = STORES)]
+async fn a_loop_waits_for_the_view_of_its_failed_try_until_the_next_time(store: Store) {
+    for (kept, expected) in [(secs(1_000), [1, 2]), (secs(9_000), [1, 1])] {
+        let service = Service::on(store);
+        let replica = service.replica();
+        let work = service.work(&replica, ALWAYS);
+        spawn(
+            replica
+                .keeper
+                .job("job")
+                .once_per(secs(3_600))
+                .repeat(async move |run| {
+                    let view = run.hold().clone();
+                    spawn(sleep(kept).map(|()| drop(view)));
+                    work(run).await
+                }),
+        );
+
+        let gap = (kept + secs(10)).min(secs(3_600));
+        let starts = service.starts_within(gap + secs(100)).await;
+
+        assert_eq!(numbers(&starts), expected);
+        assert_pauses(&starts, &[gap.as_secs_f64() - 1.0]);
+    }
+}
+
+#[test(paused, model = STORES)]
+async fn an_inspection_shows_the_failed_tries_while_a_retry_runs(store: Store) {
+    let fleet = Fleet::on(store);
+    let Replica { job, keeper, .. } = fleet.replica();
+    job.run(async |_| Err::<(), _>(Error::Closed)).await.unwrap_err();
+
+    let retry = job.run(async |_| keeper.inspect("job").await);
+
+    let found = retry.await.unwrap().unwrap();
+    assert!(found.is_held());
+    assert_eq!(found.failed_tries.map(|failed| failed.count), Some(1));
 }
 
 #[test(paused, model = STORES)]

@@ -304,6 +304,25 @@ async fn the_gauge_follows_a_first_run_by_hand() {
 }
 
 #[test]
+async fn the_gauge_of_failed_tries_ends_with_its_loop() {
+    let exporter = PrometheusBuilder::new().build_recorder();
+    let _installed = metrics::set_default_local_recorder(&exporter);
+    let clock = ManualClock::new();
+    let minute = Duration::from_mins(1);
+    let job = Keeper::builder().clock(clock.clone()).embedded().job("job");
+    let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+    let failing = async |_| Err::<(), _>(Error::Closed);
+    let repeating = spawn(job.once_per(10 * minute).tries(1).repeat_until(stopped, failing));
+    clock.advance(11 * minute).await;
+    assert_exported(&exporter, &["lockkeeper_job_failed_tries{name=\"job\"} 1"]);
+
+    drop(stop);
+    repeating.await.unwrap().unwrap();
+
+    assert_exported(&exporter, &["lockkeeper_job_failed_tries{name=\"job\"} 0"]);
+}
+
+#[test]
 fn stats_need_no_recorder() {
     in_a_runtime(async || {
         let keeper = Keeper::embedded();

@@ -39,7 +39,7 @@ pub(super) struct PostgresDatabase {
     ///
     /// Each queue sends one request at a time. There are several, so that quick calls do not wait behind slow ones.
     pub(super) flushed: CallQueue,
-    /// The queue for the marks of jobs, each of which takes a request and a flush of its own.
+    /// The queue for the marks of jobs.
     pub(super) marks: CallQueue,
     /// The queue for releases, polls and the reads of single names.
     pub(super) quick: CallQueue,

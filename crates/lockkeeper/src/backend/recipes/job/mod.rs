@@ -1,7 +1,7 @@
 //! The mark of a scheduled job, which stores the latest scheduled time whose run has succeeded.
 //!
 //! The mark is a string with that time, in Unix milliseconds. A write never lowers it. The
-//! steps here read, raise and clear the mark, and `service/job.rs` decides from it whether the job must run.
+//! steps here read, raise and clear the mark, and `service/job/` decides from it whether the job must run.
 //!
 //! The job's lock is an ordinary [`mutex`](super::mutex) of the same name, which these steps do not touch.
 

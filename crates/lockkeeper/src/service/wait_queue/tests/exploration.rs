@@ -360,7 +360,7 @@ impl Model {
             .any(|other| Arc::ptr_eq(other, hold));
         self.check(is_known, "the queue knows a hold until its release");
 
-        if hold.mark_released(now).is_ok() {
+        if hold.mark_released(&HoldEnd::Released, now).is_ok() {
             self.queue.state.release_hold(hold, now);
             self.releases += 1;
         } else {

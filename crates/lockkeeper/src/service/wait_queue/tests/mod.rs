@@ -364,7 +364,10 @@ fn a_hold_is_released_once() {
     let mut queue = ClockedQueue::new(&COUNTING_SEMAPHORE);
     let hold = queue.grant(&waiting());
     hold.interrupt(&HoldEnd::KeeperClosed, queue.now());
-    assert_eq!(hold.mark_released(queue.now()), Err(LossReason::KeeperClosed));
+    assert_eq!(
+        hold.mark_released(&HoldEnd::Released, queue.now()),
+        Err(LossReason::KeeperClosed)
+    );
 
     // Only the first caller gets to wait for the hold's users.
     hold.users.add_guard(crate::Token::new(1), None);

@@ -12,6 +12,7 @@ mod expiry;
 mod failover;
 mod fence;
 mod installing;
+mod jobs;
 mod logical_replication;
 mod looking;
 mod pgpool;

@@ -10,26 +10,27 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, abortable};
+use futures_util::future::{BoxFuture, abortable, join};
 
-use super::job::Job;
-use super::retries::Retries;
-use super::started_job::{MarkRetries, StartedJob};
-use super::work::{WorkEnd, WorkHold};
+use super::JobSpec;
+use super::call::JobCall;
+use super::loops::Registration;
+use super::plan::TryPlan;
+use super::slots::{Slot, SlotClaim};
+use super::started::{MarkRetries, StartedJob};
+use super::tries::Try;
 use crate::base::clock::Moment;
 use crate::base::schedule::length;
 use crate::base::timeouts::RetryDeadline;
-use crate::engine::{Freshness, TryRecord};
+use crate::engine::Freshness;
 use crate::error::{Error, LossReason, in_utc};
 use crate::service::Core;
-use crate::service::attempt::{Request, WaitTimeout};
-use crate::service::job::JobCall;
-use crate::service::job_tries::Try;
+use crate::service::attempt::WaitTimeout;
+use crate::service::hold::Hold;
+use crate::service::loop_retries::Retries;
 use crate::service::meters::{JobMeters, RunResult};
 use crate::service::wait_queue::{GuardInner, WaitQueue};
-
-/// The least time between the extra tries of loops that start. Work that ends its process starts a loop each time.
-const EXTRA_TRY_PAUSE: Duration = Duration::from_mins(5);
+use crate::service::work_end::WorkEnd;
 
 /// The longest sleep between two readings of the wall clock. Timers do not follow its steps.
 const WALL_CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -39,6 +40,8 @@ const MARK_POLL_INTERVAL: Duration = Duration::from_mins(1);
 
 /// What the log says of a missed time if no error is known.
 const UNKNOWN_OBSTACLE: &str = "the run could not start before the next was due; check that the server is available";
+
+const NO_SLOT: &str = "no slot became free; raise max_running_jobs, or add replicas";
 
 /// What this replica still has to do about the latest scheduled time.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -51,55 +54,58 @@ enum Duty {
     Nothing,
 }
 
-/// What this replica knows about the tries of the latest scheduled time.
-#[derive(Default)]
-struct Tries {
-    /// How many have failed.
-    failed: u32,
-    /// How many more than the job's own number are allowed: for a loop that starts, or for tries that never did.
-    extra: u32,
-    pause_ends: Moment,
-}
+/// A try that the loop must now make.
+pub(crate) struct DueTry(Try);
 
-/// The part of [`Job::repeat`] that does not depend on the type of the work.
-pub(super) struct Repeater<'a> {
-    job: &'a Job,
-    pub(super) queue: &'a Arc<WaitQueue>,
-    pub(super) request: Request,
+/// The part of `Job::repeat` that does not depend on the type of the work.
+pub(crate) struct Repeater<'a> {
+    job: &'a Arc<JobSpec>,
+    queue: &'a Arc<WaitQueue>,
     retries: Retries<'a>,
     meters: JobMeters,
     /// The call for the latest scheduled time.
     call: JobCall,
     duty: Duty,
-    tries: Tries,
+    plan: TryPlan,
+    pause_ends: Moment,
+    /// `None` if the keeper does not limit its running jobs.
+    claim: Option<SlotClaim>,
+    /// The previous scheduled time, if it has passed without a slot, and the loop has yet to ask whether it has run.
+    unserved: Option<SystemTime>,
     /// The latest time that this loop must not start again, whatever the store and the wall clock say later.
     finished: Option<SystemTime>,
     /// Why the latest attempt for that time has failed.
     last_error: Option<Error>,
     may_have_start_mark: bool,
+    _registration: Registration<'a>,
 }
 
 impl<'a> Repeater<'a> {
-    pub(super) fn new(job: &'a Job) -> Result<Self, Error> {
-        let queue = job.queue.get()?;
+    pub(crate) fn new(job: &'a Arc<JobSpec>) -> Result<Self, Error> {
+        let queue = &job.queue;
+        let (jobs, name) = (&queue.core.jobs, &queue.target.name);
+        let call = latest_call(job)?;
         Ok(Self {
             job,
             queue,
-            request: job.options.request(WaitTimeout::Unlimited)?,
+            claim: jobs.slots.as_ref().map(SlotClaim::new).transpose()?,
             retries: Retries::new(queue),
-            meters: JobMeters::new(&queue.target.name),
-            call: latest_call(job)?,
+            meters: JobMeters::new(name),
+            plan: call.plan(),
+            call,
             duty: Duty::FindOut,
-            tries: Tries::default(),
+            pause_ends: Moment::default(),
+            unserved: None,
             finished: None,
             last_error: None,
             may_have_start_mark: true,
+            _registration: jobs.loops.register(name, &job.schedule),
         })
     }
 
     /// Waits until this replica holds the lock, and must run the work. An error ends the loop.
     #[inline]
-    pub(super) fn next_try(&mut self) -> BoxFuture<'_, Result<Try, Error>> {
+    pub(crate) fn next_try(&mut self) -> BoxFuture<'_, Result<DueTry, Error>> {
         Box::pin(async move {
             let queue = self.queue;
             let core = &self.queue.core;
@@ -117,7 +123,7 @@ impl<'a> Repeater<'a> {
                 };
 
                 match step {
-                    Ok(Some(next)) => return Ok(next),
+                    Ok(Some(next)) => return Ok(DueTry(next)),
                     Ok(None) => {}
                     Err(error) => self.retry_after(error).await?,
                 }
@@ -127,21 +133,21 @@ impl<'a> Repeater<'a> {
 
     /// Begins the run of a try. Returns `None` if the loop must acquire again.
     #[inline]
-    pub(super) fn begin_run(&mut self, next: Try) -> BoxFuture<'_, Result<Option<StartedJob>, Error>> {
+    pub(crate) fn begin_run(&mut self, DueTry(next): DueTry) -> BoxFuture<'_, Result<Option<StartedJob>, Error>> {
         Box::pin(async move {
-            let (number, recording) = (next.number, self.job.recording(MarkRetries::UntilNextTime));
-            match StartedJob::begin(self.call.clone(), next, recording).await {
+            let number = next.number;
+            match StartedJob::begin(self.call.clone(), next, MarkRetries::UntilNextTime).await {
                 Ok(started) => {
-                    if self.job.is_at_most_once {
+                    if self.job.options.is_at_most_once {
                         self.note_mark(self.call.due());
                     }
                     self.finish_duty();
                     Ok(Some(started))
                 }
                 Err(error) => {
-                    // The store may have counted this try, although its work has not started.
-                    self.tries.failed = number;
-                    self.tries.extra += 1;
+                    if !self.job.options.is_at_most_once {
+                        self.plan.give_back(number);
+                    }
                     self.retry_after(error).await.map(|()| None)
                 }
             }
@@ -151,6 +157,11 @@ impl<'a> Repeater<'a> {
     fn finish_duty(&mut self) {
         self.retries.served();
         self.duty = Duty::Nothing;
+        self.give_up_place();
+    }
+
+    fn give_up_place(&mut self) {
+        self.claim.iter_mut().for_each(SlotClaim::give_up_place);
     }
 
     /// Notes that the latest time, or a later one, is recorded.
@@ -160,6 +171,8 @@ impl<'a> Repeater<'a> {
     }
 
     async fn retry_after(&mut self, error: Error) -> Result<(), Error> {
+        // Otherwise the jobs of a dead shard would stay ahead of all others.
+        self.give_up_place();
         self.last_error = Some(error.clone());
         self.retries.retry_after(error).await
     }
@@ -170,7 +183,10 @@ impl<'a> Repeater<'a> {
 
         let (name, due) = (&self.queue.target.name, in_utc(self.call.due()));
         match self.duty {
-            Duty::Run if self.tries.failed > 0 && self.last_error.is_none() => self.give_up(),
+            Duty::Run if self.claim.as_ref().is_some_and(SlotClaim::is_unserved) => {
+                self.unserved = Some(self.call.due());
+            }
+            Duty::Run if self.plan.failed() > 0 && self.last_error.is_none() => self.give_up(),
             Duty::Run if obstacle.is_busy() => {
                 tracing::info!(%name, %due, "giving up a scheduled time, because the job's lock is still held");
             }
@@ -191,7 +207,8 @@ impl<'a> Repeater<'a> {
 
         let is_new = call.due() > self.call.due() && Some(call.due()) != self.finished;
         self.duty = if is_new { Duty::Run } else { Duty::Nothing };
-        self.tries = Tries::default();
+        self.plan = call.plan();
+        self.pause_ends = Moment::default();
         self.meters.set_failed_tries(0);
         self.call = call;
         self.last_error = None;
@@ -220,10 +237,9 @@ impl<'a> Repeater<'a> {
                 Ok(None)
             }
             Duty::Run => {
-                self.pause_until(self.tries.pause_ends).await?;
-                let request = self.job.request_of(&self.call, self.request.clone());
-                let mark = match self.call.acquire(&request).await {
-                    Ok(Some(guard)) => return Ok(self.try_under(guard).await),
+                self.pause_until(self.pause_ends).await?;
+                let mark = match self.acquire().await {
+                    Ok(Some((guard, slot))) => return Ok(self.try_under(guard, slot).await),
                     Ok(None) => self.call.due(),
                     Err(Error::Superseded { mark, .. }) => mark,
                     Err(error) => return Err(error),
@@ -234,6 +250,32 @@ impl<'a> Repeater<'a> {
                 Ok(None)
             }
         }
+    }
+
+    /// Acquires the job's lock, if possible with a slot. Returns `None` if the run of the latest time is recorded.
+    async fn acquire(&mut self) -> Result<Option<(Arc<GuardInner>, Option<Slot>)>, Error> {
+        if let Some(claim) = &mut self.claim {
+            // A loop whose server is failing takes no slot from the others.
+            if self.last_error.is_some() {
+                self.call.inspect().await?;
+            }
+
+            let reporting = log_if_missed(&self.call, self.unserved.take());
+            let (slot, ()) = tokio::select! {
+                biased;
+                () = self.queue.core.drain.begins() => return Err(Error::Closed),
+                both = join(claim.wait(), reporting) => both,
+            };
+
+            // The slot must not wait for another replica's run.
+            match self.call.acquire(WaitTimeout::Try).await {
+                Err(error) if error.is_busy() => {}
+                locked => return Ok(locked?.map(|guard| (guard, Some(slot)))),
+            }
+        }
+
+        let locked = self.call.acquire(WaitTimeout::Unlimited).await?;
+        Ok(locked.map(|guard| (guard, None)))
     }
 
     async fn pause_until(&self, end: Moment) -> Result<(), Error> {
@@ -247,55 +289,48 @@ impl<'a> Repeater<'a> {
         core.settings.retry_deadline(WaitTimeout::Unlimited, core.now())
     }
 
-    /// Returns the next try, unless another replica has made one since this one last looked.
-    async fn try_under(&mut self, guard: Arc<GuardInner>) -> Option<Try> {
-        if self.job.is_at_most_once {
-            return Some(Try::only(guard));
+    /// Returns the next try, unless another replica has made one since this one last looked, or no slot is free.
+    async fn try_under(&mut self, guard: Arc<GuardInner>, slot: Option<Slot>) -> Option<Try> {
+        let mut next = (self.call.next_try(guard, self.plan.failed(), self.retry_deadline())).await;
+        if self.plan.note_failed(next.number - 1) {
+            self.retries.served();
+            self.plan_try_after(self.plan.pause(self.call.time_left()));
+            return None;
         }
 
-        let next = self
-            .call
-            .next_try(guard, self.tries.failed, self.retry_deadline())
-            .await;
-        let failed = next.number - 1;
-        if failed == self.tries.failed {
-            return Some(next);
+        if let Some(claim) = &self.claim {
+            next.slot = Some(slot.or_else(|| claim.take_free())?);
         }
-        self.retries.served();
-        self.plan_after(failed, self.call.pause_after(failed));
-        None
+        Some(next)
     }
 
-    /// Plans the next try after so many have `failed`, or gives the time up.
-    fn plan_after(&mut self, failed: u32, pause: Duration) {
-        self.meters.set_failed_tries(failed);
-        self.tries.failed = failed;
-        self.tries.pause_ends = self.queue.core.clock_now().plus(pause);
+    /// Plans the next try, or gives the time up if none is left.
+    fn plan_try_after(&mut self, pause: Duration) {
+        self.meters.set_failed_tries(self.plan.failed());
+        self.pause_ends = self.queue.core.clock_now().plus(pause);
         self.duty = Duty::Run;
-        if failed >= self.call.tries + self.tries.extra {
+        if self.plan.is_used_up() {
             self.give_up();
         }
     }
 
     fn give_up(&mut self) {
-        let (name, due, tries) = (&self.queue.target.name, in_utc(self.call.due()), self.tries.failed);
-        tracing::error!(%name, %due, tries, "giving up a scheduled time, because its tries have failed");
+        let (name, due, tries) = (&self.queue.target.name, in_utc(self.call.due()), self.plan.failed());
+        tracing::error!(
+            %name, %due, tries,
+            "giving up a scheduled time, because its tries have failed; to repeat it, call Job::run"
+        );
         self.duty = Duty::WatchMark;
+        self.give_up_place();
     }
 
-    /// Allows one more try if all are used up, because a restart is how an operator repairs a job.
-    async fn allow_extra_try(&mut self) {
+    async fn add_try_for_restart(&mut self) {
         let begun = self.call.read_tries(Freshness::MayLag, self.retry_deadline()).await;
-        let Some(begun) = begun.filter(|begun| (self.call.tries..TryRecord::MAX_COUNT).contains(begun)) else {
-            return;
-        };
-
-        let has_had_extra = begun > self.call.tries;
-        let pause = if has_had_extra { EXTRA_TRY_PAUSE } else { Duration::ZERO };
-        let (name, due) = (&self.queue.target.name, in_utc(self.call.due()));
-        tracing::info!(%name, %due, ?pause, "a loop that starts adds one try of a job");
-        self.tries.extra = begun + 1 - self.call.tries;
-        self.plan_after(begun, pause);
+        if let Some(pause) = begun.and_then(|begun| self.plan.add_for_restart(begun, self.call.time_left())) {
+            let (name, due) = (&self.queue.target.name, in_utc(self.call.due()));
+            tracing::info!(%name, %due, ?pause, "a loop that starts adds one try of a job");
+            self.plan_try_after(pause);
+        }
     }
 
     async fn duty_at_start(&mut self) -> Result<Duty, Error> {
@@ -304,8 +339,7 @@ impl<'a> Repeater<'a> {
             self.meters.set_mark(mark);
         }
 
-        let schedule = self.job.schedule()?;
-        let own_mark = found.mark.filter(|mark| schedule.includes(*mark));
+        let own_mark = found.mark.filter(|mark| self.job.schedule.includes(*mark));
         self.may_have_start_mark = own_mark.is_none();
 
         let is_owed = match found.mark {
@@ -318,8 +352,8 @@ impl<'a> Repeater<'a> {
             _ if is_owed => Duty::Run,
             _ => Duty::WatchMark,
         };
-        if duty == Duty::Run && !self.job.is_at_most_once {
-            self.allow_extra_try().await;
+        if duty == Duty::Run && !self.job.options.is_at_most_once {
+            self.add_try_for_restart().await;
         }
 
         self.retries.served();
@@ -331,7 +365,7 @@ impl<'a> Repeater<'a> {
 
     /// Asks the start mark. The job works without one, so only a transient error is returned.
     async fn was_deployed_in_time(&self, mark: Option<SystemTime>) -> Result<bool, Error> {
-        match self.call.was_deployed_in_time(self.job.schedule()?, mark).await {
+        match self.call.was_deployed_in_time(mark).await {
             Err(error @ (Error::Refused { .. } | Error::WrongKind { .. })) if !error.is_retryable() => {
                 let name = &self.queue.target.name;
                 tracing::warn!(%name, %error, "cannot record a new job, so an interrupted first run may be missed");
@@ -344,11 +378,11 @@ impl<'a> Repeater<'a> {
     /// Warns when the next scheduled time arrives, unless the returned value is dropped first.
     ///
     /// The timer runs on the keeper's thread, because hung work may block its own.
-    pub(super) fn warn_at_end_of_gap(&self) -> DropGuard<(), impl FnOnce(()) + use<>> {
+    pub(crate) fn warn_at_end_of_gap(&self) -> DropGuard<(), impl FnOnce(()) + use<>> {
         let queue = Arc::clone(self.queue);
         let core = &self.queue.core;
         let due = self.call.due();
-        let end = core.clock_now().plus(length(&(core.wall_time()..self.call.gap.end)));
+        let end = core.clock_now().plus(self.call.time_left());
 
         let (warning, timer) = abortable(async move {
             queue.core.sleep_until(end).await;
@@ -361,16 +395,16 @@ impl<'a> Repeater<'a> {
 
     /// Records and releases a run, and plans the next try if it has not succeeded.
     #[inline]
-    pub(super) fn finish(
+    pub(crate) fn finish(
         &mut self,
         started: StartedJob,
         result: Option<Result<(), String>>,
         end: WorkEnd,
     ) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let (number, hold) = (started.try_number, Arc::clone(&started.holds().hold));
+            let (number, hold) = (started.try_number, Arc::clone(&started.guard().hold));
             // Work that has returned too late to count has still done all that this replica can.
-            if self.job.is_at_most_once || result == Some(Ok(())) {
+            if self.job.options.is_at_most_once || result == Some(Ok(())) {
                 self.finished = Some(self.call.due());
             }
 
@@ -382,7 +416,7 @@ impl<'a> Repeater<'a> {
             };
 
             // The write has logged its own failure.
-            if let Err(Error::Unrecorded { .. }) = started.finish(end).await {
+            if let Err(Error::Unrecorded { .. }) = started.record_and_release(end).await {
                 outcome = RunResult::Unrecorded;
             }
             self.meters.count(outcome);
@@ -395,23 +429,38 @@ impl<'a> Repeater<'a> {
                 }
                 _ if self.finished == Some(self.call.due()) => self.duty = Duty::WatchMark,
                 _ => {
-                    self.queue.wait_for_wind_down(&hold).await;
-                    // The cause may be local, so the other replicas' pauses end first.
-                    self.plan_after(number, self.call.pause_after(number).mul_f64(1.1));
+                    self.plan.note_failed(number);
+                    self.meters.set_failed_tries(number);
+                    if !self.plan.is_used_up() {
+                        self.wait_for_failed_work(&hold).await;
+                    }
+                    self.plan_try_after(self.plan.pause_after_own_try(self.call.time_left()));
                 }
             }
 
             // If the start mark stayed and the mark were lost, a loop that starts would repeat this run.
-            if self.may_have_start_mark && (matches!(outcome, RunResult::Succeeded) || self.job.is_at_most_once) {
+            if self.may_have_start_mark && (matches!(outcome, RunResult::Succeeded) || self.job.options.is_at_most_once)
+            {
                 self.may_have_start_mark = self.call.clear_start_mark().await.is_err();
             }
         })
     }
 
+    /// Waits until the lock is released and its views are gone, even if they outlast it. The next time ends the wait.
+    async fn wait_for_failed_work(&self, hold: &Hold) {
+        let core = &self.queue.core;
+        tokio::select! {
+            biased;
+            () = hold.users.released_without_views() => {}
+            () = core.drain.begins() => {}
+            () = wall_clock_leaves(core, self.call.gap.clone()) => {}
+        }
+    }
+
     /// Whether the lock was lost because the work took too long.
     fn is_time_used_up(&self, lost: &Error) -> bool {
         let Error::Lost { reason, .. } = lost else { return false };
-        let is_fixed = !self.request.spec.terms.lease.is_renewed();
+        let is_fixed = !self.job.request.spec.terms.lease.is_renewed();
         *reason == LossReason::MaxHoldReached || (*reason == LossReason::DeadlinePassed && is_fixed)
     }
 
@@ -424,9 +473,20 @@ impl<'a> Repeater<'a> {
 }
 
 /// The loop reads the wall clock itself, so this needs no allowance for an early timer.
-fn latest_call(job: &Job) -> Result<JobCall, Error> {
-    let now = job.queue.get()?.core.wall_time();
-    job.call_for(job.schedule()?.gap_at(now)?)
+fn latest_call(job: &Arc<JobSpec>) -> Result<JobCall, Error> {
+    JobCall::begin(job, job.schedule.gap_at(job.queue.core.wall_time())?)
+}
+
+/// Logs the time that has passed without a slot, if there is one, unless another replica has run it or is running it.
+async fn log_if_missed(call: &JobCall, unserved: Option<SystemTime>) {
+    let Some(due) = unserved else { return };
+    let has_run = (call.inspect().await).map(|found| found.mark >= Some(due) || found.is_held());
+    let (name, due) = (&call.mark.name, in_utc(due));
+    match has_run {
+        Ok(true) => {}
+        Ok(false) => tracing::warn!(%name, %due, error = NO_SLOT, "missed a scheduled time"),
+        Err(_) => tracing::warn!(%name, %due, "may have missed a scheduled time, because the mark could not be read"),
+    }
 }
 
 /// Waits until the wall clock is outside `gap`, at either end.

@@ -4,23 +4,18 @@
 //! schedule has two loops for a moment.
 
 use std::collections::BTreeMap;
-use std::mem::DropGuard;
 use std::sync::Mutex;
 
-use super::lock;
+use crate::base::lock;
 use crate::base::name::Name;
 use crate::base::schedule::Schedule;
 
 #[derive(Debug, Default)]
-pub(crate) struct JobLoops(Mutex<BTreeMap<Name, Vec<Schedule>>>);
+pub(super) struct JobLoops(Mutex<BTreeMap<Name, Vec<Schedule>>>);
 
 impl JobLoops {
     /// Registers a loop until the returned value is dropped.
-    pub(crate) fn register<'a>(
-        &'a self,
-        name: &'a Name,
-        schedule: &'a Schedule,
-    ) -> DropGuard<(), impl FnOnce(()) + use<'a>> {
+    pub(super) fn register<'a>(&'a self, name: &'a Name, schedule: &'a Schedule) -> Registration<'a> {
         let mut loops = lock(&self.0);
         let schedules = loops.entry(name.clone()).or_default();
         let has_conflict = schedules.iter().any(|other| other != schedule);
@@ -30,11 +25,16 @@ impl JobLoops {
         if has_conflict {
             tracing::warn!(%name, "two loops repeat one job on different schedules; give each job its own name");
         }
-        DropGuard::new((), move |()| self.remove(name, schedule))
+        Registration(self, name, schedule)
     }
+}
 
-    fn remove(&self, name: &Name, schedule: &Schedule) {
-        let mut loops = lock(&self.0);
+pub(super) struct Registration<'a>(&'a JobLoops, &'a Name, &'a Schedule);
+
+impl Drop for Registration<'_> {
+    fn drop(&mut self) {
+        let Self(JobLoops(loops), name, schedule) = *self;
+        let mut loops = lock(loops);
         let Some(schedules) = loops.get_mut(name) else { return };
         if let Some(index) = schedules.iter().position(|other| other == schedule) {
             schedules.swap_remove(index);

@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-use super::Core;
 use crate::base::clock::Moment;
 use crate::base::name::Name;
 use crate::base::timeouts::{Backoff, RetryDeadline};
 use crate::error::{Error, Refusal};
+use crate::service::Core;
 
 /// The longest outage that a single call retries by default. A default failover under Sentinel takes 35 seconds.
 pub(super) const LONGEST_OUTAGE: Duration = Duration::from_mins(5);

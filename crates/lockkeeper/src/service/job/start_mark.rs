@@ -8,30 +8,25 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use super::attempt::WaitTimeout;
-use super::job::JobCall;
-use super::operation::{ask_once, operate_in_class};
-use super::traffic::RequestClass;
-use crate::base::schedule::Schedule;
+use super::call::JobCall;
 use crate::engine::{Action, ForceRelease, Freshness, JOB, Operation, Outcome, Target};
 use crate::error::Error;
+use crate::service::attempt::WaitTimeout;
+use crate::service::operation::{ask_once, operate_in_class};
+use crate::service::traffic::RequestClass;
 
 impl JobCall {
-    /// Whether a loop has seen this schedule before the call's time. If none has seen it yet, this records it.
+    /// Whether a loop has seen the schedule before the call's time. If none has seen it yet, this records it.
     ///
     /// `mark` is the job's mark, which is missing or belongs to another schedule.
-    pub(crate) async fn was_deployed_in_time(
-        &self,
-        schedule: &Schedule,
-        mark: Option<SystemTime>,
-    ) -> Result<bool, Error> {
+    pub(super) async fn was_deployed_in_time(&self, mark: Option<SystemTime>) -> Result<bool, Error> {
         let read = self.on_start_mark(Action::ReadMark(Freshness::MayLag), "reading the start mark of");
         let next = self.gap.end;
 
         match read.await?.mark() {
             // It comes from another schedule or a wrong clock, and a write could not lower it.
             Some(start) if start > next => self.clear_start_mark().await?,
-            Some(start) if schedule.includes(start) && Some(start) > mark => return Ok(start < next),
+            Some(start) if self.job.schedule.includes(start) && Some(start) > mark => return Ok(start < next),
             _ => {}
         }
 
@@ -41,7 +36,7 @@ impl JobCall {
     }
 
     /// Makes one attempt to delete the start mark.
-    pub(crate) async fn clear_start_mark(&self) -> Result<(), Error> {
+    pub(super) async fn clear_start_mark(&self) -> Result<(), Error> {
         const CLEARING: &str = "clearing the start mark of";
         let call = self.clone();
         let clearing = async move {

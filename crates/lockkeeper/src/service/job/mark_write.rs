@@ -10,22 +10,22 @@ use std::task::Poll;
 
 use futures_util::future::BoxFuture;
 
-use super::hold::Hold;
-use super::job::JobCall;
-use super::job_outage::Outage;
-use super::retry::FailureStreak;
-use super::traffic::RequestClass;
-use super::wait_queue::GuardInner;
+use super::call::JobCall;
+use super::outage::Outage;
 use crate::base::clock::Moment;
 use crate::base::timeouts::RetryDeadline;
 use crate::engine::{Cause, Operation, StepError, StepOrigin};
 use crate::error::{Error, Refusal};
+use crate::service::hold::Hold;
+use crate::service::retry::FailureStreak;
+use crate::service::traffic::RequestClass;
+use crate::service::wait_queue::GuardInner;
 
 impl JobCall {
     /// Raises the mark to the call's time before its work. It retries for about a lease, and never after a loss.
     ///
     /// A loss alone might never end it, because a server may accept renewals and still refuse to write the mark.
-    pub(crate) async fn record_start(&self, guard: &GuardInner) -> Result<(), Error> {
+    pub(super) async fn record_start(&self, guard: &GuardInner) -> Result<(), Error> {
         let hold = Arc::clone(&guard.hold);
         self.write_in_turn(move |call| async move {
             let (core, now) = (call.core(), call.core().now());
@@ -44,8 +44,8 @@ impl JobCall {
     /// Raises the mark to the call's time after its work has succeeded, and retries an outage until `end`.
     ///
     /// Sets `last_error` after each failed round, for a caller that gives up earlier.
-    pub(crate) async fn record_success(&self, end: Moment, last_error: &mut Option<Error>) -> Result<(), Error> {
-        let mut outage = Outage::new(self.core(), &self.mark.name, self.on_outage);
+    pub(super) async fn record_success(&self, end: Moment, last_error: &mut Option<Error>) -> Result<(), Error> {
+        let mut outage = Outage::new(self.core(), &self.mark.name, self.job.options.on_outage);
         loop {
             let round = outage.round(end).at_most(end);
             let written = self.write_in_turn(move |call| async move {
@@ -93,7 +93,7 @@ impl JobCall {
 
 impl Hold {
     /// Until when a mark whose write begins `now` is retried at least: for a lease, or until the deadline.
-    pub(crate) fn end_of_mark_write(&self, now: Moment) -> Moment {
+    pub(super) fn end_of_mark_write(&self, now: Moment) -> Moment {
         now.plus(self.spec().terms.lease.duration()).max(self.deadline())
     }
 }
@@ -102,7 +102,7 @@ impl GuardInner {
     /// Starts the task that writes the mark of a successful run and then releases this guard.
     ///
     /// A closing keeper keeps the lock until this task has ended, and the exit of the process waits for it too.
-    pub(crate) fn spawn_mark_write(self: Arc<Self>, task: impl FnOnce(Arc<Self>) -> BoxFuture<'static, ()>) {
+    pub(super) fn spawn_mark_write(self: Arc<Self>, task: impl FnOnce(Arc<Self>) -> BoxFuture<'static, ()>) {
         let core = Arc::clone(self.core());
         let hold = Arc::clone(&self.hold);
         hold.users.begin_mark_write();

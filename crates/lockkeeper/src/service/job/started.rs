@@ -3,29 +3,24 @@
 //! The mark is written after successful work and before the release, or with `at_most_once` before the work. Any other
 //! try is counted before its work.
 
+use std::future::pending;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
-use super::hold_view::HoldView;
-use super::job_run::JobRun;
-use super::work::{WorkEnd, WorkHold};
+use super::call::JobCall;
+use super::slots::Slot;
+use super::tries::Try;
 use crate::base::clock::Moment;
-use crate::base::schedule::length;
 use crate::error::{Effect, Error, LossReason, in_utc};
-use crate::service::drain::{RunningWork, WorkKind};
-use crate::service::job::JobCall;
-use crate::service::job_tries::Try;
+use crate::service::Core;
+use crate::service::drain::{RunningWork, WorkKind, WorkScope};
+use crate::service::hold::Hold;
 use crate::service::wait_queue::GuardInner;
-
-/// When the mark of a run is written.
-#[derive(Clone, Copy)]
-pub(super) enum Recording {
-    BeforeWork,
-    AfterSuccess(MarkRetries),
-}
+use crate::service::work_end::WorkEnd;
 
 /// How long the mark of a success is retried, if that is longer than a lease.
 #[derive(Clone, Copy)]
@@ -35,32 +30,61 @@ pub(super) enum MarkRetries {
 }
 
 /// A call that holds the job's lock, and runs the work.
-pub(super) struct StartedJob {
+pub(crate) struct StartedJob {
     guard: Arc<GuardInner>,
-    due: SystemTime,
-    pub(super) try_number: u32,
+    pub(crate) due: SystemTime,
+    pub(crate) try_number: u32,
     /// The call, if its mark has yet to be written.
     unrecorded: Option<(JobCall, MarkRetries)>,
-    pub(super) running: RunningWork,
+    /// This must be dropped after `guard`.
+    running: RunningJob,
+}
+
+/// Makes a closing keeper wait for a run, and keeps the run's slot.
+struct RunningJob {
+    work: RunningWork,
+    slot: Option<Slot>,
+    core: Arc<Core>,
+    hold: Arc<Hold>,
+}
+
+impl Drop for RunningJob {
+    /// The views of failed or cancelled work may still keep the lock, and then keep the slot too.
+    fn drop(&mut self) {
+        if let Some(slot) = self.slot.take() {
+            let hold = Arc::clone(&self.hold);
+            self.core.executor.spawn(async move {
+                hold.users.wait_ended().await;
+                drop(slot);
+            });
+        }
+    }
 }
 
 impl StartedJob {
     /// Begins the run of a call that has got the lock, and has found no mark of its time.
-    pub(super) async fn begin(call: JobCall, next: Try, recording: Recording) -> Result<Self, Error> {
+    pub(super) async fn begin(call: JobCall, next: Try, retries: MarkRetries) -> Result<Self, Error> {
         // With `at_most_once`, a run that was rejected after the write of its mark would be lost.
-        let running = RunningWork::admit(WorkKind::JobRun, std::slice::from_ref(&next.guard))?;
+        let work = RunningWork::admit(WorkKind::JobRun, std::slice::from_ref(&next.guard))?;
         call.count(&next).await;
         let (guard, try_number, due) = (next.guard, next.number, call.due());
 
         // The lock may have been lost while the mark was read or written. Another replica may then have found the old
         // mark and started the work, so this call must not start it too.
-        let unrecorded = match recording {
-            Recording::BeforeWork => record_start(&call, &guard).await.map(|()| None)?,
-            Recording::AfterSuccess(retries) => guard.check().map(|()| Some((call, retries)))?,
+        let unrecorded = if call.job.options.is_at_most_once {
+            record_start(&call, &guard).await.map(|()| None)?
+        } else {
+            guard.check().map(|()| Some((call, retries)))?
         };
 
         let name = &guard.hold.target().name;
         tracing::info!(%name, due = %in_utc(due), try_number, "a run of a job is starting");
+        let running = RunningJob {
+            work,
+            slot: next.slot,
+            core: Arc::clone(guard.core()),
+            hold: Arc::clone(&guard.hold),
+        };
         Ok(Self {
             guard,
             due,
@@ -70,37 +94,32 @@ impl StartedJob {
         })
     }
 
-    pub(super) fn run(&self) -> JobRun {
-        JobRun {
-            due: self.due,
-            try_number: self.try_number,
-            hold: HoldView::of(&self.guard),
-        }
-    }
-}
-
-impl WorkHold for StartedJob {
-    type Holds = Arc<GuardInner>;
-
-    fn holds(&self) -> &Arc<GuardInner> {
+    pub(crate) const fn guard(&self) -> &Arc<GuardInner> {
         &self.guard
     }
 
+    /// The scope in which the work must run.
+    pub(crate) fn scope(&self) -> WorkScope {
+        self.running.work.scope()
+    }
+
+    /// Writes the mark if the work has succeeded, and releases the lock.
     #[inline]
-    fn finish(self, end: WorkEnd) -> impl Future<Output = Result<(), Error>> + Send {
+    pub(crate) fn record_and_release(self, end: WorkEnd) -> BoxFuture<'static, Result<(), Error>> {
         let (WorkEnd::Succeeded, Some((call, retries))) = (&end, self.unrecorded) else {
-            return self.guard.finish(end).inspect(|_| drop(self.running)).boxed();
+            return end.release([self.guard]).inspect(|_| drop(self.running)).boxed();
         };
 
         // If the mark were written in the caller's future, cancelling the caller would release the lock without the
         // mark, and another replica would run the job again.
         let runtime_shut_down = self.guard.lost_error(LossReason::KeeperClosed);
         let (caller, finished) = oneshot::channel();
+        let mut running = self.running;
         self.guard.spawn_mark_write(|guard| {
             Box::pin(async move {
-                let result = record_and_release(call, retries, guard).await;
+                let result = finish_success(call, retries, guard, &mut running.slot).await;
                 drop(caller.send(result));
-                drop(self.running);
+                drop(running);
             })
         });
         finished.map(|result| result.unwrap_or(Err(runtime_shut_down))).boxed()
@@ -111,7 +130,7 @@ impl WorkHold for StartedJob {
 async fn record_start(call: &JobCall, guard: &Arc<GuardInner>) -> Result<(), Error> {
     let written = tokio::select! {
         biased;
-        reason = HoldView::of(guard).lost() => Err(guard.lost_error(reason)),
+        reason = guard.lost() => Err(guard.lost_error(reason)),
         written = call.record_start(guard) => written,
     };
 
@@ -124,12 +143,24 @@ async fn record_start(call: &JobCall, guard: &Arc<GuardInner>) -> Result<(), Err
 }
 
 /// Records work that has succeeded, and then releases the lock, even if the mark was not written.
-async fn record_and_release(call: JobCall, retries: MarkRetries, guard: Arc<GuardInner>) -> Result<(), Error> {
+async fn finish_success(
+    call: JobCall,
+    retries: MarkRetries,
+    guard: Arc<GuardInner>,
+    slot: &mut Option<Slot>,
+) -> Result<(), Error> {
     let core = guard.core();
     let earliest_end = guard.hold.end_of_mark_write(core.now());
     let longest = match retries {
         MarkRetries::For(longest) => longest,
-        MarkRetries::UntilNextTime => length(&(core.wall_time()..call.gap.end)),
+        MarkRetries::UntilNextTime => call.time_left(),
+    };
+
+    // The write outlasts a lost lock, but the slot must not.
+    let passing_slot_on = async {
+        guard.lost().await;
+        *slot = None;
+        pending().await
     };
 
     let mut last_error = None;
@@ -137,6 +168,7 @@ async fn record_and_release(call: JobCall, retries: MarkRetries, guard: Arc<Guar
         biased;
         written = call.record_success(core.now().plus(longest).max(earliest_end), &mut last_error) => written,
         error = closing_gives_up(&guard, earliest_end) => Err(error),
+        never = passing_slot_on => never,
     };
 
     let name = &guard.hold.target().name;
@@ -151,7 +183,7 @@ async fn record_and_release(call: JobCall, retries: MarkRetries, guard: Arc<Guar
     });
 
     // The lock was valid when the work ended. Only its absence on the server could be older than that.
-    match guard.finish(WorkEnd::Succeeded).await {
+    match WorkEnd::Succeeded.release([guard]).await {
         Err(Error::Lost { reason, .. }) if reason != LossReason::GoneOnServer => written,
         released => written.and(released),
     }
@@ -161,7 +193,7 @@ async fn record_and_release(call: JobCall, retries: MarkRetries, guard: Arc<Guar
 async fn closing_gives_up(guard: &Arc<GuardInner>, end: Moment) -> Error {
     let core = guard.core();
     core.drain.begins().await;
-    let Some(reason) = core.timeout_at(end, HoldView::of(guard).lost()).await else {
+    let Some(reason) = core.timeout_at(end, guard.lost()).await else {
         return Error::Closed;
     };
 

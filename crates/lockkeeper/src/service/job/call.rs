@@ -1,32 +1,25 @@
-//! One call of a scheduled job: its wait for the lock, and the reads of its mark. `mark_write.rs` writes that,
-//! and `job_tries.rs` counts the tries.
-//!
-//! A job consists of two things on the server. An ordinary mutex keeps its runs from overlapping. A *mark* beside that
-//! mutex stores the latest scheduled time whose run has succeeded. A call runs the job if it holds the mutex, and the
-//! mark is before the call's own scheduled time. `object/job.rs` has the public API, and runs the work.
-//!
-//! The mark is written before the mutex is released, and the next holder reads it after its own grant. So a run whose
-//! mark was confirmed never happens twice. After any other run, the next holder may run the job.
+//! One call of a scheduled job: its wait for the lock, and the reads of its mark.
 
 use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::Core;
-use super::attempt::{Request, WaitTimeout};
-use super::holder_lookup::lookup_time;
-use super::job_outage::{LONGEST_OUTAGE, Outage, OutageReport, is_full};
-use super::meters::Label;
-use super::operation::operate_in_class;
-use super::traffic::RequestClass;
-use super::wait_queue::{GuardInner, WaitQueue};
+use super::JobSpec;
+use super::outage::{LONGEST_OUTAGE, Outage, is_full};
+use super::plan::TryPlan;
 use crate::base::clock::Moment;
 use crate::base::lease::whole_milliseconds;
-use crate::base::schedule::{EARLY_TIMER_ALLOWANCE, Schedule, length};
+use crate::base::schedule::{EARLY_TIMER_ALLOWANCE, length};
 use crate::base::timeouts::{MIN_POLL_PAUSE, RetryDeadline};
 use crate::engine::{Action, Freshness, Inspect, Inspection, JOB, Operation, Target};
 use crate::error::{Error, TimeoutCause};
+use crate::service::Core;
+use crate::service::attempt::{Request, WaitTimeout};
+use crate::service::holder_lookup::lookup_time;
+use crate::service::operation::operate_in_class;
+use crate::service::traffic::RequestClass;
+use crate::service::wait_queue::GuardInner;
 
 /// A mark lasts for this many gaps of its schedule.
 ///
@@ -38,61 +31,53 @@ const GAPS_PER_MARK: u32 = 3;
 /// must still find the mark, or it would run the job again.
 const MIN_MARK_TTL: Duration = Duration::from_mins(10);
 
-pub(crate) const DEFAULT_TRIES: u32 = 5;
-
 const READING: &str = "reading the mark of";
 
 /// One call of a job. Its scheduled time is chosen when the call begins, however long it then waits.
 #[derive(Clone)]
-pub(crate) struct JobCall {
-    /// The queue of the job's mutex.
-    queue: Arc<WaitQueue>,
+pub(super) struct JobCall {
+    pub(super) job: Arc<JobSpec>,
+    /// The request for the job's lock.
+    pub(super) request: Request,
     /// The target of the operations that read and write the mark.
     pub(super) mark: Arc<Target>,
     /// From the call's scheduled time to the next one.
-    pub(crate) gap: Range<SystemTime>,
+    pub(super) gap: Range<SystemTime>,
     /// How long the mark lasts after it was written.
     mark_ttl: Duration,
     /// Whether the job's name may contain a date, so that no later run would ever replace the mark.
     may_be_dated: bool,
-    label: Label,
-    /// How many tries a loop makes, which also decides their pauses.
-    pub(crate) tries: u32,
-    pub(crate) on_outage: Option<OutageReport>,
 }
 
 impl JobCall {
     /// Begins a call for the scheduled time at which `gap` starts.
-    pub(crate) fn begin(
-        queue: &Arc<WaitQueue>,
-        schedule: &Schedule,
-        gap: Range<SystemTime>,
-        label: Label,
-    ) -> Result<Self, Error> {
-        let core = &queue.core;
+    pub(super) fn begin(job: &Arc<JobSpec>, gap: Range<SystemTime>) -> Result<Self, Error> {
+        let (core, lock) = (&job.queue.core, &job.queue.target);
         let mut covered = gap.clone();
         for _ in 1..GAPS_PER_MARK {
-            covered.end = schedule.gap_at(covered.end)?.end;
+            covered.end = job.schedule.gap_at(covered.end)?.end;
         }
 
-        let mark = core.adapted(Target::new(&JOB, queue.target.name.clone()));
+        let mark = core.adapted(Target::new(&JOB, lock.name.clone()));
         core.check(&mark)?;
-        core.check(&queue.target)?;
+        core.check(lock)?;
 
-        Ok(Self {
-            queue: Arc::clone(queue),
+        let mut call = Self {
+            job: Arc::clone(job),
+            request: job.request.clone(),
             mark,
             gap,
             mark_ttl: length(&covered).max(MIN_MARK_TTL),
             may_be_dated: false,
-            label,
-            tries: DEFAULT_TRIES,
-            on_outage: None,
-        })
+        };
+        if job.options.is_at_most_once {
+            call.cap_wait_at_mark_ttl();
+        }
+        Ok(call)
     }
 
     /// Makes the mark expire on every server, for a call whose time the user has chosen.
-    pub(crate) fn dated(self) -> Self {
+    pub(super) fn dated(self) -> Self {
         Self {
             may_be_dated: true,
             ..self
@@ -100,46 +85,55 @@ impl JobCall {
     }
 
     pub(super) fn core(&self) -> &Arc<Core> {
-        &self.queue.core
+        &self.job.queue.core
     }
 
     /// Whether a caller of this keeper has had to wait for the job's lock at or after `since`.
     pub(super) fn has_waited(&self, since: Moment) -> bool {
-        self.queue.has_made_wait(since)
+        self.job.queue.has_made_wait(since)
     }
 
     /// The scheduled time to which the call belongs.
-    pub(crate) const fn due(&self) -> SystemTime {
+    pub(super) const fn due(&self) -> SystemTime {
         self.gap.start
     }
 
-    /// Caps a wait timeout at nine tenths of the mark's TTL. The last tenth allows for clock drift.
+    /// The time until the next scheduled one.
+    pub(super) fn time_left(&self) -> Duration {
+        length(&(self.core().wall_time()..self.gap.end))
+    }
+
+    /// The plan for the call's time, before any try is known.
+    pub(super) fn plan(&self) -> TryPlan {
+        TryPlan::new(self.job.options.tries, length(&self.gap))
+    }
+
+    /// Caps the wait timeout at nine tenths of the mark's TTL. The last tenth allows for clock drift.
     ///
     /// A longer wait could make the job run twice:
     ///
     /// 1. Replica A waits for the lock, while replica B runs the job and writes the mark.
     /// 2. Other callers get the lock before A, until the mark has expired.
     /// 3. A gets the lock, finds no mark, and runs the job again.
-    pub(crate) fn cap_at_mark_ttl(&self, wait_timeout: &mut WaitTimeout) {
-        if let WaitTimeout::Within(wait) = wait_timeout {
+    fn cap_wait_at_mark_ttl(&mut self) {
+        if let WaitTimeout::Within(wait) = &mut self.request.wait_timeout {
             *wait = (self.mark_ttl * 9 / 10).min(*wait);
         }
     }
 
     /// For how long a single call retries an outage by default.
-    pub(crate) fn longest_outage(&self) -> Duration {
+    pub(super) fn longest_outage(&self) -> Duration {
         LONGEST_OUTAGE.min(length(&self.gap))
     }
 
     /// Like [`acquire`](Self::acquire), but retries an outage or a full server until the wait timeout, or else for
     /// [`longest_outage`](Self::longest_outage).
-    pub(crate) async fn acquire_through_outages(
+    pub(super) async fn acquire_through_outages(
         &self,
-        request: &Request,
         whole_call: RetryDeadline,
     ) -> Result<Option<Arc<GuardInner>>, Error> {
-        let core = self.core();
-        let mut outage = Outage::new(core, &self.mark.name, self.on_outage);
+        let (core, request) = (self.core(), &self.request);
+        let mut outage = Outage::new(core, &self.mark.name, self.job.options.on_outage);
         let mut round = RetryDeadline {
             since: core.now(),
             ..whole_call
@@ -154,7 +148,7 @@ impl JobCall {
             // A round that has waited for another holder has seen the earlier outage end. A mere grant does not show
             // that, because the server may then fail each read of the mark.
             let has_waited = core.now().since(round.since) > core.settings.unreachable_after.saturating_mul(2);
-            if has_waited && self.queue.was_busy(round.since) {
+            if has_waited && self.job.queue.was_busy(round.since) {
                 outage.end();
             }
             // A round ends at once on a full server, and otherwise after one silence.
@@ -176,10 +170,14 @@ impl JobCall {
     }
 
     /// Acquires the job's lock. Returns `None` if the run of the call's time is recorded.
-    pub(crate) async fn acquire(&self, request: &Request) -> Result<Option<Arc<GuardInner>>, Error> {
+    pub(super) async fn acquire(&self, wait_timeout: WaitTimeout) -> Result<Option<Arc<GuardInner>>, Error> {
         let core = self.core();
-        let round = core.settings.retry_deadline(request.wait_timeout, core.now());
-        let acquired = self.acquire_once(request, round.since, round).await;
+        let request = Request {
+            wait_timeout,
+            ..self.request.clone()
+        };
+        let round = core.settings.retry_deadline(wait_timeout, core.now());
+        let acquired = self.acquire_once(&request, round.since, round).await;
         acquired.inspect_err(|error| self.count_failure(error, round.since))
     }
 
@@ -205,12 +203,12 @@ impl JobCall {
 
         let locked = tokio::select! {
             biased;
-            locked = self.queue.acquire_uncounted(request, retry_deadline()) => locked,
+            locked = self.job.queue.acquire_uncounted(request, retry_deadline()) => locked,
             busy = self.stays_busy(started), if request.wait_timeout == WaitTimeout::Unlimited => Err(busy),
         };
         if locked.as_ref().err().is_none_or(Error::is_busy) {
             let waited = core.now().since(started);
-            (self.queue).report_call(self.label, request.wait_timeout, waited, locked.as_deref());
+            (self.job.queue).report_call(request.label, request.wait_timeout, waited, locked.as_deref());
         }
 
         match locked {
@@ -245,12 +243,12 @@ impl JobCall {
         core.sleep_until(deadline).await;
 
         loop {
-            let mut error = self.queue.deadline_error(round_began);
+            let mut error = self.job.queue.deadline_error(round_began);
             if error.is_busy() {
                 if let Error::TimedOut { waited, .. } = &mut error {
                     *waited = core.now().since(started);
                 }
-                return self.queue.note_own_hold(error);
+                return self.job.queue.note_own_hold(error);
             }
 
             core.sleep_until(core.now().plus(MIN_POLL_PAUSE)).await;
@@ -258,7 +256,7 @@ impl JobCall {
     }
 
     /// Whether `mark` is the call's time. A later mark is an error, because it does not show that this time had a run.
-    pub(crate) fn is_recorded_by(&self, mark: Option<SystemTime>) -> Result<bool, Error> {
+    pub(super) fn is_recorded_by(&self, mark: Option<SystemTime>) -> Result<bool, Error> {
         let Some(mark) = mark else { return Ok(false) };
         let name = self.mark.name.to_string();
         let due = self.due();
@@ -273,7 +271,7 @@ impl JobCall {
     }
 
     /// Reads the job's mark and its holder, and retries as a call without a wait timeout does.
-    pub(crate) async fn inspect(&self) -> Result<Box<Inspection>, Error> {
+    pub(super) async fn inspect(&self) -> Result<Box<Inspection>, Error> {
         let core = self.core();
         let read = Inspect::holders_of(self.mark.name.clone());
         let retry_deadline = core.settings.retry_deadline(WaitTimeout::Unlimited, core.now());
@@ -293,7 +291,7 @@ impl JobCall {
         let is_late = matches!(error, Error::Superseded { .. } | Error::MarkInFuture { .. });
         if !is_late && !error.is_busy() && !matches!(error, Error::Closed) {
             let core = self.core();
-            (core.meters).count_call(Some(error), core.now().since(started), self.label);
+            (core.meters).count_call(Some(error), core.now().since(started), self.request.label);
         }
     }
 
