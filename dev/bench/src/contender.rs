@@ -121,6 +121,9 @@ impl Contender {
             | Object::OneReader
             | Object::MostlyRead
             | Object::Latch => self.runs_every_line() || matches!(self, Self::Redisson),
+            Object::DetachedMutex | Object::CoveredExtension | Object::LongerExtension | Object::ResumedMutex => {
+                matches!(self, Self::Lockkeeper)
+            }
             Object::BlockingMutex | Object::TenMutexes | Object::Barrier => self.runs_every_line(),
             Object::Semaphore => self.runs_every_line() || matches!(self, Self::Redisson | Self::Curator),
         }

@@ -46,6 +46,14 @@ pub(crate) enum Object {
     DroppedMutex,
     /// A mutex that is locked with the blocking calls, by a thread for each task. Only for new names without work.
     BlockingMutex,
+    /// A mutex that is locked, detached and released.
+    DetachedMutex,
+    /// A detached hold that is extended by a short time, which its time left covers. Nothing is released.
+    CoveredExtension,
+    /// A mutex that is locked, detached, extended by a longer time and released.
+    LongerExtension,
+    /// A mutex that is locked, detached, resumed and unlocked.
+    ResumedMutex,
     FairMutex,
     /// A multi mutex of ten names.
     TenMutexes,

@@ -11,6 +11,7 @@ mod arena;
 mod chart;
 mod contender;
 mod crowd;
+mod detached;
 mod embedded;
 mod figure;
 mod growth;
@@ -41,6 +42,7 @@ use clap::{Parser, ValueEnum};
 use self::arena::{Arena, Pace};
 use self::chart::Chart;
 use self::contender::Contender;
+use self::detached::DETACHED_LINES;
 use self::growth::SERIES;
 use self::line::{LINES, Line};
 use self::objects::OBJECT_LINES;
@@ -109,7 +111,11 @@ struct Arguments {
 }
 
 fn workloads() -> impl Iterator<Item = &'static str> {
-    let lines = LINES.iter().chain(OBJECT_LINES).map(|line| line.name);
+    let lines = LINES
+        .iter()
+        .chain(OBJECT_LINES)
+        .chain(DETACHED_LINES)
+        .map(|line| line.name);
     lines.chain(SERIES.iter().map(|series| series.name))
 }
 

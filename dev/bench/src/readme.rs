@@ -5,6 +5,7 @@
 use std::fs;
 use std::ops::Range;
 
+use crate::detached::DETACHED_LINES;
 use crate::line::{LINES, Line};
 use crate::object_chart;
 use crate::objects::OBJECT_LINES;
@@ -31,7 +32,7 @@ pub(crate) enum Part {
 impl Part {
     pub(crate) fn lines(self) -> Vec<Line> {
         match self {
-            Self::Stores => LINES.to_vec(),
+            Self::Stores => [LINES, DETACHED_LINES].concat(),
             Self::Objects => OBJECT_LINES.to_vec(),
             Self::ObjectChart => object_chart::lines(),
         }

@@ -17,6 +17,7 @@ use tokio::task::{JoinSet, spawn_blocking, yield_now};
 
 use crate::contender::Contender;
 use crate::crowd::{Crowd, Members};
+use crate::detached::DetachedUse;
 use crate::figure::median;
 use crate::jobs::JobLoops;
 use crate::load::{
@@ -156,6 +157,7 @@ enum Client {
 enum Lock {
     Mutex(Mutex),
     Dropped(Mutex),
+    Detached(DetachedUse),
     Multi(MultiLock),
     Semaphore(Semaphore),
     Counting(CountingSemaphore),
@@ -206,6 +208,10 @@ impl Client {
         match (self, object) {
             (Self::Lockkeeper(keeper), Object::Mutex) => Lock::Mutex(keeper.mutex(&name)),
             (Self::Lockkeeper(keeper), Object::DroppedMutex) => Lock::Dropped(keeper.mutex(&name)),
+            (
+                Self::Lockkeeper(keeper),
+                Object::DetachedMutex | Object::CoveredExtension | Object::LongerExtension | Object::ResumedMutex,
+            ) => Lock::Detached(DetachedUse::new(keeper.mutex(&name), object)),
             (Self::Lockkeeper(keeper), Object::FairMutex) => Lock::Mutex(keeper.fair_mutex(&name)),
             (Self::Lockkeeper(keeper), Object::TenMutexes) => {
                 Lock::Multi(keeper.multi_lock((0..10).map(|member| format!("{name}:{member}"))))
@@ -256,6 +262,7 @@ impl Lock {
                 let _guard = mutex.lock().await.expect("the lock is granted");
                 section.await;
             }
+            Self::Detached(calls) => calls.make().await.expect("the calls succeed"),
             Self::Multi(set) => {
                 let guard = set.lock().await.expect("the locks are granted");
                 section.await;

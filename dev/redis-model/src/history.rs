@@ -166,6 +166,12 @@ pub(crate) fn begins_with(words: &[Vec<u8>], command: &str) -> bool {
 }
 
 impl Write {
+    /// Whether a key was written that has this text in its name.
+    #[must_use]
+    pub fn changes(&self, name: &str) -> bool {
+        (self.changes.iter()).any(|(key, _)| String::from_utf8_lossy(key).contains(name))
+    }
+
     /// Whether a key that was written has this owner id afterwards, in its value, a field or a member.
     #[must_use]
     pub fn stores(&self, id: &str) -> bool {

@@ -19,7 +19,8 @@ pub(super) const HOLD_VARIABLE: &str = "LOCKKEEPER_HOLD";
 pub const ACQUIRE_NOTES: &str = "\
 The lock stays held for its time after lockkeeper has exited, and nothing renews it. extend, release and run --resume \
 take the printed text in LOCKKEEPER_HOLD or from --hold-file, on any machine. They exit with 79 if the hold has ended. \
-The text is a secret, because whoever has it can release the lock. If it cannot be printed, acquire releases the lock.
+The text is a secret, because whoever has it can release the lock. acquire prints it before the lock gets its whole \
+time. So if acquire fails after printing it, run release.
 
 ZooKeeper cannot keep such a lock. A quorum cannot resume it, and limits its time to the quarantine.";
 
@@ -121,7 +122,6 @@ impl HoldArguments {
     }
 }
 
-/// The library checks these two only once it has the lock, which may be after a long wait.
 fn parse_time(text: &str) -> Result<Duration, String> {
     let time = parse_duration(text).map_err(|error| error.to_string())?;
     (!time.is_zero())
@@ -129,6 +129,7 @@ fn parse_time(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| "it must not be 0".to_owned())
 }
 
+/// The library checks this only once it has the lock, which may be after a long wait.
 fn parse_note(text: &str) -> Result<String, String> {
     let limit = DetachedHold::MAX_NOTE_BYTES;
     let note = (text.len() <= limit).then(|| text.to_owned());

@@ -1,6 +1,7 @@
 //! `lockkeeper acquire`, `extend` and `release`, which keep a mutex between the steps of a script.
 
 use std::io::{self, IsTerminal, Write};
+use std::pin::pin;
 
 use lockkeeper::{DetachedHold, Error, Keeper, Lease, Mutex};
 use nix::libc::{SIGINT, SIGTERM};
@@ -9,7 +10,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::contention::AcquireError;
 use super::outage::Outage;
 use super::request::{LockRequest, LockType};
-use super::server::{close, resolve, run_request, with_keeper};
+use super::server::{REPLY_TIMEOUT, close, exit_for, resolve, run_request, with_keeper};
 use super::timeouts::connect_within;
 use super::waiting::wait_for;
 use super::warnings::print_setup_warnings;
@@ -30,13 +31,21 @@ pub(super) fn acquire(arguments: &AcquireArguments) -> Exit {
 
 pub(super) fn extend(arguments: &ExtendArguments) -> Exit {
     with_hold(&arguments.mutex, &arguments.hold, async |mutex, hold| {
-        mutex.extend(hold, arguments.time).await.map(drop)
+        mutex.extend(hold, arguments.time).await.map(|_| Exit::Success)
     })
 }
 
 pub(super) fn release(arguments: &ReleaseArguments) -> Exit {
     with_hold(&arguments.mutex, &arguments.hold, async |mutex, hold| {
-        mutex.release(hold).await.map(drop)
+        match mutex.release(hold).await {
+            Err(Error::Lost { name, .. }) => {
+                print_error(format_args!(
+                    "this hold of \"{name}\" has expired, or was released or resumed"
+                ));
+                Ok(Exit::Lost)
+            }
+            released => released.map(|_| Exit::Success),
+        }
     })
 }
 
@@ -55,7 +64,7 @@ fn mutex_of(keeper: &Keeper, arguments: &MutexArguments) -> Mutex {
 fn with_hold(
     mutex: &MutexArguments,
     hold: &HoldArguments,
-    call: impl AsyncFnOnce(Mutex, &DetachedHold) -> Result<(), Error>,
+    call: impl AsyncFnOnce(Mutex, &DetachedHold) -> Result<Exit, Error>,
 ) -> Exit {
     let outcome = resolve(&mutex.server).and_then(|server| {
         let hold = read_hold(hold)?;
@@ -63,7 +72,7 @@ fn with_hold(
             call(mutex_of(keeper, mutex), &hold).await
         }))
     });
-    outcome.err().unwrap_or(Exit::Success)
+    outcome.unwrap_or_else(|exit| exit)
 }
 
 async fn acquire_and_print(server: &Server, arguments: &AcquireArguments) -> Result<Exit, Error> {
@@ -79,6 +88,10 @@ async fn acquire_and_print(server: &Server, arguments: &AcquireArguments) -> Res
     let deadline = request.deadline();
     let keeper = connect_within(server, &mut request).await?;
     let mutex = mutex_of(&keeper, &arguments.mutex);
+    if let Err(error) = mutex.check_detachable(arguments.time) {
+        close(&keeper).await;
+        return Err(error);
+    }
 
     let lock = async |rest: &LockRequest| match rest.wait {
         Some(wait) => mutex.clone().max_wait(wait).lock().await,
@@ -87,38 +100,65 @@ async fn acquire_and_print(server: &Server, arguments: &AcquireArguments) -> Res
     let detach = Box::pin(async {
         let guard = wait_for(&keeper, server, &request, deadline, lock).await?;
         let note = arguments.note.as_deref().unwrap_or_default();
-        Ok::<_, AcquireError>(guard.detach_with_note(arguments.time, note).await?)
+        // If the reply is lost, nobody has the text. So the hold gets its whole time only once that is printed.
+        let time = arguments.time.min(request.lease.duration());
+        Ok::<_, AcquireError>(guard.detach_with_note(time, note).await?)
     });
 
     // A cancelled pipeline must not leave a lock whose text nobody has seen.
+    let mut stop = pin!(stop_signal());
     let detached = tokio::select! {
         biased;
-        number = stop_signal() => Err(Exit::Signalled(number)),
+        number = &mut stop => Err(Exit::Signalled(number)),
         detached = detach => detached.map_err(|failure| failure.report(arguments.verbosity, arguments.busy_code)),
     };
     let exit = match detached {
-        Ok(hold) => print_or_release(&mutex, &hold, arguments).await,
+        Ok(hold) => {
+            let exit = tokio::select! {
+                biased;
+                number = stop => Exit::Signalled(number),
+                exit = print_and_extend(&mutex, &hold, arguments) => exit,
+            };
+            if exit != Exit::Success {
+                release_after_failure(&mutex, &hold).await;
+            }
+            exit
+        }
         Err(exit) => exit,
     };
     close(&keeper).await;
     Ok(exit)
 }
 
-async fn print_or_release(mutex: &Mutex, hold: &DetachedHold, arguments: &AcquireArguments) -> Exit {
-    let Err(problem) = writeln!(io::stdout(), "{}", hold.to_text()) else {
-        let (name, token) = (&arguments.mutex.name, hold.token());
-        let until = humantime::format_rfc3339_seconds(hold.valid_until());
-        let message = format_args!("acquired \"{name}\" with token {token} until {until}");
-        print_verbose(arguments.verbosity, message);
-        return Exit::Success;
-    };
+async fn print_and_extend(mutex: &Mutex, hold: &DetachedHold, arguments: &AcquireArguments) -> Exit {
+    if let Err(problem) = writeln!(io::stdout(), "{}", hold.to_text()) {
+        print_error(format_args!("cannot print the hold: {problem}"));
+        return Exit::Failure;
+    }
 
-    let outcome = match mutex.release(hold).await {
-        Ok(_) => "the lock is released".to_owned(),
-        Err(error) => format!("the lock may stay held for its time: {error}"),
-    };
-    print_error(format_args!("cannot print the hold: {problem}; {outcome}"));
-    Exit::Failure
+    match mutex.extend(hold, arguments.time).await {
+        Ok(hold) => {
+            let (name, token) = (&arguments.mutex.name, hold.token());
+            let until = humantime::format_rfc3339_seconds(hold.valid_until());
+            let message = format_args!("acquired \"{name}\" with token {token} until {until}");
+            print_verbose(arguments.verbosity, message);
+            Exit::Success
+        }
+        Err(error) => {
+            print_error(&error);
+            exit_for(&error)
+        }
+    }
+}
+
+/// A pipeline whose `acquire` has failed may skip its `release`.
+async fn release_after_failure(mutex: &Mutex, hold: &DetachedHold) {
+    match mutex.clone().max_wait(REPLY_TIMEOUT).release(hold).await {
+        Ok(_) | Err(Error::Lost { .. }) => print_error("the lock is released"),
+        Err(error) => print_error(format_args!(
+            "the lock may stay held, so run lockkeeper release: {error}"
+        )),
+    }
 }
 
 /// Catches SIGINT and SIGTERM from its first poll on, and returns the number of the first to arrive.

@@ -19,7 +19,8 @@ impl MutexGuard {
     /// On PostgreSQL and etcd, `time` is rounded up to whole seconds, and to at least two.
     ///
     /// # Errors
-    /// Any error releases the lock, unless other guards share it.
+    /// After any error, the keeper releases the lock in the background, unless other guards share it. If it ends before
+    /// it reaches the server again, the lock may stay for `time`, and [`close`](crate::Keeper::close) reports its name.
     ///
     /// - [`Error::Invalid`] if `time` is no valid [lease](crate::Lease), or exceeds the quarantine of a quorum. Also if
     ///   re-entrant guards share the hold, or if this is a leader's guard.
@@ -78,7 +79,8 @@ impl MutexGuard {
 impl Mutex {
     /// Keeps a detached hold for at least `time` from now. This never shortens it, and never revives one that has ended.
     ///
-    /// On PostgreSQL and etcd, it adds two seconds, with which one extension serves all that race with it.
+    /// On PostgreSQL and etcd, the hold can last up to three seconds longer. A call whose time is covered already only
+    /// confirms the hold there, which is cheap.
     ///
     /// Returns the same hold with its new [validity](DetachedHold::valid_until). The old value keeps working too.
     ///
@@ -130,7 +132,8 @@ impl Mutex {
     /// - [`Error::Lost`] if the hold had already expired, or was released or resumed.
     /// - [`Error::Invalid`] if the hold belongs to another name.
     /// - [`Error::Unreachable`], [`Error::NoQuorum`], [`Error::Refused`] or [`Error::Tls`] if the server has not
-    ///   confirmed the release. Nothing retries it in the background, so call again or let the hold expire.
+    ///   confirmed the release, or [`Error::Unconfirmed`] if Redis's replicas have not. Nothing retries it in the
+    ///   background, so call again or let the hold expire.
     /// - [`Error::WrongKind`] if the handle has another layout than the hold, or [`Error::Closed`].
     ///
     /// # Cancel safety
@@ -187,6 +190,17 @@ impl Mutex {
         Ok(MutexGuard(
             Box::pin(queue.resume(owner, detached.token(), &request)).await?,
         ))
+    }
+
+    /// Checks that a hold could be detached for `time`, without a request.
+    ///
+    /// **Unstable:** public only for the CLI.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] or [`Error::Unsupported`], as for [`MutexGuard::detach`].
+    #[doc(hidden)]
+    pub fn check_detachable(&self, time: Duration) -> Result<(), Error> {
+        self.queue.get()?.for_transfers().check_detachable(time)
     }
 
     fn queue_of<'a>(&self, detached: &'a DetachedHold) -> Result<(Arc<WaitQueue>, &'a Owner), Error> {

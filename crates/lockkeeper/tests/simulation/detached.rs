@@ -4,7 +4,7 @@ use std::assert_matches;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockkeeper::simulation::{Matcher, ModelOptions};
+use lockkeeper::simulation::{CallKind, Flavour, Matcher, ModelOptions, Network, SessionModel};
 use lockkeeper::{DetachedHold, Error, HoldState, InvalidInput, Keeper, Layout, LossReason, Unlocked};
 use tokio::runtime::Handle;
 use tokio::time::sleep;
@@ -56,6 +56,59 @@ async fn an_extension_counts_from_its_call_and_never_shortens(store: Store) {
         assert!(extended.valid_until() >= detached.valid_until());
         assert_free_after(&fleet, left).await;
     }
+}
+
+#[test(paused, model = STORES)]
+async fn short_extensions_do_not_make_a_hold_last_longer(store: Store) {
+    let fleet = Fleet::on(store);
+    let mutex = fleet.keeper().mutex("a");
+    let detached = mutex.lock().await.unwrap().detach(secs(15)).await.unwrap();
+    for _ in 0..100 {
+        sleep(ms(200)).await;
+        mutex.extend(&detached, secs(2)).await.unwrap();
+    }
+
+    let (_, waited) = timed(mutex.lock()).await;
+
+    assert!((ms(1_990)..=secs(5)).contains(&waited), "{waited:?}");
+}
+
+/// The old leader may still end the hold at its old time, unless it has moved.
+#[test(paused)]
+async fn time_that_a_new_leader_has_added_covers_no_extension() {
+    let network = Network::new();
+    let (model, link) = (SessionModel::new(&network, Flavour::Etcd), network.link());
+    let keeper = model.keeper(&link, Keeper::builder());
+    let detached = detach(&keeper, "a").await;
+    let opens_session = async || {
+        let opened = || {
+            link.calls(&Matcher::requests().when(|call| call.kind == CallKind::Open))
+                .len()
+        };
+        let before = opened();
+        keeper.mutex("a").extend(&detached, TIME / 2).await.unwrap();
+        opened() > before
+    };
+    assert!(!opens_session().await);
+
+    model.restart();
+
+    assert_eq!([opens_session().await, opens_session().await], [true, false]);
+}
+
+#[test(paused, model = STORES)]
+async fn a_keeper_extends_a_hold_by_the_longest_time_of_its_callers(store: Store) {
+    let fleet = Fleet::on(store);
+    let keeper = fleet.keeper();
+    let (detached, mutex) = (detach(&keeper, "a").await, keeper.mutex("a"));
+
+    let extending = (1..=200).map(|number| mutex.extend(&detached, TIME + secs(5) * number));
+    let (extended, took) = timed(join_all(extending)).await;
+
+    assert!(extended.iter().all(Result::is_ok) && took < ms(50), "{took:?}");
+    assert!(store == Store::Redis || keeper.round_trips() < 30);
+    let (_, waited) = timed(mutex.lock()).await;
+    assert!((TIME + secs(999)..=TIME + secs(1_003)).contains(&waited), "{waited:?}");
 }
 
 #[test(paused, model = STORES)]

@@ -8,6 +8,7 @@ mod bursts;
 mod candidacies;
 mod close_report;
 mod detached;
+mod detached_stores;
 mod draining;
 mod expiring;
 mod extensions;

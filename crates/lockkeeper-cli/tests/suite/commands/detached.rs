@@ -1,15 +1,16 @@
 //! `acquire`, `extend`, `release` and `run --resume`, with which the steps of a script share a lock.
 
 use std::fs::{self, File};
+use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use lockkeeper_testkit::RedisServer;
+use lockkeeper_testkit::{RedisServer, Relay};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::fixture::{
-    Background, Program, assert_busy, assert_ran, code, lockkeeper, run, show, stderr, stdout, try_run,
+    Background, Program, assert_busy, assert_ran, code, lockkeeper, run, show, stderr, stdout, try_run, wait_for,
     wait_for_subscriber,
 };
 use crate::exit;
@@ -25,27 +26,33 @@ fn with_hold(server: &RedisServer, text: &str, words: &[&str]) -> Output {
     command.env("LOCKKEEPER_HOLD", text).args(words).output().unwrap()
 }
 
-#[test(wire)]
-fn the_readmes_pipeline_keeps_its_lock_between_its_steps() {
-    let server = RedisServer::start();
+/// Runs the README's pipeline in the server's folder, with other commands for its two steps.
+fn pipeline(server: &RedisServer, migrate: &str, deploy: &str) -> Command {
     let readme = include_str!("../../../README.md");
     let (_, section) = readme.split_once("## A lock for several steps").unwrap();
-    let script = section.split("```").nth(1).unwrap().trim_start_matches("sh\n");
+    let script = section.split("```").nth(1).unwrap().trim_start_matches("bash\n");
 
-    // Each step shows that a second pipeline would be blocked.
-    let rival = "lockkeeper run --wait 0 lock:deploy -- false || [ $? = 75 ]";
     let folder = Path::new(env!("CARGO_BIN_EXE_lockkeeper")).parent().unwrap();
-    let output = Command::new("sh")
-        .args(["-ec", &script.replace("./migrate", rival).replace("./deploy", rival)])
+    let mut command = Command::new("bash");
+    command
+        .args(["-c", &script.replace("./migrate", migrate).replace("./deploy", deploy)])
         .current_dir(server.folder())
         .env(
             "PATH",
             format!("{}:{}", folder.display(), std::env::var("PATH").unwrap()),
         )
         .env("LOCKKEEPER_URL", server.url())
-        .env("PIPELINE_URL", "https://ci.example/42")
-        .output()
-        .unwrap();
+        .env("PIPELINE_URL", "https://ci.example/42");
+    command
+}
+
+#[test(wire)]
+fn the_readmes_pipeline_keeps_its_lock_between_its_steps() {
+    let server = RedisServer::start();
+
+    // Each step shows that a second pipeline would be blocked.
+    let rival = "lockkeeper run --wait 0 lock:deploy -- false || [ $? = 75 ]";
+    let output = pipeline(&server, rival, rival).output().unwrap();
 
     assert_ran(&output);
     assert_eq!(
@@ -54,6 +61,71 @@ fn the_readmes_pipeline_keeps_its_lock_between_its_steps() {
         "{output:?}"
     );
     assert_eq!(show(&server, "lock:deploy")["state"], "free");
+}
+
+#[test(wire)]
+fn the_readmes_pipeline_can_be_retried_and_run_twice_in_one_folder() {
+    let server = RedisServer::start();
+    assert_eq!(code(&pipeline(&server, "exit 3", "true").output().unwrap()), 3);
+
+    // The first goes on only once the second waits for the lock.
+    let mut first = pipeline(&server, "mkdir busy; read -r", "rmdir busy");
+    let mut first = Program(first.stdin(Stdio::piped()).spawn().unwrap());
+    wait_for("the first step", || server.folder().join("busy").exists());
+    let mut second = Program(pipeline(&server, "mkdir busy", "rmdir busy").spawn().unwrap());
+    wait_for_subscriber(&server);
+    first.0.stdin.take().unwrap().write_all(b"\n").unwrap();
+
+    assert!(first.0.wait().unwrap().success() && second.0.wait().unwrap().success());
+    assert_eq!(show(&server, "lock:deploy")["state"], "free");
+}
+
+/// The reply to the first or the second transfer is lost, and the process is killed.
+#[test(wire = [":detached", "\r\n3600000\r\n"])]
+fn no_long_lock_is_left_whose_text_nobody_has(request: &'static str) {
+    let server = RedisServer::start();
+    assert_ran(&with_hold(&server, &acquire(&server, &[]), &["release", "deploy"]));
+    let (relay, file) = (Relay::start(server.address()), server.folder().join("hold"));
+    relay.hold_replies_from(request);
+    let url = format!("redis://{}", relay.address());
+    let mut command = lockkeeper(&server);
+    command.args(["acquire", "--url", &url, "deploy", "--for", "1h"]);
+    let acquiring = Program(command.stdout(File::create(&file).unwrap()).spawn().unwrap());
+
+    let holder = || show(&server, "deploy")["holders"][0].clone();
+    wait_for("the request", || relay.held_bytes() > 0 && holder()["detached"] == true);
+    drop(acquiring);
+
+    let is_long = holder()["ttl_ms"].as_u64().unwrap() > 30_000;
+    let is_printed = !fs::read(&file).unwrap().is_empty();
+    assert_eq!([is_long, is_printed], [request != ":detached"; 2]);
+}
+
+#[test(wire)]
+fn a_time_that_is_too_long_is_rejected_without_a_wait() {
+    let server = RedisServer::start();
+    acquire(&server, &[]);
+
+    let output = run(&server, &["acquire", "deploy", "--for", "25h", "--wait", "20s"]);
+
+    assert_eq!(code(&output), exit::USAGE, "{output:?}");
+}
+
+#[test(wire)]
+fn a_late_release_says_that_its_own_hold_has_ended() {
+    let server = RedisServer::start();
+    let text = acquire(&server, &[]);
+    assert_ran(&with_hold(&server, &text, &["release", "deploy"]));
+    acquire(&server, &["--note", "the next one"]);
+
+    let output = with_hold(&server, &text, &["release", "deploy"]);
+
+    assert_eq!(code(&output), exit::LOST);
+    assert!(
+        stderr(&output).contains("has expired, or was released or resumed"),
+        "{output:?}"
+    );
+    assert_eq!(show(&server, "deploy")["holders"][0]["note"], "the next one");
 }
 
 #[test(wire = [["--layout", "redisson"], ["--layout", "plain"]])]

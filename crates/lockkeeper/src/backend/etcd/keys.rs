@@ -187,8 +187,17 @@ pub(super) fn description(lease: i64, number: u64, entry: &NewEntry) -> String {
 
 /// The first lease of the session that has added an entry. `None` for an entry of another library.
 pub(super) fn lease_of(entry: &Entry) -> Option<i64> {
+    lease_in(description_of(entry)?)
+}
+
+/// The number in an entry's [`description`].
+pub(super) fn number_of(entry: &Entry) -> Option<u64> {
+    description_of(entry)?.split('-').nth(1)?.parse().ok()
+}
+
+fn description_of(entry: &Entry) -> Option<&str> {
     let StoredKey { key, value } = StoredKey::of(entry);
-    lease_in(value.unwrap_or_else(|| last_part(key))).filter(|_| !entry.is_foreign)
+    (!entry.is_foreign).then(|| value.unwrap_or_else(|| last_part(key)))
 }
 
 /// The lease in a [`description`].

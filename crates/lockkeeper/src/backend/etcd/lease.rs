@@ -80,6 +80,11 @@ impl SessionLease {
         })
     }
 
+    /// The term in which the lease was granted, or an earlier one.
+    pub(super) fn term(&mut self) -> u64 {
+        self.origin.get_mut().term
+    }
+
     /// Renews the lease, or replaces it if the leader has changed.
     pub(super) async fn renew(&self, client: &EtcdClient) -> Result<(), StepError> {
         let origin = &mut *self.origin.lock().await;

@@ -78,6 +78,11 @@ impl Ensemble for EtcdCluster {
         Box::pin(async move { Ok(Arc::new(EtcdSession::open(&self, timeout).await?) as _) })
     }
 
+    fn open_unattended(self: Arc<Self>, timeout: Duration) -> SessionFuture<'static, Arc<dyn Session>> {
+        self.client.serve_session(timeout);
+        Box::pin(async move { Ok(Arc::new(EtcdSession::open_unattended(&self, timeout).await?) as _) })
+    }
+
     fn without_session(&self) -> SessionFuture<'_, Option<Arc<dyn NameAccess>>> {
         Box::pin(async {
             self.client.connection().await?;

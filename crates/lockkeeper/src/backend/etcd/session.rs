@@ -24,6 +24,9 @@ use crate::base::task;
 use crate::engine::{Cause, Cursor, Freshness, Page, SessionProof, StepError};
 use crate::error::Effect;
 
+/// An unattended session has the term of its lease in the bits of its entries' numbers from this one on.
+const TERM_SHIFT: u32 = 32;
+
 #[derive(Debug)]
 pub(super) struct EtcdSession {
     pub(super) client: Arc<EtcdClient>,
@@ -46,6 +49,13 @@ impl EtcdSession {
             client: Arc::clone(&cluster.client),
             heartbeat_client: Arc::clone(&cluster.heartbeat_client),
         })
+    }
+
+    /// Nobody replaces the lease of such a session after an election, so its entries must show other keepers its term.
+    pub(super) async fn open_unattended(cluster: &EtcdCluster, timeout: Duration) -> Result<Self, StepError> {
+        let mut session = Self::open(cluster, timeout).await?;
+        *session.next_number.get_mut() += session.lease.term() << TERM_SHIFT;
+        Ok(session)
     }
 
     /// Awaits requests. If the server replies that the lease does not exist, it marks the session as gone.
@@ -248,6 +258,14 @@ impl Session for EtcdSession {
         for entry in entries {
             self.client.slots.free(StoredKey::of(entry));
         }
+    }
+
+    fn may_have_restarted<'a>(&'a self, entry: &'a Entry) -> SessionFuture<'a, bool> {
+        Box::pin(async {
+            let connection = self.client.connection().await?;
+            let term = self.client.supervise(&connection, connection.probe().boxed()).await?;
+            Ok(keys::number_of(entry).is_none_or(|number| number >> TERM_SHIFT != term))
+        })
     }
 
     fn tokens_at(&self, revision: u64) -> TokenBlock {

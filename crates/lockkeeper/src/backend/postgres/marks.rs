@@ -42,7 +42,6 @@ pub(super) fn add_marks(marks: Vec<MarkRow>) -> ProcedureCall {
         .with(seconds, Type::FLOAT8_ARRAY)
 }
 
-/// The statement is parsed before `enter` sets the search path, so every name and operator is qualified.
 fn statement(schema: &str) -> String {
     format!(
         "INSERT INTO {schema}.entry (session, id, owner, name, role, is_shared, position, expires_at) \

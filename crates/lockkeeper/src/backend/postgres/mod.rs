@@ -99,6 +99,7 @@ impl Ensemble for PostgresServers {
     }
 
     fn disconnect(&self) -> BoxFuture<'_, ()> {
+        self.database.is_closed.store(true, Ordering::Relaxed);
         Box::pin(self.database.pool.close())
     }
 

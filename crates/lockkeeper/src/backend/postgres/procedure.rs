@@ -2,11 +2,14 @@
 //!
 //! The procedures are in `sql/v1/procedures.sql`. `perform_v1` is the general one, and takes the name of a *step*, such
 //! as `heartbeat` or `list`, and a JSON request. `add_v1` and `remove_v1` are faster special cases (see
-//! `transaction/typed.rs`). All reply with JSON. Only the marks of jobs use a plain statement (`marks.rs`).
+//! `transaction/typed.rs`). All reply with JSON.
+//!
+//! A few requests are plain statements, because version 1 of the schema has no step for them. Each is parsed before
+//! `enter` sets the search path, so it must qualify every name and operator.
 
 use tokio_postgres::types::{ToSql, Type};
 
-use super::connection::PostgresConnection;
+use super::connection::{ON_PRIMARY, PostgresConnection};
 use super::error::{SETTLED, session_gone};
 use super::schema::SchemaUse;
 use crate::engine::StepError;
@@ -89,7 +92,7 @@ impl ProcedureCall {
                 let places: String = (1..=values.len()).map(|number| format!("${number}, ")).collect();
                 format!("CALL {schema}.{procedure}({places}NULL)")
             }
-            Statement::Plain(text) => text(schema),
+            Statement::Plain(text) => format!("{ON_PRIMARY} {}", text(schema)),
         };
 
         let reply = connection.call(&statement, &values).await?;

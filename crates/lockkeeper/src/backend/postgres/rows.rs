@@ -20,6 +20,9 @@ use crate::base::owner::Owner;
 /// The stored role of a caller that waits for a semaphore. The row's text is the number of permits that it wants.
 pub(super) const APPLICANT: &str = "applicant";
 
+/// The text of a mutex's entry that has moved has this, and then the milliseconds for which it was held before.
+const HELD_BEFORE: &str = "held ";
+
 /// Percent-encodes a text. The result is printable ASCII, which a database of any encoding can store.
 pub(super) fn escape(text: &str) -> String {
     const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
@@ -101,6 +104,17 @@ pub(super) struct EntryRow {
 }
 
 impl EntryRow {
+    /// The milliseconds since the grant, including those in other sessions.
+    fn held_ms(&self) -> Option<u64> {
+        let text = self.text.as_deref().filter(|_| self.role == Role::Mutex.word());
+        let before = text.and_then(|text| text.strip_prefix(HELD_BEFORE)?.parse().ok());
+        Some(self.age_ms?.saturating_add(before.unwrap_or(0)))
+    }
+
+    pub(super) fn age_as_text(&self) -> Option<String> {
+        Some(format!("{HELD_BEFORE}{}", self.held_ms()?))
+    }
+
     pub(super) fn into_entry(self, escaped_name: &str) -> Entry {
         let role = match &*self.role {
             APPLICANT => self
@@ -127,7 +141,7 @@ impl EntryRow {
             // The schema does not store when a waiting reader of a read-write lock gets the lock. The age of its entry
             // would include the wait, so it is not reported.
             held_for: self
-                .age_ms
+                .held_ms()
                 .filter(|_| role != Some(Role::Reader))
                 .map(Duration::from_millis),
         }

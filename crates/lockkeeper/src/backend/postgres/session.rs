@@ -24,14 +24,17 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use serde_json::json;
+use tokio_postgres::types::Type;
 
 use super::calls::{CallKind, CallQueue};
 use super::database::{ExpiryReason, PostgresDatabase, ROWS_PER_PAGE, successor};
 use super::error::{SETTLED, session_gone};
 use super::marks::MarkRow;
+use super::procedure::ProcedureCall;
 use super::removals::UnflushedRemovals;
-use super::rows::{EntryNumbers, EntryRow, RowKey, escape, is_overdue, unescape};
+use super::rows::{EntryNumbers, EntryRow, RowKey, SnapshotRow, escape, is_overdue, unescape};
 use super::transaction::TransactRequest;
 use crate::backend::session::snapshot::{Entry, Role, SHORT_QUEUE, Snapshot, TokenBlock};
 use crate::backend::session::store::{Committed, NameAccess, NameChange, Session, SessionFuture, WatchEvent};
@@ -89,9 +92,7 @@ impl PostgresSession {
         // The replies to `open` and to each heartbeat list some other sessions that have run out of time. That is how
         // sessions get expired even if no caller meets their entries.
         let expired: Vec<_> = database.flushed.step(Some(id), "open", request).await?;
-        for session in expired {
-            database.expire(session);
-        }
+        database.expire_from(&expired);
 
         Ok(Self {
             heartbeats: CallQueue::new(&database.pool, CallKind::Heartbeat(timeout)),
@@ -374,6 +375,23 @@ impl Session for PostgresSession {
         self.note_removal(entries);
     }
 
+    /// A move adds a new row, and the procedures cannot give that the old one's times.
+    fn age_as_text<'a>(&'a self, name: &'a Name) -> BoxFuture<'a, Option<Arc<str>>> {
+        // Only a read without a session reports the age. With `owners`, it leaves out most of a long queue.
+        let statement = |schema: &str| {
+            format!(
+                "SELECT ({schema}.snapshots($2::pg_catalog.jsonb, NULL))[1]::pg_catalog.text FROM {schema}.enter($1)"
+            )
+        };
+        let reads = json!([{ "name": escape(name.as_str()), "owners": [] }]);
+        let read = ProcedureCall::of_statement(statement).with(reads.to_string(), Type::TEXT);
+        Box::pin(async move {
+            let found: SnapshotRow = self.database.quick.run_alone(read).await.ok()?;
+            let holder = found.entries.iter().min_by_key(|entry| entry.position)?;
+            holder.age_as_text().map(Arc::from)
+        })
+    }
+
     fn tokens_at(&self, revision: u64) -> TokenBlock {
         // The token is the revision itself. The name's next grant may come at a revision that is only 1 higher, so
         // there is no room for a block of several tokens.
@@ -408,9 +426,7 @@ impl Session for PostgresSession {
 
             self.confirmed_heartbeat.fetch_max(number, Ordering::Relaxed);
             self.restored_at.fetch_max(restored_at, Ordering::Relaxed);
-            for session in expired {
-                self.database.expire(session);
-            }
+            self.database.expire_from(&expired);
             self.proof.confirm(sent);
             Ok(())
         })

@@ -143,7 +143,11 @@ fn parse_rank(rank: &Value) -> Option<Rank> {
     })
 }
 
-pub(super) async fn release(connection: &Connection, step: &Release) -> Result<Answer, StepError> {
+pub(super) async fn release(
+    connection: &Connection,
+    step: &Release,
+    wait: Option<&PipelinedWait<'_>>,
+) -> Result<Answer, StepError> {
     if let Some(answer) = uncontended::release(connection, step).await? {
         return Ok(answer);
     }
@@ -158,7 +162,7 @@ pub(super) async fn release(connection: &Connection, step: &Release) -> Result<A
             _ => return None,
         }))
     };
-    run(connection, &call, connection.server.now(), None, &parse).await
+    run(connection, &call, connection.server.now(), wait, &parse).await
 }
 
 pub(super) async fn force_release(connection: &Connection, target: &Target) -> Result<Answer, StepError> {

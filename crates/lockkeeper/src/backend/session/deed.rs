@@ -9,6 +9,7 @@
 //! replaces the deed. The old deed is a condition of that transaction, so only one of two rivals succeeds.
 
 use std::slice::from_ref;
+use std::sync::Arc;
 
 use super::snapshot::{Entry, Role, Snapshot};
 use super::store::{NameAccess, NameChange, NewEntry, Session};
@@ -62,7 +63,7 @@ impl Deed {
         }
     }
 
-    /// Only an inspection reports it reliably.
+    /// Only an inspection reports it reliably, and a read that reports the time left.
     pub(super) fn note(&self) -> Option<&str> {
         let note = self.entry.text.as_ref()?.strip_prefix(DETACHED);
         note.filter(|note| !note.is_empty())
@@ -70,9 +71,12 @@ impl Deed {
 }
 
 /// The transaction that gives the lock's `entry` to `owner`, in the session that commits it.
+///
+/// `age` comes from [`Session::age_as_text`].
 pub(super) fn passing(
     name: &Name,
     entry: &Entry,
+    age: Option<&Arc<str>>,
     old_deed: Option<&Deed>,
     owner: &Owner,
     note: Option<&str>,
@@ -87,7 +91,7 @@ pub(super) fn passing(
         remove: old_deed.iter().map(|deed| deed.entry.clone()).collect(),
         ..NameChange::adding(&name.with_mark_suffix(), new_deed)
     };
-    [NameChange::moving(name, &entry.owner, from_ref(entry), None), deeds]
+    [NameChange::moving(name, &entry.owner, from_ref(entry), age), deeds]
 }
 
 /// A mutex and its deeds at one moment, which no failover can undo.

@@ -1,34 +1,71 @@
 //! Extends and releases detached holds. A contender detaches and resumes them (`contender/transfer.rs`).
 //!
 //! A detached hold has a session of its own, which gets no heartbeats, so the servers end it when its time is up. An
-//! extension moves the hold to a new such session. A heartbeat would not do: it cannot change the timeout, and a thawed
-//! leader of etcd may revoke a lease that was only renewed.
+//! extension only confirms the hold if its time left *covers* the new time. Otherwise it moves the hold to a new such
+//! session. A heartbeat would not do: it cannot change the timeout, and a thawed leader of etcd may revoke a lease that
+//! was only renewed.
 
+use std::collections::hash_map::Entry as MapEntry;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::try_join;
+use futures_util::future::join;
+use tokio::sync::oneshot;
 
-use super::contender::ContenderStep;
+use super::contender::{ContenderStep, ReplySender};
 use super::deed::{Deed, Ownership, lost_race, passing};
-use super::snapshot::Snapshot;
-use super::store::{NameChange, Session};
-use super::{SessionEngine, timeouts};
+use super::snapshot::Entry;
+use super::store::{NameChange, Session, SessionFuture};
+use super::{SessionEngine, reply_of, timeouts};
 use crate::base::name::Name;
 use crate::base::owner::Owner;
+use crate::base::random::HashMap;
+use crate::base::{lock, task};
 use crate::engine::{Acquire, Acquired, StepError};
 
 /// etcd reports up to this much more time than a session has left.
 const ROUNDING: Duration = Duration::from_secs(1);
 
-/// An extension adds this to its time, so that it also serves those that race with it.
+/// A move adds this to its time, so that it also covers the extensions that race with it.
 const SLACK: Duration = Duration::from_secs(2);
 
-/// The deed of `owner` in an inspection, with its time left. A lagging leader of etcd may report none for a new lease.
-fn timed_deed(inspected: &Snapshot, owner: &Owner) -> Option<(Deed, Duration)> {
-    let deed = Deed::all(inspected).find(|deed| deed.owner == *owner)?;
-    let time_left = deed.entry.time_left.filter(|left| !left.is_zero())?;
-    Some((deed, time_left))
+/// For each hold that a task is extending, the extensions that have come since it began, each with its time.
+pub(super) type Extensions = HashMap<(Name, Owner), Vec<(Duration, ReplySender<Acquired>)>>;
+
+/// What a durable read has found of a hold that is to be extended.
+enum Coverage {
+    /// The hold needs no move, or has ended.
+    Settled(Acquired),
+    Short {
+        entry: Box<Entry>,
+        deed: Box<Deed>,
+        time_left: Duration,
+    },
+}
+
+impl Coverage {
+    async fn read(reader: &dyn Session, name: &Name, owner: &Owner, time: Duration) -> Result<Self, StepError> {
+        let found = Ownership::read(reader, name, owner).await?;
+        let Some((entry, mut deed)) = found.hold_of(owner) else {
+            return found.ended().map(Self::Settled);
+        };
+        if deed.entry.time_left.is_none() {
+            let inspected = reader.inspect(&name.with_mark_suffix()).await?;
+            deed = (Deed::all(&inspected).find(|deed| deed.owner == *owner)).ok_or_else(lost_race)?;
+        }
+        // A lagging leader of etcd may report no time for a new lease.
+        let time_left = (deed.entry.time_left.filter(|left| !left.is_zero())).ok_or_else(lost_race)?;
+
+        // Time that a new leader has added does not count, because the old one may still end the session.
+        if time_left >= time + ROUNDING && !reader.may_have_restarted(&deed.entry).await? {
+            return Ok(Self::Settled(Acquired::WITHOUT_TOKEN));
+        }
+        Ok(Self::Short {
+            entry: Box::new(entry.clone()),
+            deed: Box::new(deed),
+            time_left,
+        })
+    }
 }
 
 impl SessionEngine {
@@ -41,9 +78,45 @@ impl SessionEngine {
             return Ok(Acquired::WITHOUT_TOKEN);
         }
 
-        let step = step.clone();
-        self.start(async move |engine| engine.extend_detached(&step).await)
-            .await
+        self.extend_in_turn(step).await
+    }
+
+    /// Lets the extensions of one hold share their requests. Otherwise each would open a session.
+    fn extend_in_turn(&self, step: &Acquire) -> SessionFuture<'static, Acquired> {
+        let (sender, reply) = oneshot::channel();
+        let extension = (step.own_lease(), sender);
+        match lock(&self.extensions).entry((step.target.name.clone(), step.owner.clone())) {
+            MapEntry::Occupied(mut waiting) => waiting.get_mut().push(extension),
+            MapEntry::Vacant(hold) => {
+                task::spawn(&self.runtime, self.shared().serve_extensions(hold.key().clone()));
+                hold.insert(vec![extension]);
+            }
+        }
+        reply_of(reply)
+    }
+
+    /// Extends a hold by the longest time that its waiting callers want, until none waits.
+    async fn serve_extensions(self: Arc<Self>, hold: (Name, Owner)) {
+        loop {
+            let (callers, time) = {
+                let mut extensions = lock(&self.extensions);
+                let mut callers = extensions.get_mut(&hold).map(std::mem::take).unwrap_or_default();
+                callers.retain(|(_, caller)| !caller.is_closed());
+                let Some(time) = callers.iter().map(|(time, _)| *time).max() else {
+                    extensions.remove(&hold);
+                    return;
+                };
+                (callers, time)
+            };
+
+            let extended = self.extend_detached(&hold.0, &hold.1, time).await;
+            if extended.is_ok() {
+                self.note_reply();
+            }
+            for (_, caller) in callers {
+                drop(caller.send(extended.clone()));
+            }
+        }
     }
 
     pub(super) async fn open_for_detached(&self, time: Duration) -> Result<Arc<dyn Session>, StepError> {
@@ -55,35 +128,29 @@ impl SessionEngine {
         Ok(session)
     }
 
-    async fn extend_detached(&self, step: &Acquire) -> Result<Acquired, StepError> {
-        let (name, owner) = (&step.target.name, &step.owner);
+    async fn extend_detached(&self, name: &Name, owner: &Owner, time: Duration) -> Result<Acquired, StepError> {
         let reader = self.any_session().await?;
-        let deeds = name.with_mark_suffix();
-        let read = || try_join(Ownership::read(&*reader, name, owner), reader.inspect(&deeds));
-        let (found, inspected) = read().await?;
-        let Some((entry, _)) = found.hold_of(owner) else {
-            return found.ended();
+        let (entry, deed, time_left) = match Coverage::read(&*reader, name, owner, time).await? {
+            Coverage::Settled(reply) => return Ok(reply),
+            Coverage::Short { entry, deed, time_left } => (entry, *deed, time_left),
         };
 
-        // The inspected deed is the transaction's condition, so a longer extension that came since is never undone.
-        let (deed, time_left) = timed_deed(&inspected, owner).ok_or_else(lost_race)?;
-        let session = self.open_for_detached(time_left.max(step.own_lease() + SLACK)).await?;
-
-        let changes = passing(name, entry, Some(&deed), owner, deed.note());
+        // The deed with this time left is the transaction's condition, so a longer extension is never undone.
+        let opening = self.open_for_detached(time_left.max(time + SLACK));
+        let (session, age) = join(opening, reader.age_as_text(name)).await;
+        let session = session?;
+        let changes = passing(name, &entry, age.as_ref(), Some(&deed), owner, deed.note());
         if session.commit(&changes).await?.is_applied {
             self.close_session_of(deed);
             return Ok(Acquired::WITHOUT_TOKEN);
         }
         drop(self.start(async move |_| session.close().await));
 
-        // If all losers tried again, a crowd would cost quadratic work. The winner's session is new, so its time counts.
-        let (found, inspected) = read().await?;
-        let time_left = found
-            .hold_of(owner)
-            .and(timed_deed(&inspected, owner))
-            .map(|(_, left)| left);
-        let is_covered = time_left >= Some(step.own_lease() + ROUNDING);
-        is_covered.then_some(Acquired::WITHOUT_TOKEN).ok_or_else(lost_race)
+        // If all losers moved the hold again, a crowd would cost quadratic work.
+        match Coverage::read(&*reader, name, owner, time).await? {
+            Coverage::Settled(reply) => Ok(reply),
+            Coverage::Short { .. } => Err(lost_race()),
+        }
     }
 
     /// Releases the hold that `owner` has through a deed. Returns whether there was one.

@@ -57,6 +57,7 @@ use self::barrier::RoundPhase;
 use self::config::SessionConfig;
 pub(super) use self::contender::ReplySender;
 use self::contender::{ContenderHandle, ContenderStep, LeaseEnd, MAX_HOLDER_CHECKS};
+use self::detached::Extensions;
 use self::operation::RecordWriters;
 use self::permit_group::MergeQueues;
 use self::pool::SessionPool;
@@ -126,6 +127,7 @@ pub(crate) struct SessionEngine {
     /// Acquires of a semaphore's permits that are waiting to be sent together, in one transaction.
     merge_queues: Mutex<MergeQueues>,
     record_writers: Mutex<RecordWriters>,
+    extensions: Mutex<Extensions>,
     /// The signal channel of each waiter, by owner id. A contender signals its waiter when the lock has been granted.
     /// The waiter then retries its acquire, and the contender replies with the grant.
     waiter_signals: Arc<SignalTable>,
@@ -164,6 +166,7 @@ impl SessionEngine {
             holder_checks: Semaphore::new(MAX_HOLDER_CHECKS),
             merge_queues: Mutex::default(),
             record_writers: Mutex::default(),
+            extensions: Mutex::default(),
             waiter_signals: Arc::new(SignalTable::new(|_| {})),
         })
     }

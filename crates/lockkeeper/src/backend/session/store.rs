@@ -143,6 +143,19 @@ pub(crate) trait Session: NameAccess {
         self.note_moved(entries);
     }
 
+    /// Whether the servers may have restarted the timeout of the [unattended](Ensemble::open_unattended) session that has
+    /// added this entry, at any time until this call. A new leader of etcd does that.
+    fn may_have_restarted<'a>(&'a self, _entry: &'a Entry) -> SessionFuture<'a, bool> {
+        Box::pin(async { Ok(false) })
+    }
+
+    /// The text with which the first entry of a name keeps its [age](Entry::held_for) in a move, if it needs one.
+    ///
+    /// After a failure, the age starts again.
+    fn age_as_text<'a>(&'a self, _name: &'a Name) -> BoxFuture<'a, Option<Arc<str>>> {
+        Box::pin(async { None })
+    }
+
     /// The fencing tokens of a grant at this revision of its name. They exceed all tokens of the name's earlier grants.
     fn tokens_at(&self, revision: u64) -> TokenBlock;
 

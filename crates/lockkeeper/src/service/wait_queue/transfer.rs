@@ -73,6 +73,12 @@ impl WaitQueue {
             .queue(mutex_in(self.target.spec.layout), self.target.name.clone())
     }
 
+    /// Fails if no hold of this mutex could be detached for `time`. This sends no request.
+    pub(crate) fn check_detachable(&self, time: Duration) -> Result<(), Error> {
+        let owner = self.core.owners.next().detached();
+        (self.transfer(&owner, &owner, Lease::fixed(time).terms(None)?.milliseconds)).map(drop)
+    }
+
     /// Lets a detached hold last for at least `time` from now, and returns until when that makes it valid.
     pub(crate) async fn extend_detached(
         &self,
@@ -107,8 +113,9 @@ impl WaitQueue {
         core.check(&self.target)?;
         let retry_deadline = core.settings.retry_deadline(wait_timeout, core.now());
         let ask = |is_retried| {
-            core.ask_until(StepOrigin::Caller, name, retry_deadline, is_retried, || {
-                Release::new(&self.target, owner)
+            core.ask_until(StepOrigin::Caller, name, retry_deadline, is_retried, || Release {
+                must_be_confirmed: true,
+                ..Release::new(&self.target, owner)
             })
         };
 

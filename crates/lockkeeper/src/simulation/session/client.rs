@@ -404,6 +404,16 @@ impl Session for ModelSession {
         })
     }
 
+    fn may_have_restarted<'a>(&'a self, entry: &'a Entry) -> SessionFuture<'a, bool> {
+        if !self.client.model.freedoms.restarts_timeouts {
+            return Box::pin(async { Ok(false) });
+        }
+        let id = parts_of(entry).0;
+        self.call(Call::new(CallKind::Read, NODE), move |state| {
+            Ok(state.sessions.get(&id).is_none_or(|session| session.was_restarted))
+        })
+    }
+
     fn is_crowded<'a>(&'a self, name: &'a Name) -> SessionFuture<'a, bool> {
         let call = call_about(CallKind::List, name);
         let name = name.clone();

@@ -58,6 +58,8 @@ pub(super) struct StoredSession {
     pub(super) timeout: Duration,
     pub(super) expires: Duration,
     last_heartbeat: Duration,
+    /// Whether a restart of the server has restarted the timeout.
+    pub(super) was_restarted: bool,
     /// The server refuses the commits of earlier generations.
     pub(super) generation: u64,
     /// No read of the session goes back beyond this revision.
@@ -163,6 +165,7 @@ impl ServerState {
             timeout,
             expires: self.now + timeout,
             last_heartbeat: self.now,
+            was_restarted: false,
             generation: 0,
             seen: self.revision,
         };
@@ -271,6 +274,7 @@ impl ServerState {
         if self.freedoms.restarts_timeouts {
             for session in self.sessions.values_mut() {
                 session.expires = self.now + session.timeout;
+                session.was_restarted = true;
             }
         }
     }

@@ -46,7 +46,10 @@ impl<'a> Case<'a> {
     pub(super) fn writes(&self) -> impl Iterator<Item = &'a Write> + use<'a> {
         let hold = self.hold;
         let writes = self.history.writes.iter().take_while(|write| write.time <= hold.until);
-        let mut writes = writes.filter(|write| write.stores(&hold.id));
+        let mut writes = writes.filter(|write| match &hold.id {
+            Some(id) => write.stores(id),
+            None => write.process == hold.process && write.time >= hold.called && write.changes(&hold.name),
+        });
         let grant = writes.next();
         grant
             .into_iter()

@@ -72,6 +72,10 @@ pub(crate) enum Exception {
     HolderCutOffFromNewMaster,
     /// Behind a proxy, "a keeper stays there until one of its new connections reaches the new master".
     ProxyKeepsItsAddress,
+    /// `detached_holds.md`: "If the server loses a write, a hold can come back": here in a restart.
+    ReleaseLostInRestart,
+    /// The same, while an old master that no voters watch goes on beside a promoted one.
+    ReleaseOnOneOfTwoMasters,
     /// `fencing.md`: "Any loss of data breaks" the order of tokens, and so does "an old master that still grants".
     TokenAfterLoss,
     /// A keeper cannot find a cluster once every address in its URL has changed. This is an outage, not an overlap.

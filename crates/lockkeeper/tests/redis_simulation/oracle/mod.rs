@@ -1,11 +1,12 @@
 //! Judges the holds of a run by the guide.
 //!
-//! Two holders, a token that falls and a lost hold are violations, unless the model's history matches one of the
-//! [`exceptions`] that the documents state.
+//! Two holders, a token that falls, a lost hold and an undone release are violations, unless the model's history
+//! matches one of the [`exceptions`] that the documents state.
 
 mod case;
 mod exceptions;
 mod losses;
+mod releases;
 mod splits;
 
 use std::fmt;
@@ -55,7 +56,7 @@ impl fmt::Display for Finding {
     }
 }
 
-pub(crate) fn judge(scenario: &Scenario, history: &History, holds: &[Hold]) -> Vec<Finding> {
+pub(crate) fn judge(scenario: &Scenario, history: &History, holds: &[Hold], undone: &[[Hold; 2]]) -> Vec<Finding> {
     let case = |hold| Case::new(scenario, history, hold);
     let mut findings = Vec::new();
 
@@ -76,6 +77,7 @@ pub(crate) fn judge(scenario: &Scenario, history: &History, holds: &[Hold]) -> V
     }
 
     findings.extend(holds.iter().filter_map(|hold| losses::judge(&case(hold))));
+    findings.extend((undone.iter()).map(|[release, extension]| releases::judge(&case(release), &case(extension))));
     findings
 }
 
@@ -97,7 +99,7 @@ fn checker_faults(scenario: &Scenario, holds: &[Hold]) -> Vec<Fault> {
         sharing: hold.sharing,
         called: nanos(hold.called),
         ending: Some(Ending::Granted(Grant {
-            owner: hold.id.clone(),
+            owner: hold.id.clone().unwrap_or_default(),
             token: hold.token,
             returned: nanos(hold.from),
             deadline: None,

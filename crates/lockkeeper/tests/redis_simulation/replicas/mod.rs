@@ -1,5 +1,6 @@
 //! A master whose replica lags, dies or is promoted. Most tests have sentinels.
 
+mod detached;
 mod excusing;
 mod failovers;
 mod one_address;

@@ -121,6 +121,7 @@ fn random_turn(habit: Habit, names: &[&str], time_left: Duration, chance: &mut R
         detour: match chance.u8(..10) {
             0 => Some(Detour::Detach),
             1 | 2 => Some(Detour::Resume),
+            3 => Some(Detour::Release),
             _ => None,
         },
     }

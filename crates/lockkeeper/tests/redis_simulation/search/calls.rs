@@ -40,16 +40,18 @@ pub(crate) enum Detour {
     Detach,
     /// It extends and resumes the latest hold, however often that was delivered before.
     Resume,
+    /// It detaches a hold, releases it, and later tries whether it can still be extended.
+    Release,
 }
 
-/// A guard, from its grant until its holder stopped relying on it.
+/// A guard, from its grant until its holder stopped relying on it. A call for a detached hold is judged in this form too.
 #[derive(Clone, Debug)]
 pub(crate) struct Hold {
     pub(crate) process: ProcessId,
     pub(crate) name: String,
     pub(crate) sharing: Sharing,
-    /// The id under which the servers store it.
-    pub(crate) id: String,
+    /// The id under which the servers store it. `None` for a call, whose writes are all that its process made meanwhile.
+    pub(crate) id: Option<String>,
     pub(crate) token: Option<u64>,
     pub(crate) called: Duration,
     pub(crate) from: Duration,
@@ -57,10 +59,35 @@ pub(crate) struct Hold {
     pub(crate) loss: Option<LossReason>,
 }
 
+impl Hold {
+    async fn of_call<T>(
+        world: &RedisWorld,
+        client: &Client,
+        turn: &Turn,
+        call: impl Future<Output = Result<T, Error>>,
+    ) -> Result<Self, Error> {
+        let called = world.now();
+        call.await?;
+        Ok(Self {
+            process: client.process,
+            name: turn.name.clone(),
+            sharing: Sharing::Exclusive,
+            id: None,
+            token: None,
+            called,
+            from: world.now(),
+            until: world.now(),
+            loss: None,
+        })
+    }
+}
+
 /// What the callers of one run have seen.
 #[derive(Default)]
 pub(crate) struct Journal {
     pub(crate) holds: RefCell<Vec<Hold>>,
+    /// Each release that has come undone, and the extension that has found out.
+    pub(crate) undone: RefCell<Vec<[Hold; 2]>>,
     pub(crate) lines: RefCell<Vec<Line>>,
     /// The latest detached hold of each name.
     detached: RefCell<BTreeMap<String, DetachedHold>>,
@@ -101,7 +128,13 @@ async fn acquire(keeper: &Keeper, scenario: &Scenario, turn: &Turn) -> Result<Gr
 
 impl Journal {
     /// Returns `None` if the turn has no detour, or if that has found no hold to resume.
-    async fn take_detour(&self, keeper: &Keeper, scenario: &Scenario, turn: &Turn) -> Result<Option<Granted>, Error> {
+    async fn take_detour(
+        &self,
+        world: &RedisWorld,
+        keeper: &Client,
+        scenario: &Scenario,
+        turn: &Turn,
+    ) -> Result<Option<Granted>, Error> {
         let mutex = match (turn.detour, scenario.object) {
             (Some(_), Object::Mutex) => keeper.mutex(&turn.name),
             (Some(_), Object::PlainMutex) => keeper.mutex(&turn.name).layout(Layout::Plain),
@@ -110,6 +143,16 @@ impl Journal {
         };
         let mutex = mutex.lease(Lease::renewed(scenario.lease)).max_wait(turn.max_wait);
 
+        if let Some(Detour::Release) = turn.detour {
+            let hold = mutex.lock().await?.detach(scenario.lease).await?;
+            sleep(turn.work.min(scenario.lease / 4)).await;
+            let release = Hold::of_call(world, keeper, turn, mutex.release(&hold)).await?;
+            sleep(turn.max_wait.min(scenario.lease / 2)).await;
+            if let Ok(extension) = Hold::of_call(world, keeper, turn, mutex.extend(&hold, scenario.lease)).await {
+                self.undone.borrow_mut().push([release, extension]);
+            }
+            return Ok(None);
+        }
         if let Some(Detour::Detach) = turn.detour {
             let hold = mutex.lock().await?.detach(scenario.lease).await?;
             self.detached.borrow_mut().insert(turn.name.clone(), hold);
@@ -147,7 +190,7 @@ impl Journal {
 
         let called = world.now();
         let call = async {
-            match self.take_detour(client, scenario, turn).await? {
+            match self.take_detour(world, client, scenario, turn).await? {
                 Some(resumed) => Ok(resumed),
                 None => acquire(client, scenario, turn).await,
             }
@@ -169,7 +212,7 @@ impl Journal {
             process: client.process,
             name: name.clone(),
             sharing: if is_shared { Sharing::Shared } else { Sharing::Exclusive },
-            id,
+            id: Some(id),
             token,
             called,
             from: world.now(),

@@ -48,7 +48,10 @@ pub(super) fn run(seed: u64, story: Option<Detail>) -> Outcome {
         let recovered = recovery::check(&stage, &clients).await;
 
         let holds = stage.journal.holds.take();
-        let mut findings = stage.site.history(|history| oracle::judge(&scenario, history, &holds));
+        let undone = stage.journal.undone.take();
+        let mut findings = stage
+            .site
+            .history(|history| oracle::judge(&scenario, history, &holds, &undone));
         findings.extend(recovered.err());
         if panics() > panics_before {
             findings.push(Finding::violation("a task has panicked".to_owned()));

@@ -4,12 +4,15 @@
 //! session, which deletes its rows.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use serde_json::json;
 use tokio::runtime::Handle;
 use tokio::sync::SetOnce;
+use tokio_postgres::types::Type;
 
 use super::PostgresDatabase;
+use crate::backend::postgres::procedure::ProcedureCall;
 use crate::base::{lock, task};
 use crate::engine::StepError;
 
@@ -53,6 +56,53 @@ impl PostgresDatabase {
     pub(crate) fn expire(self: &Arc<Self>, session: i64) -> Arc<ExpiryResult> {
         let mut expiring = lock(&self.expiring);
         Arc::clone(expiring.entry(session).or_insert_with(|| self.start_expiry(session)))
+    }
+
+    /// Expires the sessions that a heartbeat or a new session has found, and looks for more behind them.
+    ///
+    /// Each such reply covers only a few sessions, but thousands of abandoned detached holds can expire together.
+    pub(crate) fn expire_from(self: &Arc<Self>, found: &[i64]) {
+        for &session in found {
+            self.expire(session);
+        }
+
+        if let Some(&last) = found.last()
+            && !self.is_sweeping.swap(true, Ordering::Relaxed)
+        {
+            let this = Arc::clone(self);
+            task::spawn(&Handle::current(), async move {
+                // After an error, the next heartbeat begins again.
+                drop(this.sweep_after(last).await);
+                this.is_sweeping.store(false, Ordering::Relaxed);
+            });
+        }
+    }
+
+    /// Expires the sessions that follow `start` in the order of ids, once around at most, until a few in a row are alive.
+    ///
+    /// It expires one at a time, so that no acquire waits for many flushes.
+    async fn sweep_after(self: &Arc<Self>, start: i64) -> Result<(), StepError> {
+        let statement =
+            |schema: &str| format!("SELECT {schema}.expired_after($2)::pg_catalog.text FROM {schema}.enter($1)");
+        let distance = |session: i64| session.wrapping_sub(start).cast_unsigned();
+
+        let mut last = start;
+        loop {
+            let read = ProcedureCall::of_statement(statement).with(last, Type::INT8);
+            let mut found: Vec<i64> = self.scans.run_alone(read).await?;
+            found.retain(|&session| distance(session) > distance(last));
+            if found.is_empty() {
+                return Ok(());
+            }
+
+            for session in found {
+                if self.is_closed.load(Ordering::Relaxed) {
+                    return Ok(());
+                }
+                self.expire(session).wait().await.clone()?;
+                last = session;
+            }
+        }
     }
 
     fn start_expiry(self: &Arc<Self>, session: i64) -> Arc<ExpiryResult> {

@@ -56,6 +56,10 @@ pub(super) struct PostgresDatabase {
     pub(super) next_session: AtomicI64,
     /// The sessions that a task is expiring, each with the result of marking it as expired.
     expiring: Mutex<HashMap<i64, Arc<ExpiryResult>>>,
+    /// Whether a task is looking for further expired sessions.
+    is_sweeping: AtomicBool,
+    /// Whether the keeper has closed, so that this task must end.
+    pub(super) is_closed: AtomicBool,
     /// Whether the check in `reach` has succeeded, so that it need not run again.
     is_reached: AtomicBool,
     /// Whether the last read without a session had to copy the tables.
@@ -91,6 +95,8 @@ impl PostgresDatabase {
             watch_tasks: OnceLock::new(),
             next_session: AtomicI64::new(first_session + 1),
             expiring: Mutex::default(),
+            is_sweeping: AtomicBool::new(false),
+            is_closed: AtomicBool::new(false),
             is_reached: AtomicBool::new(false),
             is_copying: AtomicBool::new(false),
             listed: Mutex::default(),

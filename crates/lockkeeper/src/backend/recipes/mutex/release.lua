@@ -20,7 +20,7 @@
 --          {${WRONG_KIND}, server time, kind}  a key holds another kind of object
 --
 -- Cost     4 commands without waiters, O(1) and O(subscribers); about 15 for a hand-off, O(log(waiters)); up to 5
---          more to remove an entry. Works when the server is out of memory.
+--          more to remove an entry, or for a detached hold. Works when the server is out of memory.
 local has_entry = ARGV.entry ~= ''
 if has_entry and pcall('ZREM', KEYS.queue, ARGV.entry) == 1 then
   -- The waiter leaves before its turn. If it always does, as with short waits, the queue never serves it.
@@ -55,5 +55,8 @@ end
 if kind == 'none' and has_entry then
   -- The waiter that leaves may have been the only one that was told of the free lock, so the next one must retry.
   notify_head(yield_left(KEYS.yield_record) or 0)
+end
+if KEYS.note then
+  replicate_absence(KEYS.note)
 end
 return {${NOT_THERE}, now}

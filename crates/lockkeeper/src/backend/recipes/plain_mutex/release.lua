@@ -26,4 +26,7 @@ end
 if type(holder) == 'table' then
   return is_failure(holder) and holder or {${WRONG_KIND}, now, kind_of(KEYS.lock)}
 end
+if KEYS.note then
+  replicate_absence(KEYS.note)
+end
 return {${NOT_THERE}, now}

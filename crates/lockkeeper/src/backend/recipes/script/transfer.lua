@@ -1,4 +1,16 @@
--- The common part of the scripts that pass the hold of a mutex to another owner id. mutex/transfer.rs has the rules.
+-- The common parts of the scripts for detached holds. mutex/transfer.rs has the rules.
+
+-- Makes a write that changes nothing, for the release of a hold that is gone. An earlier request may have released it
+-- on this master only, and WAIT proves nothing without a write. A note that exists is that of a later hold.
+local function replicate_absence(key_note)
+  if call('PTTL', key_note) ~= -2 then
+    return extend_and_replicate(key_note, 1)
+  end
+  -- A server that is out of memory allows SET only after another write command.
+  call('DEL', key_note)
+  call('SET', key_note, '', 'PX', 1)
+  call('DEL', key_note)
+end
 
 -- Performs a transfer, and returns the script's reply.
 --   check(owner)  as in `grant`

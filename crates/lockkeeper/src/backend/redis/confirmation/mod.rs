@@ -116,6 +116,7 @@ impl Confirmer {
 pub(crate) fn may_need_confirmation(step: &Step) -> bool {
     match step {
         Step::Acquire(_) => true,
+        Step::Release(release) => release.must_be_confirmed,
         Step::Renew(entries) => entries.iter().any(|entry| entry.ttl != NewTtl::Unchanged),
         Step::Operate(operation) => matches!(
             operation.action,

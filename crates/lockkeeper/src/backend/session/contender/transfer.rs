@@ -5,6 +5,8 @@
 
 use std::sync::Arc;
 
+use futures_util::future::join;
+
 use super::{Contender, Standing};
 use crate::backend::session::deed::{Ownership, lost_race, passing};
 use crate::backend::session::snapshot::TokenBlock;
@@ -25,17 +27,19 @@ impl Contender {
 
         // On PostgreSQL, the watch would report the move as a removal.
         self.watch = None;
-        let mut has_moved = false;
-        if let Some(session) = &self.detaching_to {
-            // On etcd, a second transaction would succeed too, and leave two deeds.
-            session.settle().await?;
-            has_moved = Ownership::read(&**session, name, owner).await?.hold_of(owner).is_some();
-        } else {
-            self.detaching_to = Some(self.engine.open_for_detached(step.own_lease()).await?);
-        }
+        let own_session = Arc::clone(&self.session.session);
+        let (has_moved, age) = join(self.prepare_detach(step), own_session.age_as_text(name)).await;
+        let mut has_moved = has_moved?;
 
         if !has_moved && let Some(session) = self.detaching_to.as_ref().map(Arc::clone) {
-            let changes = passing(name, &entry, self.deed.as_ref(), owner, step.note.as_deref());
+            let changes = passing(
+                name,
+                &entry,
+                age.as_ref(),
+                self.deed.as_ref(),
+                owner,
+                step.note.as_deref(),
+            );
             has_moved = Ownership::commit(&*session, &changes).await?.hold_of(owner).is_some();
         }
         self.engine.note_reply();
@@ -52,6 +56,19 @@ impl Contender {
         Ok(true)
     }
 
+    /// Opens the session of the detached hold, or finds out whether an earlier request has moved the hold there.
+    async fn prepare_detach(&mut self, step: &Acquire) -> Result<bool, StepError> {
+        let Some(session) = &self.detaching_to else {
+            self.detaching_to = Some(self.engine.open_for_detached(step.own_lease()).await?);
+            return Ok(false);
+        };
+
+        // On etcd, a second transaction would succeed too, and leave two deeds.
+        session.settle().await?;
+        let found = Ownership::read(&**session, &step.target.name, &step.owner).await?;
+        Ok(found.hold_of(&step.owner).is_some())
+    }
+
     /// Moves the detached hold of `from` into this contender's session.
     pub(super) async fn resume(&mut self, from: &Owner) -> Result<(), StepError> {
         let (target, owner) = (Arc::clone(&self.step.target), self.step.owner.clone());
@@ -63,7 +80,9 @@ impl Contender {
         }
 
         // An earlier request may have moved the hold into a session that is lost by now.
-        let mut found = Ownership::read(&*self.session, &target.name, &owner).await?;
+        let reading = Ownership::read(&*self.session, &target.name, &owner);
+        let (found, age) = join(reading, self.session.age_as_text(&target.name)).await;
+        let mut found = found?;
         if let Some((entry, deed)) = found.hold_of(from).or_else(|| found.hold_of(&owner))
             && !self.session.has_added(&deed.entry)
         {
@@ -73,7 +92,7 @@ impl Contender {
             }
             self.is_unresolved = true;
             self.expires = Some(self.engine.now().plus(self.step.own_lease()));
-            let changes = passing(&target.name, entry, Some(&deed), &owner, None);
+            let changes = passing(&target.name, entry, age.as_ref(), Some(&deed), &owner, None);
             found = Ownership::commit(&*self.session, &changes).await?;
             if found.deed_of(&owner).is_some() {
                 self.engine.close_session_of(deed);

@@ -3,6 +3,7 @@
 //! The engine that they share is tested in virtual time, in `tests/simulation/session`.
 
 mod crowds;
+mod detached;
 mod etcd;
 mod footprint;
 pub(crate) mod members;
