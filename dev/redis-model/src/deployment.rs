@@ -23,6 +23,25 @@ pub struct Deployment {
     pub uptime: Duration,
     /// The sentinels' `down-after-milliseconds`, or the `cluster-node-timeout`.
     pub down_after: Duration,
+    /// The sentinels' `failover-timeout`. After an attempt that fails, they wait for twice as long.
+    pub failover_timeout: Duration,
+    /// The `repl-backlog-ttl`.
+    pub backlog_ttl: Duration,
+    /// The `cluster-require-full-coverage`.
+    pub requires_full_coverage: bool,
+    /// What the last replica is to the sentinels.
+    pub last_replica: ReplicaKind,
+}
+
+/// Each kind of replica confirms writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplicaKind {
+    /// A server that the sentinels list and can promote.
+    Ordinary,
+    /// With `replica-announced no`: they count it and can promote it, but do not list it.
+    Hidden,
+    /// A migration tool, which they list as down, and never promote.
+    Tool,
 }
 
 /// The masters are the first nodes. Their replicas follow, one for each master in turn, and then the sentinels.
@@ -32,7 +51,7 @@ pub enum Topology {
     Standalone,
     /// One master and three sentinels.
     Sentinel,
-    /// Three masters that share the slots, with `cluster-require-full-coverage no`.
+    /// Three masters that share the slots.
     Cluster,
     /// Three independent masters.
     Quorum,
@@ -57,7 +76,7 @@ impl Release {
 }
 
 impl Deployment {
-    /// Servers that have been up for a day, with the settings that the guide recommends.
+    /// Servers that have been up for a day, with default settings, except that they notice a failure in five seconds.
     #[must_use]
     pub const fn new(topology: Topology, replicas: usize) -> Self {
         Self {
@@ -66,6 +85,20 @@ impl Deployment {
             release: Release::Redis72,
             uptime: Duration::from_hours(24),
             down_after: Duration::from_secs(5),
+            failover_timeout: Duration::from_mins(3),
+            backlog_ttl: Duration::from_hours(1),
+            requires_full_coverage: true,
+            last_replica: ReplicaKind::Ordinary,
+        }
+    }
+
+    /// What a node is, if it is a replica.
+    #[must_use]
+    pub const fn kind_of(&self, node: NodeId) -> ReplicaKind {
+        if node + 1 == self.servers().end {
+            self.last_replica
+        } else {
+            ReplicaKind::Ordinary
         }
     }
 

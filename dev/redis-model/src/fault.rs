@@ -40,9 +40,14 @@ pub enum DataKept {
 
 /// How a node crashes, and how it comes back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Restart {
     /// What it keeps.
     pub data: DataKept,
+    /// Whether that is a snapshot, which has the replication id, instead of an append-only file.
+    pub has_snapshot: bool,
+    /// Whether a replica returns as a master, because its configuration does not name one.
+    pub forgets_master: bool,
     /// Whether the old connections fall silent instead of being reset, as behind a NAT.
     pub is_silent: bool,
     /// For how long it replies `LOADING`.
@@ -57,6 +62,8 @@ impl Restart {
     pub const fn keeping(data: DataKept) -> Self {
         Self {
             data,
+            has_snapshot: false,
+            forgets_master: false,
             is_silent: false,
             loading: Duration::ZERO,
             moves: false,

@@ -30,7 +30,7 @@ use tokio::time::{Instant, timeout_at};
 
 pub use self::address::{Entrance, NodeId, ProcessId};
 pub use self::cluster::slot_of;
-pub use self::deployment::{Deployment, Release, Topology};
+pub use self::deployment::{Deployment, Release, ReplicaKind, Topology};
 pub use self::fault::{Cut, DataKept, Fault, FaultId, Host, Restart};
 pub use self::history::{Condition, FaultRecord, History, Promotion, Request, Run, SlotMove, Spell, Write};
 pub use self::resp::Reply;

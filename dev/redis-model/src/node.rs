@@ -8,7 +8,7 @@ use crate::cluster::Member;
 use crate::data::{Database, Keyspace};
 use crate::fault::{DataKept, Restart};
 use crate::history::Run;
-use crate::replication::Replication;
+use crate::replication::{Position, Replication};
 use crate::sentinel::Sentinel;
 use crate::world::World;
 
@@ -26,8 +26,8 @@ pub(crate) struct Node {
     pub(crate) sentinel: Option<Sentinel>,
     /// Its part in a cluster.
     pub(crate) member: Option<Member>,
-    /// Its keys at the last two beats, the older first.
-    synced: [Keyspace; 2],
+    /// Its keys and its position at the last two beats, the older first.
+    synced: [(Keyspace, Option<Position>); 2],
     /// The worst loss since it has last run.
     lost: Option<DataKept>,
 }
@@ -51,7 +51,8 @@ impl Node {
 
     pub(crate) fn sync_disk(&mut self) {
         self.synced.swap(0, 1);
-        self.synced[1].clone_from(&self.database.keys);
+        self.synced[1].0.clone_from(&self.database.keys);
+        self.synced[1].1 = self.replication.position();
     }
 }
 
@@ -67,12 +68,13 @@ impl World {
         self.close_connections(id, |_| true);
 
         let node = &mut self.nodes[id];
-        match restart.data {
-            DataKept::All => {}
-            DataKept::Older => node.database.keys.clone_from(&node.synced[0]),
-            DataKept::Nothing => node.database.keys.clear(),
-        }
-        node.synced.fill(node.database.keys.clone());
+        let kept = match restart.data {
+            DataKept::All if node.lost.is_none() => (node.database.keys.clone(), node.replication.position()),
+            DataKept::All | DataKept::Older => node.synced[0].clone(),
+            DataKept::Nothing => Default::default(),
+        };
+        node.database.keys.clone_from(&kept.0);
+        node.synced.fill(kept);
         node.lost = node.lost.max(Some(restart.data));
         node.scripts.clear();
         node.replication.drop_links(self.now);
@@ -88,7 +90,11 @@ impl World {
         node.run_id = run_id;
         node.started = started;
         node.loading_until = self.now + restart.loading;
-        node.replication.forget_history(history_id);
+        if restart.forgets_master {
+            node.replication.upstream = None;
+        }
+        let snapshot = node.synced[1].1.clone().filter(|_| restart.has_snapshot);
+        node.replication.restart(history_id, snapshot, self.now);
         if restart.moves {
             node.host = unused_host;
         }

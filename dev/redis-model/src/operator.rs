@@ -85,6 +85,13 @@ impl RedisWorld {
         }
     }
 
+    /// For how much longer the sentinels start no failover, because their last attempt has failed.
+    #[must_use]
+    pub fn failover_pause(&self) -> Duration {
+        let world = self.world();
+        world.next_failover().saturating_sub(world.now)
+    }
+
     /// The master that a server follows, or `None` if it calls itself a master.
     #[must_use]
     pub fn master_of(&self, server: NodeId) -> Option<NodeId> {

@@ -9,7 +9,7 @@ use crate::address::NodeId;
 use crate::data::Change;
 use crate::fault::{Fault, Host, Path};
 use crate::history::Promotion;
-use crate::world::World;
+use crate::world::{Step, World};
 
 /// The `repl-timeout`, after which either end gives up on a silent link.
 const LINK_TIMEOUT: Duration = Duration::from_mins(1);
@@ -28,10 +28,23 @@ pub(crate) struct Replication {
     pub(crate) former: Option<(String, u64)>,
     /// Counts the writes in this history. It is never 0, which stands for a replica that has not acknowledged yet.
     pub(crate) offset: u64,
+    /// A master has it from its first replica on.
+    pub(crate) backlog: Option<Backlog>,
     /// Set on a replica.
     pub(crate) upstream: Option<Upstream>,
     pub(crate) feeds: BTreeMap<NodeId, Feed>,
 }
+
+/// The writes that a server keeps for replicas which reconnect. In the model it never fills.
+#[derive(Clone, Copy)]
+pub(crate) struct Backlog {
+    pub(crate) first_offset: u64,
+    /// When the server last had a replica, or was one.
+    last_used: Duration,
+}
+
+/// What a snapshot says about replication: the `master_replid` and the offset.
+pub(crate) type Position = (String, u64);
 
 /// A replica's end of its link.
 pub(crate) struct Upstream {
@@ -68,6 +81,7 @@ impl Replication {
             history_id,
             former: None,
             offset: 1,
+            backlog: None,
             upstream: None,
             feeds: BTreeMap::new(),
         }
@@ -87,18 +101,44 @@ impl Replication {
         }
     }
 
-    /// An append-only file has no replication id, so a restarted server needs a full copy, and so do its replicas.
-    pub(crate) fn forget_history(&mut self, new_id: String) {
+    /// `None` without a backlog, because a snapshot then says nothing.
+    pub(crate) fn position(&self) -> Option<Position> {
+        self.backlog.map(|_| (self.history_id.clone(), self.offset))
+    }
+
+    /// An append-only file has no position, so a server that restarts from one needs a full copy, as do its replicas.
+    pub(crate) fn restart(&mut self, new_id: String, snapshot: Option<Position>, now: Duration) {
+        self.forget_history(new_id);
+        self.offset = 1;
+        if let Some((id, offset)) = snapshot {
+            self.offset = offset;
+            self.begin_backlog(now);
+            match self.upstream {
+                Some(_) => self.history_id = id,
+                None => self.former = Some((id, offset)),
+            }
+        }
+    }
+
+    fn forget_history(&mut self, new_id: String) {
         self.history_id = new_id;
         self.former = None;
-        self.offset = 1;
+        self.backlog = None;
+    }
+
+    const fn begin_backlog(&mut self, now: Duration) {
+        self.backlog = Some(Backlog {
+            first_offset: self.offset + 1,
+            last_used: now,
+        });
     }
 
     /// Whether this master has all that `replica` has, so that it need send only the rest.
     fn continues(&self, replica: &Self) -> bool {
         let current = (self.history_id.clone(), self.offset);
         let mut histories = self.former.iter().chain([&current]);
-        histories.any(|(id, end)| *id == replica.history_id && replica.offset <= *end)
+        let has_the_rest = self.backlog.is_some_and(|kept| kept.first_offset <= replica.offset + 1);
+        has_the_rest && histories.any(|(id, end)| *id == replica.history_id && replica.offset <= *end)
     }
 }
 
@@ -116,6 +156,12 @@ impl World {
         self.follow(replica, master);
         self.open_link(replica, master);
         self.bring_online(replica, master);
+        for node in [replica, master] {
+            self.nodes[node].replication.backlog = Some(Backlog {
+                first_offset: 1,
+                last_used: self.now,
+            });
+        }
         self.receive_acknowledgement(replica, self.nodes[master].replication.offset);
     }
 
@@ -164,8 +210,24 @@ impl World {
         self.send_to_replicas(master, || Message::Acknowledge);
     }
 
+    /// A master that has had no replica for the `repl-backlog-ttl` frees its backlog, and takes a new id.
+    fn expire_backlog(&mut self, node: NodeId) {
+        let replication = &mut self.nodes[node].replication;
+        let Some(backlog) = &mut replication.backlog else {
+            return;
+        };
+        if replication.upstream.is_some() || !replication.feeds.is_empty() {
+            backlog.last_used = self.now;
+        } else if self.now - backlog.last_used > self.deployment.backlog_ttl {
+            self.note(format!("node {node} frees its backlog, and takes a new id"));
+            let new_id = self.new_id();
+            self.nodes[node].replication.forget_history(new_id);
+        }
+    }
+
     pub(crate) fn replication_beat(&mut self, replica: NodeId) {
         self.drop_broken_links();
+        self.expire_backlog(replica);
         let Some(master) = self.master_of(replica) else { return };
 
         if self.feed_of(replica).is_some() {
@@ -278,9 +340,19 @@ impl World {
             .continues(&self.nodes[replica].replication)
         {
             self.note(format!("node {replica} catches up with node {master}"));
+            let new_id = self.nodes[master].replication.history_id.clone();
+            let own = &mut self.nodes[replica].replication;
+            if own.history_id != new_id {
+                own.former = Some((own.history_id.clone(), own.offset));
+            }
             self.bring_online(replica, master);
         } else {
             self.note(format!("node {replica} asks node {master} for a full copy"));
+            if self.nodes[master].replication.backlog.is_none() {
+                let new_id = self.new_id();
+                self.nodes[master].replication.forget_history(new_id);
+                self.nodes[master].replication.begin_backlog(self.now);
+            }
             let length = self.some_ms(200..=5_000);
             self.after(length, move |world| world.finish_full_copy(replica, master, link));
         }
@@ -314,7 +386,10 @@ impl World {
         if self.can_talk(replica, master) {
             self.note(format!("node {replica} has its full copy"));
             self.bring_online(replica, master);
+            self.nodes[replica].replication.former = None;
+            self.nodes[replica].replication.begin_backlog(self.now);
             self.note_conditions();
+            self.announce(Step::FullCopy);
         } else {
             let pause = self.some_ms(100..=500);
             self.after(pause, move |world| world.finish_full_copy(replica, master, link));

@@ -30,6 +30,8 @@ pub enum Step {
     Wait,
     /// A server has accepted a connection.
     Accept,
+    /// A replica has loaded a full copy.
+    FullCopy,
 }
 
 type Event = Box<dyn FnOnce(&mut World) + Send>;
@@ -54,7 +56,7 @@ pub(crate) struct World {
     pub(crate) epoch: u64,
     pub(crate) history: History,
     /// One for each [`Step`].
-    pub(crate) steps: [Arc<Notify>; 3],
+    pub(crate) steps: [Arc<Notify>; 4],
     /// Notified when an event is due sooner than the driver expects.
     pub(crate) rescheduled: Arc<Notify>,
     /// The events by their time, and then by the order in which they were scheduled.

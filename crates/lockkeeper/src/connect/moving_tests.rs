@@ -1,13 +1,13 @@
 //! The host name of a `redis://` URL moves while the old master stays up. The names are in the table of `tests.rs`.
 //!
-//! The rules for moving are tested in `tests/redis_simulation/server/host_names.rs`.
+//! The rules for moving are tested in `tests/redis_simulation/server/`.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use lockkeeper_testkit::one_replica::wait_for_confirmation;
-use lockkeeper_testkit::{Authority, RedisServer, Relay, ReplicatedGroup, wait_until};
-use redis::cmd;
+use lockkeeper_testkit::{Authority, ManagedRedis, RedisServer, Relay, ReplicatedGroup, Restriction, wait_until};
+use redis::{Cmd, cmd};
 use tokio::time::{sleep, timeout};
 
 use super::lookup_tests::{NEVER, delay_lookups};
@@ -211,9 +211,7 @@ async fn a_name_that_moves_back_ends_the_holds_and_stops_the_locks_until_a_demot
     let error = keeper.mutex("other").try_lock().await.unwrap_err();
     assert_names_both(&error, [old.address(), new.address()]);
 
-    let () = new
-        .query(cmd("REPLICAOF").arg(("127.0.0.1", old.address().port())))
-        .await;
+    let () = new.query(&follow(old)).await;
     assert!(locks_on(&keeper, old).await);
 }
 
@@ -239,9 +237,7 @@ async fn a_listed_replica_that_restarts_as_a_master_is_not_followed() {
     const HOST: &str = "snapshot.moving.test";
     let master = RedisServer::builder().config("repl-diskless-sync-delay", "0").start();
     let replica = RedisServer::start();
-    let () = replica
-        .query(cmd("REPLICAOF").arg(("127.0.0.1", master.address().port())))
-        .await;
+    let () = replica.query(&follow(&master)).await;
     wait_for_confirmation(&master).await;
     let keeper = keeper_on(HOST, &master).await;
     let has_followed = async || replica.info_field("replication", "master_repl_offset").await != "0";
@@ -255,10 +251,95 @@ async fn a_listed_replica_that_restarts_as_a_master_is_not_followed() {
         .start();
     assert_ne!(restarted.keys().await, [""; 0], "it has loaded the snapshot");
     publish_addresses(HOST, vec![restarted.address(), master.address()]);
-    wait_for_lookups(HOST, 2).await;
+    wait_for_standoff(&keeper, [master.address(), restarted.address()]).await;
 
+    let () = restarted.query(&follow(&master)).await;
     assert!(locks_on(&keeper, &master).await);
     assert_eq!(guard.state(), HoldState::Held);
+}
+
+fn follow(master: &RedisServer) -> Cmd {
+    cmd("REPLICAOF").arg(("127.0.0.1", master.address().port())).take()
+}
+
+async fn wait_for_standoff(keeper: &Keeper, masters: [SocketAddr; 2]) {
+    let is_refused = async || {
+        let tried = keeper.mutex("tried").try_lock().await;
+        tried.inspect_err(|error| assert_names_both(error, masters)).is_err()
+    };
+    wait_until("the standoff", MOVES_WITHIN, is_refused).await;
+}
+
+/// Why the replication ids do not show a promotion.
+#[derive(Clone, Copy, Debug)]
+enum Obscurity {
+    BacklogExpired,
+    NoWriteSinceCopy,
+}
+
+#[test(stores = [Obscurity::BacklogExpired, Obscurity::NoWriteSinceCopy], multi_thread)]
+async fn of_two_listed_masters_that_cannot_be_ordered_neither_is_used(obscurity: Obscurity) {
+    let host = format!("{obscurity:?}.moving.test").to_lowercase();
+    let [old, new] = [(); 2].map(|()| {
+        let builder = RedisServer::builder().config("repl-diskless-sync-delay", "0");
+        builder.config("repl-ping-replica-period", "3600").start()
+    });
+
+    // After an earlier replica, the copy is taken at an offset other than zero on every version.
+    let earlier_replica = RedisServer::start();
+    let () = earlier_replica.query(&follow(&old)).await;
+    wait_for_confirmation(&old).await;
+    let () = old.query(cmd("SET").arg(("written", 1))).await;
+    drop(earlier_replica);
+    let () = new.query(&follow(&old)).await;
+    let has_copy = async || new.info_field("replication", "master_link_status").await == "up";
+    wait_until("the copy", MOVES_WITHIN, has_copy).await;
+    if matches!(obscurity, Obscurity::BacklogExpired) {
+        wait_for_confirmation(&old).await;
+        new.set_config("repl-backlog-ttl", "1").await;
+    }
+    promote(&new).await;
+    let field = async |name| new.info_field("replication", name).await;
+    let is_obscure = async || match obscurity {
+        Obscurity::BacklogExpired => field("repl_backlog_active").await == "0",
+        Obscurity::NoWriteSinceCopy => {
+            field("second_repl_offset").await == field("repl_backlog_first_byte_offset").await
+        }
+    };
+    wait_until("the ids to fail", MOVES_WITHIN, is_obscure).await;
+
+    let earlier = keeper_on(&host, &old).await;
+
+    let masters = [new.address(), old.address()];
+    publish_addresses(&host, masters.into());
+    let later = Keeper::connect_lazy(&format!("redis://{host}")).unwrap();
+    assert_names_both(&later.mutex("seat").try_lock().await.unwrap_err(), masters);
+    wait_for_standoff(&earlier, masters).await;
+
+    let () = old.query(&follow(&new)).await;
+    for keeper in [earlier, later] {
+        assert!(locks_on(&keeper, &new).await);
+    }
+}
+
+#[test(stores = ["", "/3"], multi_thread)]
+async fn two_proxies_with_ids_of_their_own_are_one_master(database: &'static str) {
+    let host = format!("proxies-{}.moving.test", database.len());
+    let redis = ManagedRedis::start(Restriction::ChangingIds).await;
+    let server = redis.servers().next().unwrap();
+    let gateway = redis.url().trim_start_matches("redis://").parse().unwrap();
+    let proxies = [(); 2].map(|()| Relay::start(gateway));
+    publish_addresses(&host, proxies.iter().map(Relay::address).collect());
+    let keeper = Keeper::connect(&format!("redis://{host}{database}")).await.unwrap();
+
+    keeper.inspect("seat").await.unwrap();
+    wait_for_lookups(&host, 1).await;
+    assert_eq!(server.calls("pexpire").await, 0, "looking changes nothing");
+
+    drop(keeper.mutex("seat").try_lock().await.unwrap());
+    wait_for_lookups(&host, 1).await;
+    drop(keeper.mutex("other").try_lock().await.unwrap());
+    assert!(!server.keys().await.iter().any(|key| key.contains("probe")));
 }
 
 #[test(timed, multi_thread)]

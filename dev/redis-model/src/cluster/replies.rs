@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{SLOTS, slot_of};
+use super::{Claim, SLOTS, slot_of};
 use crate::address::{NodeId, PORT, ip_of};
 use crate::data::Bytes;
 use crate::history::begins_with;
@@ -42,7 +42,9 @@ impl World {
         if keys.iter().any(|key| slot_of(key) != slot) {
             return Some("CROSSSLOT Keys in request don't hash to the same slot".to_owned());
         }
-        if self.is_master(id) && self.now < member.down_until {
+        let has_failed = |claim: &Claim| member.peers[claim.owner].has_failed;
+        let lacks_coverage = self.deployment.requires_full_coverage && member.claims.values().any(has_failed);
+        if lacks_coverage || (self.is_master(id) && self.now < member.down_until) {
             return Some("CLUSTERDOWN The cluster is down".to_owned());
         }
 

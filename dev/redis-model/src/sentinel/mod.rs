@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::address::{NodeId, PORT};
+use crate::deployment::ReplicaKind;
 use crate::fault::{Host, Path};
 use crate::resp::Reply;
 use crate::world::{BEAT, World};
@@ -24,9 +25,6 @@ const INFO_PERIOD: Duration = Duration::from_secs(10);
 /// For how long a server must have had the wrong role before a sentinel changes it.
 const REPAIR_DELAY: Duration = Duration::from_secs(8);
 
-/// For how long a sentinel that has voted for a failover starts no other.
-const FAILOVER_PAUSE: Duration = Duration::from_secs(10);
-
 /// How long a sentinel takes to connect to the nodes that it has just learnt of.
 const CONNECT_DELAY: Duration = Duration::from_millis(100);
 
@@ -38,6 +36,7 @@ pub(crate) struct Sentinel {
     /// The flag `o_down`.
     has_quorum_for_down: bool,
     failover: Option<Failover>,
+    /// Before this time it starts no failover, because it has voted for one that has not succeeded.
     next_failover: Duration,
 }
 
@@ -110,6 +109,21 @@ impl World {
         self.named_by(latest.expect("there are sentinels"))
     }
 
+    /// When all sentinels may start a failover again.
+    pub(crate) fn next_failover(&self) -> Duration {
+        let times = self.deployment.sentinels().map(|id| self.sentinel(id).next_failover);
+        times.max().unwrap_or_default()
+    }
+
+    fn is_tool(&self, node: NodeId) -> bool {
+        self.deployment.kind_of(node) == ReplicaKind::Tool
+    }
+
+    /// A tool accepts no connections.
+    fn can_command(&self, id: NodeId, other: NodeId) -> bool {
+        self.can_talk(id, other) && !self.is_tool(other)
+    }
+
     pub(crate) fn sentinel_beat(&mut self, id: NodeId) {
         self.ping_contacts(id);
         self.learn_from_peers(id);
@@ -122,7 +136,7 @@ impl World {
             self.repair_roles(id);
         } else if agreeing.iter().all(|voter| self.sentinel(*voter).next_failover <= now) {
             for voter in agreeing {
-                self.sentinel_mut(voter).next_failover = now + FAILOVER_PAUSE;
+                self.sentinel_mut(voter).next_failover = now + 2 * self.deployment.failover_timeout;
             }
             self.begin_failover(id);
         }
@@ -132,7 +146,7 @@ impl World {
     pub(crate) fn begin_failover(&mut self, id: NodeId) {
         let sentinel = self.sentinel(id);
         let candidates = self.deployment.servers().filter(|server| *server != sentinel.master);
-        let candidates = candidates.filter(|server| self.can_talk(id, *server) && !self.is_loading(*server));
+        let candidates = candidates.filter(|server| self.can_command(id, *server) && !self.is_loading(*server));
         let rank = |server: &NodeId| (!self.is_master(*server), self.nodes[*server].replication.offset);
         let Some(chosen) = candidates.max_by_key(rank).filter(|_| sentinel.failover.is_none()) else {
             return;
@@ -179,7 +193,7 @@ impl World {
         let old_master = sentinel.master;
 
         for replica in self.deployment.servers() {
-            if replica != promoted && replica != old_master && self.can_talk(id, replica) {
+            if replica != promoted && replica != old_master && self.can_command(id, replica) {
                 self.reconfigure(replica, promoted);
             }
         }
@@ -220,6 +234,7 @@ impl World {
         let sentinel = self.sentinel_mut(id);
         sentinel.master = master;
         sentinel.failover = None;
+        sentinel.next_failover = Duration::ZERO;
         sentinel.has_quorum_for_down = false;
         for (_, contact) in sentinel.contacts.range_mut(forgotten) {
             *contact = Contact::new(now);
@@ -235,8 +250,8 @@ impl World {
 
         let now = self.now;
         for other in self.deployment.nodes().filter(|other| *other != id) {
-            let has_replied = self.can_talk(id, other);
-            let is_refused = self.round_trip(Host::Node(id), other) == Path::Resets;
+            let has_replied = self.can_command(id, other);
+            let is_refused = self.is_tool(other) || self.round_trip(Host::Node(id), other) == Path::Resets;
             let contact = self.contact_mut(id, other);
             if has_replied {
                 contact.replied = now;
@@ -296,7 +311,7 @@ impl World {
         for server in self.deployment.servers().filter(|server| *server != master) {
             let since = self.sentinel(id).contacts[&server].wrong_role_since;
             let is_wrong = self.master_of(server) != Some(master);
-            if is_wrong && since.is_some_and(|since| self.now - since >= REPAIR_DELAY) && self.can_talk(id, server) {
+            if is_wrong && since.is_some_and(|since| self.now - since >= REPAIR_DELAY) && self.can_command(id, server) {
                 self.reconfigure(server, master);
             }
         }

@@ -2,6 +2,7 @@
 
 use super::{Failover, QUORUM};
 use crate::address::{NodeId, PORT, ip_of};
+use crate::deployment::ReplicaKind;
 use crate::resp::Reply;
 use crate::server::Caller;
 use crate::world::World;
@@ -10,7 +11,8 @@ impl World {
     pub(crate) fn answer_as_sentinel(&self, caller: Caller, question: &str) -> Reply {
         let id = caller.node;
         let master = self.sentinel(id).master;
-        let replicas = self.deployment.servers().filter(|server| *server != master);
+        let is_listed = |server: &NodeId| *server != master && self.deployment.kind_of(*server) != ReplicaKind::Hidden;
+        let replicas = self.deployment.servers().filter(is_listed);
         let peers = self.deployment.sentinels().filter(|peer| *peer != id);
 
         match question {

@@ -68,9 +68,19 @@ impl World {
             ));
         }
 
-        let former = replication.former.as_ref().map_or(NO_HISTORY, |(id, _)| id);
-        lines.push(format!("master_replid:{}", replication.history_id));
-        lines.push(format!("master_replid2:{former}\r\n"));
+        let (former, former_end) = match &replication.former {
+            Some((id, end)) => (id.as_str(), (end + 1).to_string()),
+            None => (NO_HISTORY, "-1".to_owned()),
+        };
+        let first_offset = replication.backlog.map_or(0, |backlog| backlog.first_offset);
+        lines.extend([
+            format!("master_replid:{}", replication.history_id),
+            format!("master_replid2:{former}"),
+            format!("master_repl_offset:{}", replication.offset),
+            format!("second_repl_offset:{former_end}"),
+            format!("repl_backlog_active:{}", u8::from(replication.backlog.is_some())),
+            format!("repl_backlog_first_byte_offset:{first_offset}\r\n"),
+        ]);
         lines.join("\r\n")
     }
 

@@ -163,8 +163,12 @@ impl ConnectPace {
     }
 
     /// Lets the next attempt begin at once, because another server has taken over. One that is running goes on.
+    ///
+    /// An overload is remembered, because the same fleet now connects to that server.
     pub(crate) fn reset(&self) {
-        *lock(&self.history) = AttemptHistory::default();
+        let mut history = lock(&self.history);
+        history.overload = take(&mut *history).overload;
+        drop(history);
         self.last_error.send_replace(None);
     }
 

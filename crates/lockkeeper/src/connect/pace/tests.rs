@@ -187,10 +187,19 @@ async fn a_quick_handshake_ends_an_overload() {
 #[test(paused)]
 async fn a_new_master_inherits_no_pause_and_no_error() {
     let pace = pace_after_many_failures(unanswered()).await;
-    pace.note_handshake(SECOND);
 
     pace.reset();
 
     assert!(pace.last_error().borrow().is_none());
     assert_eq!(pause(&pace, Signals, None), Duration::ZERO);
+}
+
+#[test(paused)]
+async fn a_new_master_inherits_an_overload() {
+    let pace = pace_after_handshake(SECOND).await;
+
+    pace.reset();
+
+    assert_eq!(pause(&pace, Ordinary, None), Duration::ZERO);
+    assert_eq!(pause(&pace, Ordinary, Some(SILENT)), 16 * SECOND);
 }

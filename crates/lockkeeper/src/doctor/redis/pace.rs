@@ -11,7 +11,7 @@ use super::fields::ReplyFields;
 use crate::backend::redis::RedisConfig;
 use crate::backend::redis::cluster::map::SlotMap;
 use crate::backend::redis::connection::admin::AdminConnection;
-use crate::backend::redis::connection::sharding::PROBE_PREFIX;
+use crate::backend::redis::probe_key::PROBE_PREFIX;
 use crate::backend::redis::reply::{number, time_reply};
 use crate::backend::redis::slot::{SLOTS, clock_key_in};
 use crate::base::process::ProcessId;

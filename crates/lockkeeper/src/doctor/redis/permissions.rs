@@ -12,8 +12,8 @@ use std::sync::LazyLock;
 
 use crate::backend::recipes::calls_of;
 use crate::backend::recipes::script::{PubSubKind, Script};
-use crate::backend::redis::connection::sharding::PROBE_PREFIX;
 use crate::backend::redis::inspect::INSPECT;
+use crate::backend::redis::probe_key::PROBE_PREFIX;
 use crate::backend::redis::process::PROCESS_RECORD_PREFIX;
 use crate::backend::redis::slot::clock_key_with;
 use crate::backend::redis::{Confirmation, RedisConfig};

@@ -1,14 +1,37 @@
-//! Compares two replies apart from their addresses, ids and counters. The model may leave fields out.
+//! Compares two replies apart from their addresses, ids and counters. The model may leave out only those fields
+//! that the library does not read.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::net::Ipv4Addr;
+use std::path::Path;
+use std::sync::LazyLock;
 
 use redis::Value;
 
 /// An age in milliseconds up to this one belongs to a healthy peer, which is heard once a second.
 const RECENT_MS: u64 = 2_500;
 
-/// What the model's reply says, and the real one does not.
+/// The source of the Redis back end, without its tests.
+static LIBRARY: LazyLock<String> =
+    LazyLock::new(|| source_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/backend/redis")));
+
+/// Fields whose names the library has for other things.
+const UNREAD: [&str; 2] = ["name", "quorum"];
+
+fn source_in(path: &Path) -> String {
+    if path.file_name().unwrap().to_str().unwrap().contains("tests") {
+        String::new()
+    } else if path.is_dir() {
+        let entries = path.read_dir().unwrap();
+        entries.map(|entry| source_in(&entry.unwrap().path())).collect()
+    } else {
+        let source = fs::read_to_string(path).unwrap();
+        source.split("#[cfg(test)]\nmod tests {").next().unwrap().to_owned()
+    }
+}
+
+/// What the model's reply says and the real one does not, and each field that it lacks although the library names it.
 pub(super) fn unmatched(model: &Value, real: &Value) -> Vec<String> {
     let [model, real] = [model, real].map(|reply| facts("reply", reply));
     let show = |fact: &String| {
@@ -16,7 +39,18 @@ pub(super) fn unmatched(model: &Value, real: &Value) -> Vec<String> {
         let instead: Vec<_> = real.iter().filter(|other| other.starts_with(place)).collect();
         format!("the model says {fact:?}, and the server {instead:?}")
     };
-    model.difference(&real).map(show).collect()
+    let [modelled, fields] = [&model, &real].map(fields_of);
+    let is_read = |field: &&&str| !UNREAD.contains(field) && LIBRARY.contains(&format!("\"{field}\""));
+    let read = fields.difference(&modelled).filter(is_read);
+    let lacking = read.map(|field| format!("the model lacks the field {field}"));
+    model.difference(&real).map(show).chain(lacking).collect()
+}
+
+/// The last part of each place, except for the positions in a list.
+fn fields_of(facts: &BTreeSet<String>) -> BTreeSet<&str> {
+    let places = facts.iter().map(|fact| fact.split_once(" is ").unwrap().0);
+    let names = places.map(|place| place.rsplit('/').next().unwrap());
+    names.filter(|name| name.parse::<usize>().is_err()).collect()
 }
 
 /// Sentences of the form "PLACE is VALUE".
@@ -70,7 +104,7 @@ fn blur(place: &str, value: &str) -> String {
         "server" | "version" => "a name".to_owned(),
         "lag" => age(1_000),
         "last-ping-sent" | "last-ok-ping-reply" | "master-link-down-time" => age(1),
-        "connected_slaves" | "num-slaves" => value.to_owned(),
+        "connected_slaves" | "num-slaves" | "repl_backlog_active" => value.to_owned(),
         _ if is_node(value) => blur_node(value),
         _ => blur_word(value).to_owned(),
     }

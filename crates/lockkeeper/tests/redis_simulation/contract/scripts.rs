@@ -10,7 +10,7 @@ use redis::Value;
 use super::tour::use_every_object;
 use super::{command, connect, on_the_model, release_of, require_redis_7, send};
 use crate::fixture::story::script_of;
-use crate::fixture::{Setup, Site};
+use crate::fixture::{Model, Setup};
 
 /// The commands whose replies describe the server or the connection. `states` compares those.
 const ABOUT_THE_SERVER: [&str; 6] = ["HELLO", "CLIENT", "INFO", "ROLE", "SUBSCRIBE", "UNSUBSCRIBE"];
@@ -64,10 +64,10 @@ fn the_tour_runs_every_script() {
 
 /// Ends before the keepers do, because the record does not show when a connection closes.
 async fn record_tour(deployment: Deployment) -> Vec<Request> {
-    let site = Site::of(Setup::Server, deployment, 1);
-    let keepers = [site.connect("").await.unwrap(), site.connect("").await.unwrap()];
+    let model = Model::of(Setup::Server, deployment, 1);
+    let keepers = [model.connect("").await.unwrap(), model.connect("").await.unwrap()];
     use_every_object(&keepers[0], &keepers[1]).await;
-    site.history(|history| history.requests.clone())
+    model.history(|history| history.requests.clone())
 }
 
 /// Leaves out the text of an error, which differs between versions, and the order of a hash's fields.

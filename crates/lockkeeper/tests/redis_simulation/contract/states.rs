@@ -1,6 +1,8 @@
 //! Brings the model and real nodes into the same states, and asks both the same questions.
 
-use lockkeeper_redis_model::{DataKept, Deployment, Entrance, Fault, NodeId, RedisWorld, Restart, Topology};
+use lockkeeper_redis_model::{
+    DataKept, Deployment, Entrance, Fault, NodeId, RedisWorld, ReplicaKind, Restart, Topology,
+};
 use lockkeeper_testkit::one_replica::{self, Absence, Servers, SilentReplica, TAG};
 use lockkeeper_testkit::replicated::MASTER_NAME;
 use lockkeeper_testkit::{RedisServer, wait_until};
@@ -20,6 +22,9 @@ enum Event {
     ReplicaDies,
     ReplicaLoads,
     ReplicaIsPromoted,
+    /// Only after the promotion.
+    BacklogsExpire,
+    ReplicaHides,
     MasterFills,
     MasterRefusesWait,
     SlotBeginsToMove,
@@ -38,7 +43,7 @@ enum Role {
 type Questions = (Role, &'static [&'static str]);
 
 /// An event, and the questions that follow it.
-type Stage = (Event, &'static [Questions]);
+type Phase = (Event, &'static [Questions]);
 
 const WRITE: Questions = (
     Role::Master,
@@ -78,7 +83,7 @@ async fn a_master_and_its_replica_answer_alike() {
     const ON_REPLICA: Questions = (Role::Replica, &["SET {b}:key 1", "WAIT 1 200", "EXISTS {b}:key"]);
     const WITHOUT_WRITE: Questions = (Role::Master, &["HELLO 3", "WAIT 1 200"]);
 
-    let stages: &[Stage] = &[
+    let phases: &[Phase] = &[
         (
             Event::Nothing,
             &[WRITE, ON_REPLICA, (Role::Master, HANDSHAKE), (Role::Replica, HANDSHAKE)],
@@ -91,17 +96,23 @@ async fn a_master_and_its_replica_answer_alike() {
             &[(Role::Master, &["SET {b}:key 2", "DEL {b}:other"])],
         ),
     ];
-    assert_alike(Topology::Standalone, stages).await;
+    assert_alike(Topology::Standalone, phases).await;
 }
 
 #[test(stores)]
 async fn a_promoted_replica_and_its_old_master_answer_alike() {
     const ON_REPLICA: Questions = (Role::Replica, &["HELLO 3", "ROLE", "INFO replication", "SET {b}:key 1"]);
+    let events = [Event::ReplicaIsPromoted, Event::BacklogsExpire];
     assert_alike(
         Topology::Standalone,
-        &[(Event::ReplicaIsPromoted, &[ON_REPLICA, WRITE])],
+        &events.map(|event| (event, &[ON_REPLICA, WRITE][..])),
     )
     .await;
+}
+
+#[test(stores)]
+async fn sentinels_with_a_hidden_replica_answer_alike() {
+    assert_alike(Topology::Sentinel, &[(Event::ReplicaHides, &[OF_SENTINEL])]).await;
 }
 
 #[test(stores)]
@@ -119,7 +130,7 @@ async fn the_nodes_of_a_cluster_answer_alike() {
         "EXISTS b c",
         MISSING_SCRIPT,
     ];
-    let stages: &[Stage] = &[
+    let phases: &[Phase] = &[
         (
             Event::Nothing,
             &[
@@ -132,7 +143,7 @@ async fn the_nodes_of_a_cluster_answer_alike() {
         (Event::ReplicaFreezes, &[WRITE, OF_MEMBER]),
         (Event::ReplicaDies, &[WRITE, OF_MEMBER]),
     ];
-    assert_alike(Topology::Cluster, stages).await;
+    assert_alike(Topology::Cluster, phases).await;
 }
 
 #[test(stores)]
@@ -145,14 +156,14 @@ async fn both_masters_of_a_moving_slot_answer_alike() {
         "ASKING",
         "EXISTS {b}:key {b}:other",
     ];
-    let stages: &[Stage] = &[
+    let phases: &[Phase] = &[
         (Event::Nothing, &[WRITE]),
         (
             Event::SlotBeginsToMove,
             &[(Role::Master, OF_SOURCE), (Role::OtherMaster, OF_TARGET)],
         ),
     ];
-    assert_alike(Topology::Cluster, stages).await;
+    assert_alike(Topology::Cluster, phases).await;
 }
 
 #[test(stores)]
@@ -174,7 +185,7 @@ async fn a_node_that_loads_its_data_answers_alike() {
 }
 
 /// After each event, the real nodes must come to answer as the model does once it has settled.
-async fn assert_alike(topology: Topology, stages: &[Stage]) {
+async fn assert_alike(topology: Topology, phases: &[Phase]) {
     require_redis_7();
     let kind = match topology {
         Topology::Sentinel => one_replica::Deployment::Sentinel,
@@ -184,11 +195,16 @@ async fn assert_alike(topology: Topology, stages: &[Stage]) {
     let servers = Servers::start(kind, SilentReplica::StaysListed).await;
     let deployment = Deployment {
         release: release_of(servers.master()),
+        backlog_ttl: secs(100),
+        last_replica: match phases {
+            [(Event::ReplicaHides, _), ..] => ReplicaKind::Hidden,
+            _ => ReplicaKind::Ordinary,
+        },
         ..Deployment::new(topology, 1)
     };
-    let expected = on_the_model(async || replies_of_model(deployment, stages).await);
+    let expected = on_the_model(async || replies_of_model(deployment, phases).await);
 
-    for ((event, questions), expected) in stages.iter().zip(expected) {
+    for ((event, questions), expected) in phases.iter().zip(expected) {
         event.bring_about(&servers).await;
         wait_until(&format!("alike replies after {event:?}"), secs(60), async || {
             let differences = differences(&servers, questions, &expected).await;
@@ -202,13 +218,17 @@ async fn assert_alike(topology: Topology, stages: &[Stage]) {
     }
 }
 
-/// For each stage, the replies to all its commands.
-async fn replies_of_model(deployment: Deployment, stages: &[Stage]) -> Vec<Vec<Value>> {
+/// For each phase, the replies to all its commands.
+async fn replies_of_model(deployment: Deployment, phases: &[Phase]) -> Vec<Vec<Value>> {
     let world = RedisWorld::start(deployment, 1);
     let mut all = Vec::new();
-    for (event, questions) in stages {
+    for (event, questions) in phases {
         event.simulate(&world, deployment);
-        sleep(secs(15)).await;
+        sleep(match event {
+            Event::BacklogsExpire => deployment.backlog_ttl,
+            _ => secs(15),
+        })
+        .await;
 
         let mut replies = Vec::new();
         for (role, commands) in *questions {
@@ -276,7 +296,7 @@ impl Event {
             ..Restart::keeping(DataKept::All)
         };
         match self {
-            Self::Nothing => {}
+            Self::Nothing | Self::BacklogsExpire | Self::ReplicaHides => {}
             Self::ReplicaFreezes => _ = world.begin(Fault::Frozen(replica)),
             Self::ReplicaDies => _ = world.begin(Fault::Down(replica, restart)),
             Self::ReplicaLoads => world.end(world.begin(Fault::Down(replica, restart))),
@@ -295,6 +315,12 @@ impl Event {
             (Self::ReplicaDies, _) => Absence::Dead.begin(master, replica).await,
             (Self::ReplicaLoads, _) => Absence::Loading.begin(master, replica).await,
             (Self::ReplicaIsPromoted, _) => replica.query(cmd("REPLICAOF").arg(&["NO", "ONE"])).await,
+            (Self::BacklogsExpire, _) => {
+                for server in [master, replica] {
+                    server.set_config("repl-backlog-ttl", "1").await;
+                }
+            }
+            (Self::ReplicaHides, _) => replica.set_config("replica-announced", "no").await,
             (Self::MasterFills, _) => master.set_config("maxmemory", "1").await,
             (Self::MasterRefusesWait, _) => master.query(cmd("ACL").arg(&["SETUSER", "default", "-wait"])).await,
             (Self::SlotBeginsToMove, Servers::Cluster(cluster)) => {

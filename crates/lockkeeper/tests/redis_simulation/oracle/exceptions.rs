@@ -63,6 +63,7 @@ pub(crate) enum Exception {
     /// "A server restarts or is replaced, and the keeper cannot detect that": `INFO` is refused.
     ServerDoesNotTell,
     /// The same row: the replication ids do not show which of two masters was promoted, as after a restart of one.
+    /// It does not cover a name that lists both.
     MastersLookUnrelated,
     /// "A keeper stays there until its resolver lists the new master."
     LaggingResolver,

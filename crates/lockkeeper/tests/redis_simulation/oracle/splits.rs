@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper_redis_model::{Fault, NodeId, Reply};
+use lockkeeper_redis_model::{Fault, NodeId, Reply, Run};
 
 use super::case::{Case, Overlap, Split};
 use super::exceptions::{CONNECT_INTERVAL, Exception, TIME_TO_CHECK};
@@ -14,6 +14,12 @@ const ONE_LOOKUP: Duration = ms(2_200);
 
 /// The time for "three lookups".
 pub(super) const THREE_LOOKUPS: Duration = ms(6_200);
+
+/// The time from a new process's lookup to its first request.
+const A_MOMENT: Duration = ms(1_500);
+
+/// "A master that has been up for under a minute costs no hold."
+const YOUNG: Duration = secs(61);
 
 /// A keeper "pauses its acquires for four seconds".
 const PAUSE: Duration = secs(4);
@@ -29,7 +35,8 @@ pub(super) fn for_split(overlap: &Overlap<'_>) -> Option<Exception> {
         Setup::HostName if are_related(&split, overlap.from) && are_related(&split, end) => {
             behind_host_name(&split, end)
         }
-        Setup::HostName => (!have_settled(&split, end)).then_some(Exception::MastersLookUnrelated),
+        Setup::HostName if have_settled(&split, end) || has_ignored_a_rival(&split, end) => None,
+        Setup::HostName => Some(Exception::MastersLookUnrelated),
         Setup::Proxy => proxy_hides_the_move(&split, end).then_some(Exception::ProxyKeepsItsAddress),
         _ => None,
     }
@@ -48,7 +55,56 @@ fn are_related(split: &Split<'_>, time: Duration) -> bool {
         ids.last()
     };
     let was_promoted = id(split.new_master, "master_replid2:");
-    was_promoted.is_some() && was_promoted == id(split.old_master, "master_replid:")
+    let [end_of_former, start_of_backlog] =
+        ["second_repl_offset:", "repl_backlog_first_byte_offset:"].map(|name| id(split.new_master, name));
+    was_promoted.is_some()
+        && was_promoted == id(split.old_master, "master_replid:")
+        && end_of_former != start_of_backlog
+}
+
+/// Whether a keeper that could not order the two masters has acquired or kept its lock, although its name listed both.
+fn has_ignored_a_rival(split: &Split<'_>, end: Duration) -> bool {
+    let masters = [split.old_master, split.new_master];
+    let ignores = |case: &Case<'_>, rival: NodeId| {
+        // Any listed server that is silent delays the comparison.
+        let sees_both = |time| {
+            let listed = case.history.answer_of_resolver(case.hold.process, time);
+            let is_reachable = |node: &NodeId| {
+                case.faults_between(*node, time, time + STEP).next().is_none() && !may_hang(case, *node, time)
+            };
+            let is_loading = |run: &Run| masters.contains(&run.node) && (run.started..=run.loaded).contains(&time);
+            masters.iter().all(|master| listed.contains(master))
+                && listed.iter().all(is_reachable)
+                && !case.history.runs.iter().any(is_loading)
+        };
+        let has_seen_both = |start: Duration, end| {
+            let was_restarted = |run: &Run| masters.contains(&run.node) && (start..=end).contains(&run.started);
+            start >= split.promoted
+                && last_stretch(start, end, end.saturating_sub(start + STEP), sees_both)
+                    >= Some(end.saturating_sub(STEP))
+                && !case.history.runs.iter().any(was_restarted)
+        };
+
+        let granted = case.stored();
+        let could_refuse = granted
+            .saturating_sub(2 * ONE_LOOKUP)
+            .max(case.first_contact().saturating_sub(A_MOMENT));
+        let could_give_up = end.saturating_sub(THREE_LOOKUPS + ONE_LOOKUP).max(granted);
+        let has_kept = could_give_up > granted && uptime(case, rival, could_give_up) > YOUNG;
+        !case.was_refused("INFO", Duration::ZERO, end)
+            && (has_seen_both(could_refuse, granted) || (has_kept && has_seen_both(could_give_up, end)))
+    };
+
+    // A keeper on the new master may remember what the ids have once shown.
+    let arrival = split.on_new.first_contact();
+    let knows_nothing = arrival >= split.promoted && !are_related(split, arrival + ONE_LOOKUP);
+    ignores(split.on_old, split.new_master) || (knows_nothing && ignores(split.on_new, split.old_master))
+}
+
+fn uptime(case: &Case<'_>, server: NodeId, time: Duration) -> Duration {
+    let mut runs = case.history.runs.iter();
+    let latest = runs.rfind(|run| run.node == server && run.started <= time);
+    latest.map_or(case.scenario.deployment.uptime + time, |run| time - run.started)
 }
 
 /// Only for as long as neither keeper could know better.

@@ -12,18 +12,18 @@ use crate::fixture::{MASTER, ms, secs};
 
 #[test(paused)]
 async fn no_reported_release_comes_undone_in_a_forced_failover() {
-    let site = replicated();
-    let client = site.connect("").await.unwrap();
+    let model = replicated();
+    let client = model.connect("").await.unwrap();
     let pipeline = async |number: u32| {
         let mutex = client.mutex(format!("deploy:{number}"));
         let hold = mutex.lock().await.unwrap().detach(secs(1_800)).await.unwrap();
         sleep(secs(1) + ms(200) * number).await;
-        site.connect_lazy("").mutex(mutex.name()).release(&hold).await.unwrap();
+        model.connect_lazy("").mutex(mutex.name()).release(&hold).await.unwrap();
         mutex
     };
     let failover = async {
         sleep(secs(1)).await;
-        site.fail_over(site.deployment.sentinels().start);
+        model.fail_over(model.deployment.sentinels().start);
     };
 
     let (mutexes, ()) = tokio::join!(join_all((0..20).map(pipeline)), failover);
@@ -41,24 +41,25 @@ async fn a_release_that_finds_nothing_is_confirmed_too() {
         .map(|it| [(it, false), (it, true)])
         .concat()
     {
-        let site = replicated_without_failover();
+        let model = replicated_without_failover();
         let mutex = || {
-            site.connect_lazy("replicas=1")
+            model
+                .connect_lazy("replicas=1")
                 .mutex("a")
                 .layout(layout)
                 .max_wait(secs(3))
         };
         let hold = mutex().lock().await.unwrap().detach(secs(1_800)).await.unwrap();
         if is_full {
-            site.begin(Fault::OutOfMemory(MASTER));
+            model.begin(Fault::OutOfMemory(MASTER));
         }
-        stall_replica(&site);
+        stall_replica(&model);
 
         for _ in 0..2 {
             assert_matches!(mutex().release(&hold).await, Err(Error::Unconfirmed { .. }));
         }
 
-        site.heal();
+        model.heal();
         sleep(secs(5)).await;
         assert_matches!(mutex().release(&hold).await, Err(Error::Lost { .. }));
     }

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Replicas::{self, Automatic, Off, Strict};
 use super::{assert_unconfirmed, client, fault_times, replicated, replicated_without_failover, stall_replica};
-use crate::fixture::{Client, MASTER, REPLICA, Site, cut, hourly, in_virtual_time, ms, secs, spawn, wait_until};
+use crate::fixture::{Client, MASTER, Model, REPLICA, cut, hourly, in_virtual_time, ms, secs, spawn, wait_until};
 
 #[derive(Clone, Copy, Debug)]
 enum Failure {
@@ -24,38 +24,38 @@ enum Failure {
 impl Failure {
     const ALL: [Self; 3] = [Self::CrashWithLag, Self::CutOff, Self::CutOffWithReset];
 
-    async fn begin(self, site: &Site) {
-        let sentinels: Vec<_> = site.deployment.sentinels().collect();
+    async fn begin(self, model: &Model) {
+        let sentinels: Vec<_> = model.deployment.sentinels().collect();
         match self {
             Self::CrashWithLag => {
-                stall_replica(site);
+                stall_replica(model);
                 sleep(ms(900)).await;
-                site.crash(MASTER);
+                model.crash(MASTER);
             }
             Self::CutOff => {
-                stall_replica(site);
-                site.begin(cut(Cut::Drop, &[MASTER], &sentinels));
+                stall_replica(model);
+                model.begin(cut(Cut::Drop, &[MASTER], &sentinels));
             }
             Self::CutOffWithReset => {
-                site.begin(cut(Cut::Reset, &[MASTER], &[REPLICA]));
-                site.begin(cut(Cut::Drop, &[MASTER], &sentinels));
+                model.begin(cut(Cut::Reset, &[MASTER], &[REPLICA]));
+                model.begin(cut(Cut::Drop, &[MASTER], &sentinels));
             }
         }
     }
 }
 
 /// Waits until the sentinels have promoted the replica, and brings the old master back as its replica.
-async fn finish_failover(site: &Site) {
-    wait_until("the failover", || site.master_for("") == REPLICA).await;
-    site.heal();
-    site.demote(MASTER, REPLICA);
+async fn finish_failover(model: &Model) {
+    wait_until("the failover", || model.master_for("") == REPLICA).await;
+    model.heal();
+    model.demote(MASTER, REPLICA);
 }
 
 /// Kills the master, and lets the sentinels replace it at once.
-async fn replace_master(site: &Site) {
-    site.crash(MASTER);
-    site.fail_over(site.deployment.sentinels().start);
-    finish_failover(site).await;
+async fn replace_master(model: &Model) {
+    model.crash(MASTER);
+    model.fail_over(model.deployment.sentinels().start);
+    finish_failover(model).await;
 }
 
 /// Locks new names with a mix of tries and waiting calls. Returns the guards, and when each was granted.
@@ -72,12 +72,12 @@ async fn lock_rows(client: Client) -> Vec<(MutexGuard, Instant)> {
 /// Counts the guards that a caller has got, and whose lock the failover has lost.
 fn locks_lost(failure: Failure, replicas: Replicas) -> usize {
     in_virtual_time(async {
-        let site = replicated();
-        let callers = [(); 3].map(|()| spawn(lock_rows(site.connect_lazy(replicas.parameter()))));
+        let model = replicated();
+        let callers = [(); 3].map(|()| spawn(lock_rows(model.connect_lazy(replicas.parameter()))));
 
         sleep(ms(fastrand::u64(..3_000))).await;
-        failure.begin(&site).await;
-        finish_failover(&site).await;
+        failure.begin(&model).await;
+        finish_failover(&model).await;
         let failed_over = Instant::now();
 
         let grants: Vec<_> = join_all(callers).await.into_iter().flat_map(Result::unwrap).collect();
@@ -102,23 +102,23 @@ fn a_failover_loses_no_granted_lock(failure: Failure) {
 fn a_master_that_is_cut_off_grants_nothing_to_a_new_idle_or_busy_keeper(failure: Failure) {
     for cut_at in fault_times(20_000..21_000, 70) {
         in_virtual_time(async {
-            let site = replicated_without_failover();
-            let idle = client(&site, Automatic).await;
-            let busy = client(&site, Automatic).await;
+            let model = replicated_without_failover();
+            let idle = client(&model, Automatic).await;
+            let busy = client(&model, Automatic).await;
 
             // The idle keeper has last seen the replica missing, and the busy one has seen it return.
-            let stall = stall_replica(&site);
+            let stall = stall_replica(&model);
             for keeper in [&idle, &busy] {
                 drop(keeper.mutex("before").lock().await.unwrap());
             }
-            site.end(stall);
+            model.end(stall);
             for _ in 0..20 {
                 drop(busy.mutex("before").lock().await.unwrap());
                 sleep(ms(cut_at / 20)).await;
             }
 
-            failure.begin(&site).await;
-            let new = site.connect_lazy("");
+            failure.begin(&model).await;
+            let new = model.connect_lazy("");
             let lock = async |(keeper, name): (&Client, _)| keeper.mutex(name).max_wait(secs(70)).lock().await;
             for result in join_all([(&new, "a"), (&idle, "b"), (&busy, "c")].map(lock)).await {
                 assert_unconfirmed(&result.unwrap_err());
@@ -129,62 +129,62 @@ fn a_master_that_is_cut_off_grants_nothing_to_a_new_idle_or_busy_keeper(failure:
 
 #[test(paused, model = [Automatic, Strict, Off])]
 async fn a_leader_whose_renewals_are_not_confirmed_ends_before_the_next_begins(replicas: Replicas) {
-    let site = replicated_without_failover();
-    let term = client(&site, replicas)
+    let model = replicated_without_failover();
+    let term = client(&model, replicas)
         .await
         .election("leader")
         .campaign()
         .await
         .unwrap();
 
-    Failure::CutOff.begin(&site).await;
+    Failure::CutOff.begin(&model).await;
     sleep(secs(31)).await;
 
     // By now the term has expired on the replica, which the sentinels may promote at any moment.
-    assert!(!site.has(REPLICA, "leader"));
+    assert!(!model.has(REPLICA, "leader"));
     assert_eq!(term.state() == HoldState::Held, replicas == Off);
 }
 
 #[test(paused, model = [(Automatic, 1), (Strict, 1), (Off, 2)])]
 async fn a_job_does_not_run_again_because_its_mark_was_lost((replicas, expected): (Replicas, u32)) {
-    let site = replicated();
+    let model = replicated();
     let runs = AtomicU32::new(0);
-    let job = hourly(&client(&site, replicas).await.keeper, "report");
+    let job = hourly(&client(&model, replicas).await.keeper, "report");
 
     let work = async |_| {
         runs.fetch_add(1, Ordering::Relaxed);
-        stall_replica(&site);
+        stall_replica(&model);
         Ok::<_, Error>(())
     };
     let failover = async {
         wait_until("the run", || runs.load(Ordering::Relaxed) == 1).await;
         sleep(ms(500)).await;
-        replace_master(&site).await;
+        replace_master(&model).await;
     };
     let (outcome, ()) = tokio::join!(job.run(work), failover);
     outcome.unwrap();
     sleep(secs(1)).await;
 
     let again = async |_| Ok::<_, Error>(runs.fetch_add(1, Ordering::Relaxed));
-    let other = site.connect_lazy(replicas.parameter());
+    let other = model.connect_lazy(replicas.parameter());
     hourly(&other, "report").run(again).await.unwrap();
     assert_eq!(runs.load(Ordering::Relaxed), expected);
 }
 
 #[test(paused, model = [Automatic, Strict, Off])]
 async fn a_failover_undoes_neither_a_release_of_permits_nor_a_count_down(replicas: Replicas) {
-    let site = replicated();
-    let client = client(&site, replicas).await;
+    let model = replicated();
+    let client = client(&model, replicas).await;
     let seats = client.counting_semaphore("seats");
     let latch = client.latch("imports");
     seats.try_set_permits(1).await.unwrap();
     seats.acquire().await.unwrap();
     latch.try_set_count(2).await.unwrap();
 
-    stall_replica(&site);
+    stall_replica(&model);
     let failover = async {
         sleep(ms(500)).await;
-        replace_master(&site).await;
+        replace_master(&model).await;
     };
     let (released, counted, ()) = tokio::join!(seats.release(1), latch.count_down(), failover);
 

@@ -15,7 +15,7 @@ use lockkeeper::Error;
 use lockkeeper_redis_model::{Condition, Cut, Deployment, FaultId, History, NodeId, Topology};
 use lockkeeper_testkit::is_thorough;
 
-use crate::fixture::{Client, MASTER, REPLICA, Setup, Site, cut, secs, wait_until};
+use crate::fixture::{Client, MASTER, Model, REPLICA, Setup, cut, secs, wait_until};
 
 /// The URL's `replicas`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,21 +35,21 @@ impl Replicas {
     }
 }
 
-fn replicated() -> Site {
-    Site::new(Setup::Sentinel, 1)
+fn replicated() -> Model {
+    Model::new(Setup::Sentinel, 1)
 }
 
 /// Its sentinels take an hour to replace a master, so a test can watch one that is cut off.
-fn replicated_without_failover() -> Site {
+fn replicated_without_failover() -> Model {
     let deployment = Deployment {
         down_after: secs(3_600),
         ..Deployment::new(Topology::Sentinel, 1)
     };
-    Site::of(Setup::Sentinel, deployment, 1)
+    Model::of(Setup::Sentinel, deployment, 1)
 }
 
-async fn client(site: &Site, replicas: Replicas) -> Client {
-    site.connect(replicas.parameter()).await.unwrap()
+async fn client(model: &Model, replicas: Replicas) -> Client {
+    model.connect(replicas.parameter()).await.unwrap()
 }
 
 /// The times at which a fault begins, `step_ms` apart. Only a thorough run has all, and others have every fifth.
@@ -58,27 +58,27 @@ fn fault_times(range_ms: Range<u64>, step_ms: usize) -> impl Iterator<Item = u64
 }
 
 /// Stops the replica from receiving writes. Neither the master nor the sentinels notice that.
-fn stall_replica(site: &Site) -> FaultId {
-    site.begin(cut(Cut::Drop, &[MASTER], &[REPLICA]))
+fn stall_replica(model: &Model) -> FaultId {
+    model.begin(cut(Cut::Drop, &[MASTER], &[REPLICA]))
 }
 
-fn kill_replica(site: &Site) -> FaultId {
-    site.crash(REPLICA)
+fn kill_replica(model: &Model) -> FaultId {
+    model.crash(REPLICA)
 }
 
 /// Waits until a replica would confirm a write at once.
-async fn wait_for_replica(site: &Site, replica: NodeId) {
+async fn wait_for_replica(model: &Model, replica: NodeId) {
     let is_back = |history: &History| {
         let mut absences = history.spells_of(replica, Condition::Missing);
         absences.all(|absence| absence.ended != Duration::MAX)
     };
-    wait_until("the replica", || site.history(is_back)).await;
+    wait_until("the replica", || model.history(is_back)).await;
 }
 
 /// Loads all scripts, so that no later call is repeated after `NOSCRIPT`.
-async fn load_scripts(site: &Site) {
-    let url = site.url(site.next_process(), "");
-    for load in site.builder().load_scripts(&url).await.unwrap() {
+async fn load_scripts(model: &Model) {
+    let url = model.url(model.next_process(), "");
+    for load in model.builder().load_scripts(&url).await.unwrap() {
         load.result.unwrap();
     }
 }

@@ -6,22 +6,22 @@ use tokio::time::sleep;
 
 use super::Replicas::{Automatic, Strict};
 use super::{client, stall_replica, wait_for_replica};
-use crate::fixture::{MASTER, REPLICA, Setup, Site, ms, secs, soon};
+use crate::fixture::{MASTER, Model, REPLICA, Setup, ms, secs, soon};
 
 #[test(paused)]
 async fn a_keeper_waits_for_no_replica_until_one_is_added() {
     // These servers begin as unrelated masters.
-    let site = Site::of(Setup::Server, Deployment::new(Topology::Quorum, 0), 1);
-    let client = client(&site, Automatic).await;
+    let model = Model::of(Setup::Server, Deployment::new(Topology::Quorum, 0), 1);
+    let client = client(&model, Automatic).await;
     let lock_once = async || client.mutex("name").lock().await?.unlock().await;
 
     lock_once().await.unwrap();
-    assert_eq!(site.count(&client, "WAIT"), 0);
+    assert_eq!(model.count(&client, "WAIT"), 0);
 
-    site.demote(REPLICA, MASTER);
-    wait_for_replica(&site, REPLICA).await;
+    model.demote(REPLICA, MASTER);
+    wait_for_replica(&model, REPLICA).await;
     let locking = async {
-        while site.count(&client, "WAIT") == 0 {
+        while model.count(&client, "WAIT") == 0 {
             lock_once().await.unwrap();
             sleep(ms(100)).await;
         }
@@ -33,8 +33,8 @@ async fn a_keeper_waits_for_no_replica_until_one_is_added() {
 /// nothing, Redis 7.2 and later would confirm them at once, and the guard would outlast the hold on the replica.
 #[test(paused)]
 async fn renewals_after_an_unconfirmed_extension_need_the_replicas_too() {
-    let site = Site::new(Setup::Server, 1);
-    let keeper = client(&site, Strict).await;
+    let model = Model::new(Setup::Server, 1);
+    let keeper = client(&model, Strict).await;
     let lease = Lease::renewed(secs(4));
 
     let mutex = keeper.mutex("mutex").lease(lease).lock().await.unwrap();
@@ -44,7 +44,7 @@ async fn renewals_after_an_unconfirmed_extension_need_the_replicas_too() {
     let permit = keeper.semaphore("permit").permits(1).lease(lease);
     let permit = permit.acquire().await.unwrap();
 
-    stall_replica(&site);
+    stall_replica(&model);
     let long = secs(60);
     let extended = tokio::join!(
         mutex.extend(long),
@@ -71,13 +71,13 @@ async fn renewals_after_an_unconfirmed_extension_need_the_replicas_too() {
 #[test(paused)]
 async fn impatient_callers_are_served_again() {
     for is_replica_silent in [true, false] {
-        let site = Site::new(Setup::Server, 1);
-        let client = client(&site, Automatic).await;
+        let model = Model::new(Setup::Server, 1);
+        let client = client(&model, Automatic).await;
         client.mutex("first").lock().await.unwrap().unlock().await.unwrap();
         if is_replica_silent {
-            site.begin(Fault::Frozen(REPLICA));
+            model.begin(Fault::Frozen(REPLICA));
         } else {
-            site.begin(Fault::SilentConnections(client.process, MASTER));
+            model.begin(Fault::SilentConnections(client.process, MASTER));
         }
 
         let row = || client.mutex(format!("row:{}", fastrand::u64(..))).max_wait(ms(100));

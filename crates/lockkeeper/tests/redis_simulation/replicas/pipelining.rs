@@ -9,9 +9,9 @@ use crate::fixture::{ROUND_TRIP, duration_of, ms, secs, soon, timed};
 
 #[test(paused)]
 async fn an_acquire_travels_with_its_wait_unless_the_name_was_just_busy() {
-    let site = replicated();
-    load_scripts(&site).await;
-    let [holder, rival] = [client(&site, Automatic).await, client(&site, Automatic).await];
+    let model = replicated();
+    load_scripts(&model).await;
+    let [holder, rival] = [client(&model, Automatic).await, client(&model, Automatic).await];
     for keeper in [&holder, &rival] {
         keeper.mutex("warm").lock().await.unwrap().unlock().await.unwrap();
     }
@@ -22,18 +22,18 @@ async fn an_acquire_travels_with_its_wait_unless_the_name_was_just_busy() {
 
     let _held = holder.mutex("held").lock().await.unwrap();
     assert!(rival.mutex("held").try_lock().await.unwrap_err().is_busy());
-    let waits = site.count(&rival, "WAIT");
+    let waits = model.count(&rival, "WAIT");
     assert!(rival.mutex("held").try_lock().await.unwrap_err().is_busy());
     sleep(secs(1)).await;
-    assert_eq!(site.count(&rival, "WAIT"), waits);
+    assert_eq!(model.count(&rival, "WAIT"), waits);
 }
 
 #[test(paused)]
 async fn a_missing_replica_delays_only_the_first_busy_reply() {
-    let site = replicated();
-    let _held = client(&site, Off).await.mutex("held").lock().await.unwrap();
-    let rival = client(&site, Strict).await;
-    stall_replica(&site);
+    let model = replicated();
+    let _held = client(&model, Off).await.mutex("held").lock().await.unwrap();
+    let rival = client(&model, Strict).await;
+    stall_replica(&model);
 
     let mut delays = 0;
     for _ in 0..3 {
@@ -48,11 +48,11 @@ async fn a_missing_replica_delays_only_the_first_busy_reply() {
 /// The lease is so short that its renewals time out before a `WAIT` ends.
 #[test(paused)]
 async fn a_renewal_that_times_out_behind_a_wait_names_the_replicas() {
-    let site = replicated();
-    let holder = client(&site, Strict).await;
+    let model = replicated();
+    let holder = client(&model, Strict).await;
     let guard = holder.mutex("a").lease(Lease::renewed(ms(1_500))).lock().await.unwrap();
 
-    stall_replica(&site);
+    stall_replica(&model);
 
     let LossReason::RenewalFailed(error) = soon("the loss", guard.lost()).await else {
         panic!("{:?}", guard.state());

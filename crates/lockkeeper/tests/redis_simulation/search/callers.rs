@@ -9,21 +9,21 @@ use lockkeeper_redis_model::ProcessId;
 use tokio::time::sleep;
 
 use super::calls::{Detour, Turn};
+use super::context::RunContext;
 use super::scenario::{CALM, Chance, Habit, LAST_FAULT, LAST_UNLOCK};
-use super::stage::Stage;
 use crate::fixture::{Client, secs};
 
 /// Plays one process until the calm, and returns its keeper.
-pub(super) async fn live(stage: Rc<Stage>, process: ProcessId, mut chance: Rng) -> Option<Client> {
-    let habit = stage.scenario.keepers[usize::from(process)];
+pub(super) async fn live(context: Rc<RunContext>, process: ProcessId, mut chance: Rng) -> Option<Client> {
+    let habit = context.scenario.keepers[usize::from(process)];
     let late_start = chance.millis(0..=LAST_FAULT.as_secs() * 1_000);
     if habit == Habit::Newcomer {
         sleep(late_start).await;
     }
 
-    let client = start(&stage, process, chance.one_in(4)).await?;
+    let client = start(&context, process, chance.one_in(4)).await?;
     if habit == Habit::Hasty {
-        serve_requests(&stage, &client, chance).await;
+        serve_requests(&context, &client, chance).await;
         return Some(client);
     }
     if habit == Habit::Unused {
@@ -34,10 +34,10 @@ pub(super) async fn live(stage: Rc<Stage>, process: ProcessId, mut chance: Rng) 
         Habit::Unused | Habit::Newcomer => chance.one_of(&[Habit::Busy, Habit::Holder]),
         habit => habit,
     };
-    let main_calls = take_turns(&stage, &client, main_habit, stage.scenario.names, chance.fork());
+    let main_calls = take_turns(&context, &client, main_habit, context.scenario.names, chance.fork());
     let side_calls = async {
         if habit == Habit::Holder {
-            take_turns(&stage, &client, Habit::Idle, &[&format!("own:{process}")], chance).await;
+            take_turns(&context, &client, Habit::Idle, &[&format!("own:{process}")], chance).await;
         }
     };
     join(main_calls, side_calls).await;
@@ -45,26 +45,26 @@ pub(super) async fn live(stage: Rc<Stage>, process: ProcessId, mut chance: Rng) 
 }
 
 /// A process that fails to connect exits.
-async fn start(stage: &Stage, process: ProcessId, is_lazy: bool) -> Option<Client> {
-    let site = &stage.site;
-    let url = site.url(process, &stage.scenario.parameters());
+async fn start(context: &RunContext, process: ProcessId, is_lazy: bool) -> Option<Client> {
+    let model = &context.model;
+    let url = model.url(process, &context.scenario.parameters());
     let keeper = match is_lazy {
-        true => site.builder().connect_lazy(&url),
-        false => site.builder().connect(&url).await,
+        true => model.builder().connect_lazy(&url),
+        false => model.builder().connect(&url).await,
     };
-    let keeper = keeper.inspect_err(|_| site.kill(process)).ok()?;
+    let keeper = keeper.inspect_err(|_| model.kill(process)).ok()?;
     Some(Client { keeper, process })
 }
 
 /// Calls for a new name each time, and drops half of the calls after a short timeout. Some holds go on beside later calls.
-async fn serve_requests(stage: &Stage, client: &Client, mut chance: Rng) {
-    let site = &stage.site;
+async fn serve_requests(context: &RunContext, client: &Client, mut chance: Rng) {
+    let model = &context.model;
     let mut turns = Vec::new();
-    let mut start = site.now();
+    let mut start = model.now();
     while start < CALM {
         let is_long = chance.bool();
         let turn = Turn {
-            name: format!("{{{}}}:{}:{}", stage.scenario.names[0], client.process, turns.len()),
+            name: format!("{{{}}}:{}:{}", context.scenario.names[0], client.process, turns.len()),
             reads: false,
             max_wait: secs(10),
             cancel_after: if chance.bool() {
@@ -77,25 +77,25 @@ async fn serve_requests(stage: &Stage, client: &Client, mut chance: Rng) {
             detour: None,
         };
         turns.push(async move {
-            sleep(start - site.now()).await;
-            drop(stage.take_turn(client, &turn).await);
+            sleep(start - model.now()).await;
+            drop(context.take_turn(client, &turn).await);
         });
         start += chance.millis(1_500..=3_200);
     }
     join_all(turns).await;
 }
 
-async fn take_turns(stage: &Stage, client: &Client, habit: Habit, names: &[&str], mut chance: Rng) {
-    let site = &stage.site;
-    while site.now() < CALM {
-        let turn = random_turn(habit, names, LAST_UNLOCK - site.now(), &mut chance);
-        drop(stage.take_turn(client, &turn).await);
+async fn take_turns(context: &RunContext, client: &Client, habit: Habit, names: &[&str], mut chance: Rng) {
+    let model = &context.model;
+    while model.now() < CALM {
+        let turn = random_turn(habit, names, LAST_UNLOCK - model.now(), &mut chance);
+        drop(context.take_turn(client, &turn).await);
 
         let pause = chance.millis(match habit {
             Habit::Idle => 1_000..=15_000,
             _ => 50..=2_000,
         });
-        sleep(pause.min(CALM.saturating_sub(site.now()))).await;
+        sleep(pause.min(CALM.saturating_sub(model.now()))).await;
     }
 }
 

@@ -7,30 +7,30 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use fastrand::Rng;
-use lockkeeper_redis_model::{Cut, DataKept, Fault, Host, NodeId, ProcessId, Restart, Step, Topology};
+use lockkeeper_redis_model::{Cut, DataKept, Fault, Host, NodeId, ProcessId, ReplicaKind, Restart, Step, Topology};
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
+use super::context::RunContext;
 use super::plan::{Kind, Span, random_plan};
 use super::scenario::{CALM, Chance, Confirmation, LAST_FAULT};
-use super::stage::Stage;
 use crate::fixture::{Setup, ms, secs};
 
 /// Starts all incidents of a run. Returns at the calm, when they have ended.
-pub(super) async fn inject(stage: &Rc<Stage>, mut chance: Rng) {
-    let plan = random_plan(stage.scenario.setup, &mut chance);
+pub(super) async fn inject(context: &Rc<RunContext>, mut chance: Rng) {
+    let plan = random_plan(context.scenario.setup, &mut chance);
     sleep(chance.millis(0..=12_000)).await;
     for (kind, span) in plan {
-        aim(stage, &mut chance).await;
-        if stage.site.now() >= LAST_FAULT {
+        aim(context, &mut chance).await;
+        if context.model.now() >= LAST_FAULT {
             break;
         }
 
         let details = chance.fork();
         let strike = |kind, length, is_lasting| {
-            let (stage, chance) = (Rc::clone(stage), details.clone());
+            let (context, chance) = (Rc::clone(context), details.clone());
             Incident {
-                stage,
+                context,
                 chance,
                 length,
                 is_lasting,
@@ -43,9 +43,9 @@ pub(super) async fn inject(stage: &Rc<Stage>, mut chance: Rng) {
             let length = chance.millis(1_000..=2_000);
             strike(chance.one_of(&[kind, Kind::LoseReplica]), length, false);
             sleep(length + chance.millis(1..=500)).await;
-            aim(stage, &mut chance).await;
+            aim(context, &mut chance).await;
         }
-        let length = span.random_length(&mut chance).min(CALM - stage.site.now());
+        let length = span.random_length(&mut chance).min(CALM - context.model.now());
         strike(kind, length, span == Span::Lasting);
 
         let gap = match chance.u8(..4) {
@@ -55,11 +55,11 @@ pub(super) async fn inject(stage: &Rc<Stage>, mut chance: Rng) {
         };
         sleep(gap).await;
     }
-    sleep((CALM + ms(1)).saturating_sub(stage.site.now())).await;
+    sleep((CALM + ms(1)).saturating_sub(context.model.now())).await;
 }
 
 /// Mostly waits for the next step of a server.
-async fn aim(stage: &Stage, chance: &mut Rng) {
+async fn aim(context: &RunContext, chance: &mut Rng) {
     if !chance.one_in(4) {
         let step = chance.one_of(&[
             Step::Write,
@@ -69,12 +69,13 @@ async fn aim(stage: &Stage, chance: &mut Rng) {
             Step::Wait,
             Step::Accept,
         ]);
-        drop(timeout(ms(1_500), stage.site.next(step)).await);
+        drop(timeout(ms(1_500), context.model.next(step)).await);
     }
 }
 
+#[derive(Clone)]
 struct Incident {
-    stage: Rc<Stage>,
+    context: Rc<RunContext>,
     chance: Rng,
     length: Duration,
     /// Whether the loss of one node outlasts the calm, if locks should go on without that node.
@@ -83,11 +84,11 @@ struct Incident {
 
 impl Incident {
     fn strike(&mut self, kind: Kind) {
-        let stage = Rc::clone(&self.stage);
-        let name = self.chance.one_of(stage.scenario.names);
+        let context = Rc::clone(&self.context);
+        let name = self.chance.one_of(context.scenario.names);
         let master = self.master_for(name);
         let node = self.any_node(master);
-        let process = self.chance.u8(stage.processes());
+        let process = self.chance.u8(context.processes());
 
         match kind {
             Kind::IsolateMaster => self.isolate(master),
@@ -102,17 +103,18 @@ impl Incident {
             Kind::Silence => self.begin(Fault::SilentConnections(process, node)),
             Kind::CloseIdle => self.close_idle(),
             Kind::FlushScripts => self.flush_scripts(master),
-            Kind::KillClients => stage.site.kill_clients(node),
+            Kind::KillClients => context.model.kill_clients(node),
             Kind::KillKeeper => {
-                stage.site.kill(process);
-                stage.tasks.borrow()[usize::from(process)].abort();
+                context.model.kill(process);
+                context.tasks.borrow()[usize::from(process)].abort();
             }
             Kind::FailOver => self.fail_over(master),
+            Kind::PromoteFreshCopy => self.promote_fresh_copy(master),
             Kind::MoveSlot => {
                 let target = self.any_server();
-                stage.site.move_slot(name, target, self.chance.millis(4..=1_000));
+                context.model.move_slot(name, target, self.chance.millis(4..=1_000));
             }
-            Kind::DemoteFormerMasters => demote_former_masters(&stage),
+            Kind::DemoteFormerMasters => demote_former_masters(&context),
             Kind::MisleadResolver => {
                 let answer = self.some_servers();
                 self.begin(Fault::ResolverSays(process, answer));
@@ -123,45 +125,45 @@ impl Incident {
 
     /// Starts a fault that ends with the incident.
     fn begin(&self, fault: Fault) {
-        let id = self.stage.site.begin(fault);
-        self.after(self.length, move |stage| stage.site.end(id));
+        let id = self.context.model.begin(fault);
+        self.after(self.length, move |context| context.model.end(id));
     }
 
     /// Like `begin`, for the loss of one node.
     fn begin_loss(&self, fault: Fault) {
-        let scenario = &self.stage.scenario;
+        let scenario = &self.context.scenario;
         let has_spare =
             scenario.setup == Setup::Quorum || (scenario.setup.has_voters() && scenario.deployment.replicas > 0);
         let may_last = has_spare && scenario.confirmation != Confirmation::Strict;
-        if may_last && self.is_lasting && self.stage.lasting_fault.get().is_none() {
-            self.stage.lasting_fault.set(Some(self.stage.site.begin(fault)));
+        if may_last && self.is_lasting && self.context.lasting_fault.get().is_none() {
+            self.context.lasting_fault.set(Some(self.context.model.begin(fault)));
         } else {
             self.begin(fault);
         }
     }
 
-    fn after(&self, delay: Duration, act: impl FnOnce(&Stage) + 'static) {
-        let stage = Rc::clone(&self.stage);
+    fn after(&self, delay: Duration, act: impl FnOnce(&RunContext) + 'static) {
+        let context = Rc::clone(&self.context);
         spawn_local(async move {
             sleep(delay).await;
-            act(&stage);
+            act(&context);
         });
     }
 
     fn master_for(&mut self, name: &str) -> NodeId {
-        match self.stage.scenario.setup {
+        match self.context.scenario.setup {
             Setup::Quorum => self.any_server(),
-            _ => self.stage.site.master_for(name),
+            _ => self.context.model.master_for(name),
         }
     }
 
     fn any_server(&mut self) -> NodeId {
-        self.chance.usize(self.stage.scenario.deployment.servers())
+        self.chance.usize(self.context.scenario.deployment.servers())
     }
 
     /// One or two servers.
     fn some_servers(&mut self) -> Vec<NodeId> {
-        let mut servers: Vec<_> = self.stage.scenario.deployment.servers().collect();
+        let mut servers: Vec<_> = self.context.scenario.deployment.servers().collect();
         self.chance.shuffle(&mut servers);
         servers.truncate(self.chance.one_of(&[1, 1, 2]));
         servers
@@ -171,13 +173,13 @@ impl Incident {
     fn any_node(&mut self, master: NodeId) -> NodeId {
         match self.chance.u8(..5) {
             0 => self.replica_of(master).unwrap_or(master),
-            1 => self.chance.usize(self.stage.scenario.deployment.nodes()),
+            1 => self.chance.usize(self.context.scenario.deployment.nodes()),
             _ => master,
         }
     }
 
     fn replica_of(&mut self, master: NodeId) -> Option<NodeId> {
-        let deployment = self.stage.scenario.deployment;
+        let deployment = self.context.scenario.deployment;
         let shard = deployment
             .servers()
             .filter(|server| deployment.shard_of(*server) == deployment.shard_of(master));
@@ -200,14 +202,19 @@ impl Incident {
     }
 
     fn nodes(&self) -> impl Iterator<Item = Host> + use<> {
-        self.stage.scenario.deployment.nodes().map(Host::Node)
+        self.context.scenario.deployment.nodes().map(Host::Node)
     }
 
     fn isolate(&mut self, master: NodeId) {
         let mut inside = vec![Host::Node(master)];
         if self.chance.bool() {
-            inside.extend(self.stage.processes().filter(|_| self.chance.bool()).map(Host::Process));
-            let sentinel = self.chance.choice(self.stage.scenario.deployment.sentinels());
+            inside.extend(
+                self.context
+                    .processes()
+                    .filter(|_| self.chance.bool())
+                    .map(Host::Process),
+            );
+            let sentinel = self.chance.choice(self.context.scenario.deployment.sentinels());
             inside.extend(sentinel.filter(|_| self.chance.one_in(3)).map(Host::Node));
         }
 
@@ -248,17 +255,19 @@ impl Incident {
     }
 
     fn split_at_random(&mut self) {
-        let hosts = self.nodes().chain(self.stage.processes().map(Host::Process));
+        let hosts = self.nodes().chain(self.context.processes().map(Host::Process));
         let (one, other) = hosts.partition(|_| self.chance.bool());
         let fault = self.partition(one, other);
         self.begin(fault);
     }
 
     fn crash(&mut self, node: NodeId) {
-        let deployment = self.stage.scenario.deployment;
+        let deployment = self.context.scenario.deployment;
         let is_server = deployment.servers().contains(&node);
         let restart = Restart {
             data: self.chance.one_of(&[DataKept::All, DataKept::Older, DataKept::Nothing]),
+            has_snapshot: self.chance.one_in(3),
+            forgets_master: false,
             is_silent: self.chance.one_in(3),
             loading: if is_server && self.chance.one_in(3) {
                 self.chance.millis(100..=5_000)
@@ -277,7 +286,7 @@ impl Incident {
 
     /// An ACL is usually the same on all nodes.
     fn refuse(&mut self) {
-        let deployment = self.stage.scenario.deployment;
+        let deployment = self.context.scenario.deployment;
         let of_voters: &[_] = match deployment.topology {
             Topology::Sentinel => &["SENTINEL REPLICAS", "SENTINEL SENTINELS"],
             Topology::Cluster => &["CLUSTER NODES"],
@@ -299,7 +308,7 @@ impl Incident {
         };
 
         if self.chance.one_in(3) {
-            self.length = CALM - self.stage.site.now();
+            self.length = CALM - self.context.model.now();
         }
         for node in deployment.nodes() {
             self.begin(Fault::Refuses(node, command));
@@ -309,35 +318,66 @@ impl Incident {
     fn flush_scripts(&mut self, server: NodeId) {
         let mut delay = Duration::ZERO;
         while delay < self.length {
-            self.after(delay, move |stage| stage.site.flush_scripts(server));
+            self.after(delay, move |context| context.model.flush_scripts(server));
             delay += self.chance.millis(200..=2_000);
         }
     }
 
     /// A server's `timeout` is a setting, so it lasts.
     fn close_idle(&mut self) {
-        self.length = CALM - self.stage.site.now();
+        self.length = CALM - self.context.model.now();
         let timeout = secs(self.chance.u64(1..=8));
-        for server in self.stage.scenario.deployment.servers() {
+        for server in self.context.scenario.deployment.servers() {
             self.begin(Fault::ClosesIdle(server, timeout));
         }
     }
 
     fn fail_over(&mut self, master: NodeId) {
-        let stage = Rc::clone(&self.stage);
-        let site = &stage.site;
+        let context = Rc::clone(&self.context);
+        let model = &context.model;
         let Some(replica) = self.replica_of(master) else { return };
 
-        match stage.scenario.deployment.topology {
-            Topology::Sentinel => site.fail_over(self.chance.usize(stage.scenario.deployment.sentinels())),
-            Topology::Cluster => site.fail_over(replica),
-            _ if site.master_of(replica).is_none() || !site.is_running(replica) => {}
+        match context.scenario.deployment.topology {
+            Topology::Sentinel => model.fail_over(self.chance.usize(context.scenario.deployment.sentinels())),
+            Topology::Cluster => model.fail_over(replica),
+            _ if model.master_of(replica).is_none() || !model.is_running(replica) => {}
             _ => {
-                site.promote(replica);
-                let delay = self.chance.millis(0..=3_000);
-                self.after(delay, point_at_master);
+                model.promote(replica);
+                self.announce_promotion();
             }
         }
+    }
+
+    /// A name may list all servers for the length of the incident, as a headless Service does.
+    fn announce_promotion(&mut self) {
+        let delay = self.chance.millis(0..=3_000).min(self.length);
+        if self.context.scenario.setup == Setup::HostName && self.chance.one_in(3) {
+            let mut servers: Vec<_> = self.context.scenario.deployment.servers().collect();
+            self.chance.shuffle(&mut servers);
+            self.after(delay, move |context| context.model.point_name(&servers));
+            self.after(self.length, point_at_master);
+        } else {
+            self.after(delay, point_at_master);
+        }
+    }
+
+    /// A migration: a new replica is promoted as soon as it has its copy.
+    fn promote_fresh_copy(&mut self, master: NodeId) {
+        let Some(replica) = self.replica_of(master) else { return };
+        let model = &self.context.model;
+        model.end(model.begin(Fault::Down(replica, Restart::keeping(DataKept::Nothing))));
+
+        let mut incident = self.clone();
+        spawn_local(async move {
+            let context = Rc::clone(&incident.context);
+            let model = &context.model;
+            let has_copy = timeout(secs(7), model.next(Step::FullCopy)).await.is_ok();
+            if has_copy && model.now() < LAST_FAULT && model.master_of(replica).is_some() && model.is_running(replica) {
+                incident.length = incident.length.min(CALM - model.now());
+                model.promote(replica);
+                incident.announce_promotion();
+            }
+        });
     }
 
     /// Points the name elsewhere for the length of the incident: steadily, or in turn with the master.
@@ -352,29 +392,30 @@ impl Incident {
         let mut start = Duration::ZERO;
         while start < self.length {
             let servers = servers.clone();
-            self.after(start, move |stage| stage.site.point_name(&servers));
+            self.after(start, move |context| context.model.point_name(&servers));
             self.after((start + period).min(self.length), point_at_master);
             start += 2 * period;
         }
     }
 }
 
-fn point_at_master(stage: &Stage) {
-    let master = stage.site.master_for("");
-    match stage.scenario.setup {
-        Setup::HostName => stage.site.point_name(&[master]),
-        _ => stage.site.point_proxy(master),
+fn point_at_master(context: &RunContext) {
+    let master = context.model.master_for("");
+    match context.scenario.setup {
+        Setup::HostName => context.model.point_name(&[master]),
+        _ => context.model.point_proxy(master),
     }
 }
 
 /// Makes all other servers follow the latest master, where no sentinel or cluster does that.
-pub(super) fn demote_former_masters(stage: &Stage) {
-    let master = stage.site.master_for("");
-    if stage.scenario.deployment.topology == Topology::Standalone {
-        for server in stage.scenario.deployment.servers().filter(|server| *server != master) {
-            if stage.site.master_of(server) != Some(master) {
-                stage.site.demote(server, master);
-            }
+pub(super) fn demote_former_masters(context: &RunContext) {
+    let master = context.model.master_for("");
+    let deployment = context.scenario.deployment;
+    for server in deployment.servers().filter(|server| *server != master) {
+        let is_left_alone =
+            deployment.topology == Topology::Standalone || deployment.kind_of(server) == ReplicaKind::Tool;
+        if is_left_alone && context.model.master_of(server) != Some(master) {
+            context.model.demote(server, master);
         }
     }
 }

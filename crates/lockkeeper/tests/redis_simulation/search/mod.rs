@@ -12,12 +12,12 @@
 
 mod callers;
 pub(crate) mod calls;
+mod context;
 mod incidents;
 mod plan;
 mod recovery;
 mod run;
 pub(crate) mod scenario;
-mod stage;
 mod tally;
 
 use std::ops::Range;

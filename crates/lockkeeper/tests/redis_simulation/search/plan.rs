@@ -26,6 +26,7 @@ pub(super) enum Kind {
     KillClients,
     KillKeeper,
     FailOver,
+    PromoteFreshCopy,
     MoveSlot,
     DemoteFormerMasters,
     MisleadResolver,
@@ -108,7 +109,8 @@ pub(super) fn random_plan(setup: Setup, chance: &mut Rng) -> Vec<(Kind, Span)> {
     if setup.has_voters() && chance.bool() {
         plan.insert(chance.usize(..=plan.len()), (Kind::IsolateMaster, Span::Long));
     } else if matches!(setup, Setup::HostName | Setup::Proxy) && !chance.one_in(4) {
-        plan.insert(chance.usize(..2), (Kind::FailOver, Span::Any));
+        let kind = chance.one_of(&[Kind::FailOver, Kind::FailOver, Kind::FailOver, Kind::PromoteFreshCopy]);
+        plan.insert(chance.usize(..2), (kind, Span::Any));
     }
     if chance.bool() {
         let kind = match setup.has_voters() {

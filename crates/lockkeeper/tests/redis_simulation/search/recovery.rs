@@ -4,17 +4,20 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use lockkeeper_redis_model::{History, NodeId, Request};
+use lockkeeper_redis_model::{History, NodeId, Request, Topology};
 use tokio::time::sleep;
 
 use super::calls::Turn;
+use super::context::RunContext;
 use super::incidents::demote_former_masters;
-use super::stage::Stage;
 use crate::fixture::{Client, secs};
 use crate::oracle::{self, Finding};
 
 /// The time for a failover or a quorum's quarantine, and for the leases and queue entries that a fault has left.
 const LOCKS_WITHIN: Duration = secs(90);
+
+/// The time in which the sentinels notice a failure, and try a failover.
+const FAILOVER_TAKES: Duration = secs(10);
 
 /// By then a keeper has stopped polling the slot map, and has closed its spare connections.
 const SETTLES_WITHIN: Duration = secs(21);
@@ -32,45 +35,57 @@ const ROUND_TRIPS_PER_SERVER: usize = 3;
 const ROUND_TRIPS_PER_SENTINEL: usize = 3 * (WATCHED_SECONDS + 1) + 2;
 
 /// Fails with the first thing that has not recovered.
-pub(super) async fn check(stage: &Stage, clients: &[Client]) -> Result<(), Finding> {
-    if stage.lasting_fault.get().is_some() {
+pub(super) async fn check(context: &RunContext, clients: &[Client]) -> Result<(), Finding> {
+    if context.lasting_fault.get().is_some() {
+        wait_for_sentinels(context).await;
         // A former master may still have the shared names. These are on the same masters, but have never been locked.
         let unused_name = |client: &Client, name: &str| format!("{{{name}}}:{}", client.process);
-        let locked = lock_all(stage, clients, "beside a node that stays lost", unused_name).await;
+        let locked = lock_all(context, clients, "beside a node that stays lost", unused_name).await;
 
         // Failovers in quick succession can leave the servers themselves without a master.
-        let has_master = |name: &&str| stage.site.master_of(stage.site.master_for(name)).is_none();
-        if stage.scenario.names.iter().all(has_master) {
+        let has_master = |name: &&str| context.model.master_of(context.model.master_for(name)).is_none();
+        if context.scenario.names.iter().all(has_master) {
             locked?;
         }
     }
 
-    stage.site.heal();
-    demote_former_masters(stage);
-    lock_all(stage, clients, "after all faults", |_, name| name.to_owned()).await?;
+    context.model.heal();
+    wait_for_sentinels(context).await;
+    demote_former_masters(context);
+    lock_all(context, clients, "after all faults", |_, name| name.to_owned()).await?;
 
     // A keeper may notice only with its next process record that a node has moved, and then polls for a while.
-    match watch_idle(stage, clients).await {
-        Err(_) => watch_idle(stage, clients).await,
+    match watch_idle(context, clients).await {
+        Err(_) => watch_idle(context, clients).await,
         settled => settled,
     }
 }
 
-async fn watch_idle(stage: &Stage, clients: &[Client]) -> Result<(), Finding> {
+/// After a failed attempt, they leave even a dead master in place for minutes.
+async fn wait_for_sentinels(context: &RunContext) {
+    let model = &context.model;
+    if context.scenario.setup.topology() == Topology::Sentinel {
+        sleep(FAILOVER_TAKES).await;
+        sleep(model.failover_pause()).await;
+        sleep(FAILOVER_TAKES).await;
+    }
+}
+
+async fn watch_idle(context: &RunContext, clients: &[Client]) -> Result<(), Finding> {
     sleep(SETTLES_WITHIN).await;
-    let since = stage.site.now();
+    let since = context.model.now();
     sleep(WATCHED_FOR).await;
-    clients.iter().try_for_each(|client| check_idle(stage, client, since))
+    clients.iter().try_for_each(|client| check_idle(context, client, since))
 }
 
 async fn lock_all(
-    stage: &Stage,
+    context: &RunContext,
     clients: &[Client],
     when: &str,
     name_for: fn(&Client, &str) -> String,
 ) -> Result<(), Finding> {
     let lock_each = async |client: &Client| {
-        for name in stage.scenario.names {
+        for name in context.scenario.names {
             let turn = Turn {
                 name: name_for(client, name),
                 reads: false,
@@ -80,11 +95,11 @@ async fn lock_all(
                 unlocks: true,
                 detour: None,
             };
-            let taken = stage.take_turn(client, &turn).await;
+            let taken = context.take_turn(client, &turn).await;
             if let Err(why) = taken {
                 let what = format!("{when}, keeper {} does not get {:?}: {why}", client.process, turn.name);
-                let judge = |history: &History| oracle::judge_lockout(&stage.scenario, history, what);
-                return Err(stage.site.history(judge));
+                let judge = |history: &History| oracle::judge_lockout(&context.scenario, history, what);
+                return Err(context.model.history(judge));
             }
         }
         Ok(())
@@ -92,12 +107,12 @@ async fn lock_all(
     try_join_all(clients.iter().map(lock_each)).await.map(drop)
 }
 
-fn check_idle(stage: &Stage, client: &Client, since: Duration) -> Result<(), Finding> {
+fn check_idle(context: &RunContext, client: &Client, since: Duration) -> Result<(), Finding> {
     let process = client.process;
-    let deployment = stage.scenario.deployment;
+    let deployment = context.scenario.deployment;
     let count_round_trips = |node: NodeId| {
         let is_counted = |request: &&Request| request.process == process && request.node == node;
-        stage.site.history(|history| {
+        context.model.history(|history| {
             let recent = history
                 .requests
                 .iter()
@@ -108,7 +123,7 @@ fn check_idle(stage: &Stage, client: &Client, since: Duration) -> Result<(), Fin
         })
     };
 
-    for (node, connections) in stage.site.open_connections(process).into_iter().enumerate() {
+    for (node, connections) in context.model.open_connections(process).into_iter().enumerate() {
         let (most_connections, most_round_trips) = match deployment.sentinels().contains(&node) {
             true => (1, ROUND_TRIPS_PER_SENTINEL),
             false => (CONNECTIONS_PER_SERVER, ROUND_TRIPS_PER_SERVER),

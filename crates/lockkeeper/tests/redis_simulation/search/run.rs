@@ -7,8 +7,8 @@ use fastrand::Rng;
 use futures_util::future::{join, join_all};
 use tokio::task::spawn_local;
 
+use super::context::RunContext;
 use super::scenario::{Chance, Scenario};
-use super::stage::Stage;
 use super::{callers, incidents, recovery};
 use crate::fixture::story::{Detail, tell};
 use crate::fixture::{Client, in_virtual_time, ms, panics};
@@ -43,14 +43,14 @@ pub(super) fn run(seed: u64, story: Option<Detail>) -> Outcome {
     let panics_before = panics();
 
     in_virtual_time(async {
-        let stage = Rc::new(Stage::new(scenario.clone(), seed));
-        let clients = play(&stage, chance).await;
-        let recovered = recovery::check(&stage, &clients).await;
+        let context = Rc::new(RunContext::new(scenario.clone(), seed));
+        let clients = play(&context, chance).await;
+        let recovered = recovery::check(&context, &clients).await;
 
-        let holds = stage.journal.holds.take();
-        let undone = stage.journal.undone.take();
-        let mut findings = stage
-            .site
+        let holds = context.journal.holds.take();
+        let undone = context.journal.undone.take();
+        let mut findings = context
+            .model
             .history(|history| oracle::judge(&scenario, history, &holds, &undone));
         findings.extend(recovered.err());
         if panics() > panics_before {
@@ -58,13 +58,13 @@ pub(super) fn run(seed: u64, story: Option<Detail>) -> Outcome {
         }
 
         let tell = |detail| {
-            stage
-                .site
-                .history(|history| tell(history, stage.journal.lines.take(), detail))
+            context
+                .model
+                .history(|history| tell(history, context.journal.lines.take(), detail))
         };
         Outcome {
             story: story.map(tell).unwrap_or_default(),
-            length: stage.site.now(),
+            length: context.model.now(),
             holds: holds.len(),
             findings,
             scenario,
@@ -73,20 +73,20 @@ pub(super) fn run(seed: u64, story: Option<Detail>) -> Outcome {
 }
 
 /// Runs the callers and the faults until the calm. Returns the keepers whose processes still run.
-async fn play(stage: &Rc<Stage>, mut chance: Rng) -> Vec<Client> {
+async fn play(context: &Rc<RunContext>, mut chance: Rng) -> Vec<Client> {
     let mut processes = Vec::new();
-    for process in stage.processes() {
-        for node in stage.scenario.deployment.nodes() {
-            stage
-                .site
+    for process in context.processes() {
+        for node in context.scenario.deployment.nodes() {
+            context
+                .model
                 .set_latency(process, node, ms(chance.one_of(&[1, 1, 2, 3, 10])));
         }
 
-        let task = spawn_local(callers::live(Rc::clone(stage), process, chance.fork()));
-        stage.tasks.borrow_mut().push(task.abort_handle());
+        let task = spawn_local(callers::live(Rc::clone(context), process, chance.fork()));
+        context.tasks.borrow_mut().push(task.abort_handle());
         processes.push(task);
     }
 
-    let (clients, ()) = join(join_all(processes), incidents::inject(stage, chance)).await;
+    let (clients, ()) = join(join_all(processes), incidents::inject(context, chance)).await;
     clients.into_iter().filter_map(Result::ok).flatten().collect()
 }

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use fastrand::Rng;
-use lockkeeper_redis_model::{Deployment, Release};
+use lockkeeper_redis_model::{Deployment, Release, ReplicaKind, Topology};
 
 use crate::fixture::{Setup, ms, secs};
 
@@ -121,6 +121,15 @@ impl Scenario {
                 chance.millis(0..=40_000)
             } else {
                 secs(86_400)
+            },
+            failover_timeout: secs(chance.one_of(&[180, 180, 30, 5])),
+            backlog_ttl: secs(chance.one_of(&[3_600, 3_600, 3])),
+            requires_full_coverage: chance.bool(),
+            last_replica: match chance.u8(..6) {
+                _ if setup.topology() != Topology::Sentinel => ReplicaKind::Ordinary,
+                0 => ReplicaKind::Hidden,
+                1..=3 if replicas > 1 => ReplicaKind::Tool,
+                _ => ReplicaKind::Ordinary,
             },
             ..Deployment::new(setup.topology(), replicas)
         };

@@ -7,59 +7,59 @@ use lockkeeper_redis_model::{Entrance, Fault, Step};
 use tokio::time::{sleep, timeout};
 
 use super::{SENTINELS, subscribed_keeper};
-use crate::fixture::{Client, MASTER, SOON, Setup, Site, ms, secs, soon};
+use crate::fixture::{Client, MASTER, Model, SOON, Setup, ms, secs, soon};
 
 const SENTINEL: usize = SENTINELS[0];
 
-fn behind_one_sentinel() -> Site {
-    let site = Site::new(Setup::SentinelService, 1);
-    site.point_service(SENTINEL);
-    site
+fn behind_one_sentinel() -> Model {
+    let model = Model::new(Setup::SentinelService, 1);
+    model.point_service(SENTINEL);
+    model
 }
 
-fn forget_connections(site: &Site, client: &Client) {
+fn forget_connections(model: &Model, client: &Client) {
     for node in [MASTER, SENTINEL] {
-        site.begin(Fault::SilentConnections(client.process, node));
+        model.begin(Fault::SilentConnections(client.process, node));
     }
 }
 
 #[test(paused)]
 async fn a_sentinel_that_pauses_as_the_master_dies_gets_no_connection() {
-    let site = behind_one_sentinel();
-    let client = subscribed_keeper(&site).await;
+    let model = behind_one_sentinel();
+    let client = subscribed_keeper(&model).await;
     let _renewed = client.mutex("held").lock().await.unwrap();
-    let before = site.attempts(&client, Entrance::SentinelService);
+    let before = model.attempts(&client, Entrance::SentinelService);
 
-    site.begin(Fault::Frozen(SENTINEL));
-    site.crash(MASTER);
+    model.begin(Fault::Frozen(SENTINEL));
+    model.crash(MASTER);
     drop(client.mutex("free").max_wait(ms(600)).lock().await.unwrap_err());
 
-    assert_eq!(site.attempts(&client, Entrance::SentinelService), before);
+    assert_eq!(model.attempts(&client, Entrance::SentinelService), before);
 }
 
 #[test(paused)]
 async fn a_healthy_failover_opens_no_connection_to_a_sentinel() {
-    let site = behind_one_sentinel();
-    let client = subscribed_keeper(&site).await;
+    let model = behind_one_sentinel();
+    let client = subscribed_keeper(&model).await;
     let guard = client.mutex("held").lock().await.unwrap();
-    let before = site.attempts(&client, Entrance::SentinelService);
+    let before = model.attempts(&client, Entrance::SentinelService);
 
-    site.crash(MASTER);
+    model.crash(MASTER);
     drop(client.mutex("free").max_wait(3 * SOON).lock().await.unwrap());
     drop(guard);
 
-    assert_eq!(site.attempts(&client, Entrance::SentinelService), before);
+    assert_eq!(model.attempts(&client, Entrance::SentinelService), before);
 }
 
 /// The keeper has just asked the sentinel, so it needs as long as possible to find that connection dead.
 #[test(paused)]
 async fn a_short_lease_survives_a_nat_that_forgets_all_connections() {
     let lease = secs(3);
-    let site = behind_one_sentinel();
-    let client = subscribed_keeper(&site).await;
+    let model = behind_one_sentinel();
+    let client = subscribed_keeper(&model).await;
     let guard = client.mutex("held").lease(Lease::renewed(lease)).lock().await.unwrap();
 
-    forget_connections(&site, &client);
+    forget_connections(&model, &client);
 
     let lost = timeout(lease, guard.lost()).await;
     assert!(lost.is_err(), "{lost:?}");
@@ -67,11 +67,11 @@ async fn a_short_lease_survives_a_nat_that_forgets_all_connections() {
 
 #[test(paused)]
 async fn a_try_succeeds_right_after_a_nat_has_forgotten_all_connections() {
-    let site = behind_one_sentinel();
-    let client = subscribed_keeper(&site).await;
+    let model = behind_one_sentinel();
+    let client = subscribed_keeper(&model).await;
     let _held = client.mutex("held").lock().await.unwrap();
 
-    forget_connections(&site, &client);
+    forget_connections(&model, &client);
 
     drop(client.mutex("free").try_lock().await.unwrap());
 }
@@ -79,12 +79,12 @@ async fn a_try_succeeds_right_after_a_nat_has_forgotten_all_connections() {
 /// Without this caller, the next attempt would begin five seconds after the one that hangs.
 #[test(paused)]
 async fn a_caller_does_not_wait_for_an_attempt_that_hangs() {
-    let site = behind_one_sentinel();
-    let client = site.connect_lazy("connect-timeout=1m");
-    soon("the first attempt", site.next(Step::Accept)).await;
-    site.begin(Fault::SilentConnections(client.process, SENTINEL));
+    let model = behind_one_sentinel();
+    let client = model.connect_lazy("connect-timeout=1m");
+    soon("the first attempt", model.next(Step::Accept)).await;
+    model.begin(Fault::SilentConnections(client.process, SENTINEL));
     sleep(ms(500)).await;
-    assert_eq!(site.count(&client, "HELLO"), 0);
+    assert_eq!(model.count(&client, "HELLO"), 0);
 
     drop(client.mutex("free").max_wait(secs(3)).lock().await.unwrap());
 }
@@ -92,12 +92,12 @@ async fn a_caller_does_not_wait_for_an_attempt_that_hangs() {
 #[test(paused)]
 async fn a_caller_ends_the_backoff_of_a_sentinel_that_has_returned() {
     for outage in (20_000..25_000).step_by(700).map(ms) {
-        let site = behind_one_sentinel();
-        let down = site.crash(SENTINEL);
-        let client = site.connect_lazy("");
+        let model = behind_one_sentinel();
+        let down = model.crash(SENTINEL);
+        let client = model.connect_lazy("");
         sleep(outage).await;
 
-        site.end(down);
+        model.end(down);
 
         drop(client.mutex("free").max_wait(ms(450)).lock().await.unwrap());
     }

@@ -7,22 +7,22 @@ use lockkeeper::{Error, HoldState, Lease};
 use lockkeeper_redis_model::Fault;
 
 use super::SENTINELS;
-use crate::fixture::{MASTER, REPLICA, Setup, Site, locking, ms, secs, soon};
+use crate::fixture::{MASTER, Model, REPLICA, Setup, locking, ms, secs, soon};
 
 #[test(paused)]
 async fn waiters_retry_on_the_new_master() {
-    let site = Site::new(Setup::Sentinel, 1);
-    let holder = site.connect("").await.unwrap();
+    let model = Model::new(Setup::Sentinel, 1);
+    let holder = model.connect("").await.unwrap();
     let guard = holder.mutex("hot").lease(Lease::fixed(secs(120))).lock().await.unwrap();
-    let waiter = locking(&site.connect("").await.unwrap().mutex("hot"));
-    site.wait_for_subscriber(MASTER, "hot").await;
+    let waiter = locking(&model.connect("").await.unwrap().mutex("hot"));
+    model.wait_for_subscriber(MASTER, "hot").await;
 
-    site.fail_over(SENTINELS[0]);
-    site.wait_for_subscriber(REPLICA, "hot").await;
+    model.fail_over(SENTINELS[0]);
+    model.wait_for_subscriber(REPLICA, "hot").await;
 
     // Each keeper learns of the failover by itself. A release that came too early would go to the old master.
     let _probe = soon("the holder's move", holder.mutex("probe").lock()).await.unwrap();
-    assert!(site.has(REPLICA, "probe"));
+    assert!(model.has(REPLICA, "probe"));
     assert!(!waiter.is_finished(), "it is still held");
 
     guard.unlock().await.unwrap();
@@ -33,14 +33,14 @@ async fn waiters_retry_on_the_new_master() {
 /// Finding the master needs a majority of the configured sentinels. A connected keeper works without them.
 #[test(paused)]
 async fn a_minority_leads_nobody_to_a_master() {
-    let site = Site::new(Setup::Sentinel, 1);
-    let before = site.connect("").await.unwrap();
+    let model = Model::new(Setup::Sentinel, 1);
+    let before = model.connect("").await.unwrap();
     let known = before.mutex("known").lease(Lease::renewed(ms(1_500)));
     let guard = known.lock().await.unwrap();
 
-    let frozen = site.begin(Fault::Frozen(SENTINELS[1]));
-    site.crash(SENTINELS[2]);
-    let error = soon("a result", site.connect("")).await.map(drop).unwrap_err();
+    let frozen = model.begin(Fault::Frozen(SENTINELS[1]));
+    model.crash(SENTINELS[2]);
+    let error = soon("a result", model.connect("")).await.map(drop).unwrap_err();
     assert!(error.is_unreachable(), "{error:?}");
     assert!(error.to_string().contains("majority"), "{error}");
 
@@ -48,8 +48,8 @@ async fn a_minority_leads_nobody_to_a_master() {
     before.mutex("other").lock().await.unwrap().unlock().await.unwrap();
     assert_ne!(guard.remaining(), Duration::ZERO);
 
-    site.end(frozen);
-    let found = site.connect("").await.unwrap();
+    model.end(frozen);
+    let found = model.connect("").await.unwrap();
     assert_matches!(found.mutex("known").try_lock().await, Err(Error::Busy { .. }));
     assert_eq!(guard.state(), HoldState::Held);
 }

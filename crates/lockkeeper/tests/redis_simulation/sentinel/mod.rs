@@ -6,21 +6,21 @@ mod one_address;
 
 use lockkeeper_redis_model::NodeId;
 
-use crate::fixture::{Client, Site, wait_until};
+use crate::fixture::{Client, Model, wait_until};
 
 /// The sentinels of a master with one replica.
 const SENTINELS: [NodeId; 3] = [2, 3, 4];
 
 /// Waits until the keeper has asked for the master once more, which it does every second.
-async fn wait_for_question(site: &Site, client: &Client) {
-    let questions = || site.count(client, "SENTINEL GET-MASTER-ADDR-BY-NAME");
+async fn wait_for_question(model: &Model, client: &Client) {
+    let questions = || model.count(client, "SENTINEL GET-MASTER-ADDR-BY-NAME");
     let before = questions();
     wait_until("a question", || questions() > before).await;
 }
 
 /// A keeper that has just asked a sentinel.
-async fn subscribed_keeper(site: &Site) -> Client {
-    let client = site.connect("").await.unwrap();
-    wait_for_question(site, &client).await;
+async fn subscribed_keeper(model: &Model) -> Client {
+    let client = model.connect("").await.unwrap();
+    wait_for_question(model, &client).await;
     client
 }

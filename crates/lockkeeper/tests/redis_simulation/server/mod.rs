@@ -4,3 +4,4 @@ mod host_names;
 mod proxies;
 mod restart_pause;
 mod silent_connections;
+mod two_masters;

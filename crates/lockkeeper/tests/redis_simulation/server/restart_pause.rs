@@ -7,20 +7,20 @@ use lockkeeper::{Effect, Error, HoldState, Keeper, Lease, LossReason, Refusal};
 use lockkeeper_redis_model::{DataKept, Deployment, Fault, Restart, Step, Topology};
 use tokio::time::{Instant, sleep};
 
-use crate::fixture::{Client, MASTER, REPLICA, SOON, Setup, Site, locking, ms, secs, soon, timed, wait_until};
+use crate::fixture::{Client, MASTER, Model, REPLICA, SOON, Setup, locking, ms, secs, soon, timed, wait_until};
 
 const PAUSE: Duration = secs(2);
 
 /// A call with this wait timeout fails if it meets the whole pause.
 const BRIEFLY: Duration = ms(1_500);
 
-fn one_server() -> Site {
-    Site::new(Setup::Server, 0)
+fn one_server() -> Model {
+    Model::new(Setup::Server, 0)
 }
 
 /// A keeper that has acquired a lock on the server's present run.
-async fn used_keeper(site: &Site, parameters: &str) -> Client {
-    let client = site.connect(parameters).await.unwrap();
+async fn used_keeper(model: &Model, parameters: &str) -> Client {
+    let client = model.connect(parameters).await.unwrap();
     assert_acquires_without_pause(&client).await;
     client
 }
@@ -43,15 +43,15 @@ fn assert_names_the_restart(error: &Error) {
 /// The master is back before any failover.
 #[test(paused)]
 async fn holders_have_time_to_stop_behind_sentinels() {
-    let site = Site::new(Setup::Sentinel, 1);
+    let model = Model::new(Setup::Sentinel, 1);
     // The replica's new copy would delay confirmed grants too, and could hide a missing pause.
-    let holder = site.connect("replicas=0").await.unwrap();
-    let waiter = site.connect("replicas=0").await.unwrap();
+    let holder = model.connect("replicas=0").await.unwrap();
+    let waiter = model.connect("replicas=0").await.unwrap();
     let guard = holder.mutex("row").lock().await.unwrap();
     let waiting = locking(&waiter.mutex("row").max_wait(SOON));
-    site.wait_for_subscriber(MASTER, "row").await;
+    model.wait_for_subscriber(MASTER, "row").await;
 
-    site.restart(MASTER, DataKept::Nothing);
+    model.restart(MASTER, DataKept::Nothing);
     soon("the loss", guard.lost()).await;
     let lost = Instant::now();
 
@@ -62,9 +62,9 @@ async fn holders_have_time_to_stop_behind_sentinels() {
 /// A crowd of tries, with leases that are shorter than the pause, on a keeper that has been idle.
 #[test(paused)]
 async fn tries_wait_out_the_pause() {
-    let site = one_server();
-    let keeper = used_keeper(&site, "").await;
-    site.restart(MASTER, DataKept::All);
+    let model = one_server();
+    let keeper = used_keeper(&model, "").await;
+    model.restart(MASTER, DataKept::All);
     sleep(secs(45)).await;
 
     let try_lock = async |number| {
@@ -82,13 +82,13 @@ async fn tries_wait_out_the_pause() {
 
 #[test(paused)]
 async fn a_try_does_not_wait_for_a_server_that_loads_its_data() {
-    let site = one_server();
-    let keeper = used_keeper(&site, "").await;
+    let model = one_server();
+    let keeper = used_keeper(&model, "").await;
     let restart = Restart {
         loading: secs(60),
         ..Restart::keeping(DataKept::All)
     };
-    site.end(site.begin(Fault::Down(MASTER, restart)));
+    model.end(model.begin(Fault::Down(MASTER, restart)));
 
     let (result, took) = timed(keeper.mutex("row").try_lock()).await;
 
@@ -97,10 +97,10 @@ async fn a_try_does_not_wait_for_a_server_that_loads_its_data() {
 
 #[test(paused)]
 async fn a_load_of_several_minutes_is_followed_by_the_pause() {
-    let site = one_server();
-    let keeper = used_keeper(&site, "").await;
+    let model = one_server();
+    let keeper = used_keeper(&model, "").await;
     let loading = secs(300);
-    site.end(site.begin(Fault::Down(
+    model.end(model.begin(Fault::Down(
         MASTER,
         Restart {
             loading,
@@ -115,10 +115,10 @@ async fn a_load_of_several_minutes_is_followed_by_the_pause() {
 
 #[test(paused)]
 async fn there_is_no_pause_once_the_server_has_been_up_for_a_minute() {
-    let site = one_server();
-    let keeper = used_keeper(&site, "").await;
+    let model = one_server();
+    let keeper = used_keeper(&model, "").await;
 
-    site.restart(MASTER, DataKept::Nothing);
+    model.restart(MASTER, DataKept::Nothing);
     sleep(secs(61)).await;
 
     assert_acquires_without_pause(&keeper).await;
@@ -126,16 +126,16 @@ async fn there_is_no_pause_once_the_server_has_been_up_for_a_minute() {
 
 #[test(paused)]
 async fn no_object_is_acquired_and_the_error_names_the_restart() {
-    let site = one_server();
-    let keeper = used_keeper(&site, "").await;
+    let model = one_server();
+    let keeper = used_keeper(&model, "").await;
     let wait = ms(500);
 
-    site.restart(MASTER, DataKept::Nothing);
+    model.restart(MASTER, DataKept::Nothing);
     let semaphore = keeper.semaphore("semaphore").max_wait(wait);
     let counting = keeper.counting_semaphore("counting").max_wait(wait);
     semaphore.try_set_permits(1).await.unwrap();
     counting.try_set_permits(1).await.unwrap();
-    let keys = site.keys(MASTER);
+    let keys = model.keys(MASTER);
 
     let errors = tokio::join!(
         async { keeper.mutex("mutex").max_wait(wait).lock().await.err() },
@@ -152,7 +152,7 @@ async fn no_object_is_acquired_and_the_error_names_the_restart() {
         assert_names_the_restart(&error);
         assert_eq!(error.effect(), Effect::None);
     }
-    let mut new_keys = site.keys(MASTER);
+    let mut new_keys = model.keys(MASTER);
     new_keys.retain(|key| !keys.contains(key) && !key.starts_with("lockkeeper_process:"));
     assert_eq!(new_keys, [""; 0]);
     assert_eq!(counting.available_permits().await.unwrap(), 1);
@@ -160,13 +160,13 @@ async fn no_object_is_acquired_and_the_error_names_the_restart() {
 
 #[test(paused)]
 async fn holds_that_have_survived_are_not_paused() {
-    let site = one_server();
-    let keeper = site.connect("").await.unwrap();
+    let model = one_server();
+    let keeper = model.connect("").await.unwrap();
     let mutex = keeper.mutex("kept").max_wait(ms(200));
     let guard = mutex.lock().await.unwrap();
     let writer = keeper.rwlock("written").write().await.unwrap();
 
-    site.restart(MASTER, DataKept::All);
+    model.restart(MASTER, DataKept::All);
     guard.extend(Duration::from_mins(1)).await.unwrap();
     assert!(mutex.is_locked().await.unwrap());
     let reader = writer.downgrade().await.unwrap();
@@ -178,13 +178,13 @@ async fn holds_that_have_survived_are_not_paused() {
 
 #[test(paused)]
 async fn the_pause_hides_the_loss_from_neither_a_fixed_lease_nor_an_upgrade() {
-    let site = one_server();
-    let keeper = site.connect("").await.unwrap();
+    let model = one_server();
+    let keeper = model.connect("").await.unwrap();
     let fixed = keeper.mutex("fixed").lease(Lease::fixed(SOON * 10));
     let guard = fixed.lock().await.unwrap();
     let reader = keeper.rwlock("upgraded").read().await.unwrap();
 
-    site.restart(MASTER, DataKept::Nothing);
+    model.restart(MASTER, DataKept::Nothing);
     let ((reason, upgrade), took) = timed(join(guard.lost(), reader.try_upgrade())).await;
 
     assert_eq!(reason, LossReason::GoneOnServer);
@@ -195,12 +195,12 @@ async fn the_pause_hides_the_loss_from_neither_a_fixed_lease_nor_an_upgrade() {
 
 #[test(paused)]
 async fn a_second_restart_begins_the_pause_again() {
-    let site = one_server();
-    let keeper = used_keeper(&site, "").await;
-    site.restart(MASTER, DataKept::Nothing);
+    let model = one_server();
+    let keeper = used_keeper(&model, "").await;
+    model.restart(MASTER, DataKept::Nothing);
     assert_names_the_restart(&keeper.mutex("a").max_wait(BRIEFLY).lock().await.unwrap_err());
 
-    site.restart(MASTER, DataKept::Nothing);
+    model.restart(MASTER, DataKept::Nothing);
     let (guard, took) = timed(keeper.mutex("a").lock()).await;
 
     drop(guard.unwrap());
@@ -209,30 +209,30 @@ async fn a_second_restart_begins_the_pause_again() {
 
 #[test(paused)]
 async fn a_new_connection_neither_ends_the_pause_nor_begins_it_again() {
-    let site = one_server();
-    let keeper = used_keeper(&site, "").await;
+    let model = one_server();
+    let keeper = used_keeper(&model, "").await;
     let guard = keeper.mutex("lost").lock().await.unwrap();
 
     // The renewal that finds the loss begins the pause.
-    site.restart(MASTER, DataKept::Nothing);
+    model.restart(MASTER, DataKept::Nothing);
     soon("the loss", guard.lost()).await;
-    site.kill_clients(MASTER);
+    model.kill_clients(MASTER);
     assert_names_the_restart(&keeper.mutex("a").max_wait(ms(500)).lock().await.unwrap_err());
 
     sleep(PAUSE).await;
-    site.kill_clients(MASTER);
+    model.kill_clients(MASTER);
     assert_acquires_without_pause(&keeper).await;
 }
 
 #[test(paused)]
 async fn other_shards_are_not_paused() {
-    let site = Site::new(Setup::Cluster, 0);
-    let keeper = used_keeper(&site, "").await;
-    let restarting = site.master_for("{a}");
-    assert_ne!(site.master_for("free"), restarting);
+    let model = Model::new(Setup::Cluster, 0);
+    let keeper = used_keeper(&model, "").await;
+    let restarting = model.master_for("{a}");
+    assert_ne!(model.master_for("free"), restarting);
     let guard = keeper.mutex("{a}:lost").lock().await.unwrap();
 
-    site.restart(restarting, DataKept::Nothing);
+    model.restart(restarting, DataKept::Nothing);
     soon("the loss", guard.lost()).await;
 
     assert_acquires_without_pause(&keeper).await;
@@ -241,11 +241,11 @@ async fn other_shards_are_not_paused() {
 
 #[test(paused)]
 async fn a_first_connection_and_a_mere_reconnection_are_not_paused() {
-    let site = one_server();
-    site.restart(MASTER, DataKept::Nothing);
-    let keeper = used_keeper(&site, "").await;
+    let model = one_server();
+    model.restart(MASTER, DataKept::Nothing);
+    let keeper = used_keeper(&model, "").await;
 
-    site.kill_clients(MASTER);
+    model.kill_clients(MASTER);
 
     assert_acquires_without_pause(&keeper).await;
 }
@@ -257,11 +257,11 @@ async fn a_failover_is_not_paused() {
         uptime: Duration::ZERO,
         ..Deployment::new(Topology::Sentinel, 1)
     };
-    let site = Site::of(Setup::Sentinel, deployment, 1);
-    let keeper = used_keeper(&site, "replicas=0").await;
+    let model = Model::of(Setup::Sentinel, deployment, 1);
+    let keeper = used_keeper(&model, "replicas=0").await;
 
-    site.crash(MASTER);
-    wait_until("the failover", || site.master_for("free") == REPLICA).await;
+    model.crash(MASTER);
+    wait_until("the failover", || model.master_for("free") == REPLICA).await;
     // The other sentinels hear of it within a second.
     sleep(secs(1)).await;
 
@@ -272,11 +272,11 @@ async fn a_failover_is_not_paused() {
 /// As behind a load balancer, which leads to a promoted replica after a failover.
 #[test(paused)]
 async fn another_master_that_has_been_up_for_long_is_not_paused() {
-    let site = Site::of(Setup::Proxy, Deployment::new(Topology::Quorum, 0), 1);
-    let keeper = used_keeper(&site, "").await;
+    let model = Model::of(Setup::Proxy, Deployment::new(Topology::Quorum, 0), 1);
+    let keeper = used_keeper(&model, "").await;
 
-    site.point_proxy(1);
-    site.crash(MASTER);
+    model.point_proxy(1);
+    model.crash(MASTER);
 
     assert_acquires_without_pause(&keeper).await;
 }
@@ -284,13 +284,13 @@ async fn another_master_that_has_been_up_for_long_is_not_paused() {
 /// The keeper's attempt to connect for its renewals hangs, but a caller's new connection finds the restart.
 #[test(paused)]
 async fn the_holds_are_checked_at_once_although_an_earlier_attempt_hangs() {
-    let site = one_server();
-    let client = site.connect("connect-timeout=30s").await.unwrap();
+    let model = one_server();
+    let client = model.connect("connect-timeout=30s").await.unwrap();
     let guard = client.mutex("held").lock().await.unwrap();
 
-    site.restart(MASTER, DataKept::Nothing);
-    soon("a new connection", site.next(Step::Accept)).await;
-    site.begin(Fault::SilentConnections(client.process, MASTER));
+    model.restart(MASTER, DataKept::Nothing);
+    soon("a new connection", model.next(Step::Accept)).await;
+    model.begin(Fault::SilentConnections(client.process, MASTER));
     sleep(ms(500)).await;
     client.latch("any").count().await.unwrap();
 

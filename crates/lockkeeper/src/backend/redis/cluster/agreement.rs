@@ -4,6 +4,7 @@
 //! it, and it often replies first, because their connections to it are open. So the first map to arrive will not do.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -38,9 +39,10 @@ impl MapVotes {
 /// Returns the first map on which enough masters agree, without waiting for the other reports.
 ///
 /// If there is none, it returns the map that most masters have reported, and among equals the earliest. So even a
-/// seed's map is used if it is the only one.
+/// seed's map is used if it is the only one. But only an agreed map can bring back one of the `replaced_masters`.
 pub(super) async fn agreed_map(
     known_masters: &[HostAndPort],
+    replaced_masters: &BTreeSet<HostAndPort>,
     mut reports: FuturesUnordered<impl Future<Output = Option<MapReport>>>,
 ) -> Option<SlotMap> {
     let mut tally: Vec<MapVotes> = Vec::new();
@@ -60,6 +62,7 @@ pub(super) async fn agreed_map(
         }
     }
 
+    tally.retain(|seen| !seen.map.names_any(replaced_masters));
     let commonest = tally.into_iter().min_by_key(|seen| Reverse(seen.votes))?;
     Some(commonest.map)
 }
@@ -104,7 +107,7 @@ mod tests {
         let reports = replies.iter().copied().map(report).collect();
         let began = Instant::now();
 
-        let chosen = agreed_map(&map_of(known).masters(), reports).await;
+        let chosen = agreed_map(&map_of(known).masters(), &BTreeSet::new(), reports).await;
 
         assert_eq!(chosen, Some(map_of(expected)));
         assert_eq!(began.elapsed(), Duration::from_millis(after_ms));
@@ -126,6 +129,18 @@ mod tests {
     async fn a_deposed_master_that_is_a_seed_does_not_bring_its_map_back() {
         let replies = [('a', 1, "abc"), ('x', 2, "xbc"), ('b', 3, "xbc"), silent('c')];
         assert_chosen("xbc", &replies, "xbc", 3).await;
+    }
+
+    #[test(paused)]
+    async fn a_replaced_master_returns_only_if_the_others_agree() {
+        let chosen = async |replies: [NodeReply; 3]| {
+            let reports = replies.into_iter().map(report).collect();
+            agreed_map(&map_of("xbc").masters(), &BTreeSet::from([address('a')]), reports).await
+        };
+
+        assert_eq!(chosen([('a', 1, "abc"), silent('x'), silent('b')]).await, None);
+        let agreed = chosen([('a', 1, "abc"), silent('x'), ('b', 2, "abc")]).await;
+        assert_eq!(agreed, Some(map_of("abc")));
     }
 
     #[test(paused)]

@@ -4,6 +4,8 @@
 //! date, a node replies with a `MOVED` or `ASK` error that names the right node. This file parses both, and `shards.rs`
 //! acts on them.
 
+use std::collections::BTreeSet;
+
 use redis::{Value, cmd};
 
 use super::not_ready;
@@ -92,6 +94,10 @@ impl SlotMap {
         masters.sort_unstable();
         masters.dedup();
         masters
+    }
+
+    pub(super) fn names_any(&self, masters: &BTreeSet<HostAndPort>) -> bool {
+        self.ranges.iter().any(|range| masters.contains(&range.master))
     }
 
     /// Assigns one slot to another master, splitting its range.

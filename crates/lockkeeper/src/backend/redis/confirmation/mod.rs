@@ -47,8 +47,8 @@ pub(crate) trait MasterConnection: Send + Sync + 'static {
 
     fn now(&self) -> Moment;
 
-    /// Fails if the keeper has moved to another master.
-    fn check_current(&self) -> Result<(), StepError>;
+    /// Fails if the keeper has retired this master, for any cause.
+    fn check_current(&self) -> Result<(), Cause>;
 
     fn census(&self, detail: CensusDetail) -> BoxFuture<'_, Result<Census, StepError>>;
 
@@ -163,19 +163,23 @@ pub(crate) async fn confirmed(
         request.await?
     };
 
-    let outcome = if !has_written(&answer.reply) || is_settled(&**connection, pipelined, sent) {
+    if !has_written(&answer.reply) {
+        return Ok(answer);
+    }
+    let outcome = if is_settled(&**connection, pipelined, sent) {
         Ok(())
     } else {
         confirm(Arc::clone(connection) as _, until).await
     };
-    let Err(cause) = outcome else {
+    if outcome.is_err() && matches!(step, Step::Acquire(_)) {
+        *lock(&connection.confirmer().lagging) = Some(Arc::downgrade(connection) as _);
+    }
+
+    // The check of the holds that follows a change of master may have missed this write.
+    let Err(cause) = outcome.and_then(|()| connection.check_current()) else {
         *unconfirmed = None;
         return Ok(answer);
     };
-
-    if matches!(step, Step::Acquire(_)) {
-        *lock(&connection.confirmer().lagging) = Some(Arc::downgrade(connection) as _);
-    }
 
     // A renewal that has found its hold gone needs no confirmation.
     let Reply::Renewed(results) = &mut answer.reply else {

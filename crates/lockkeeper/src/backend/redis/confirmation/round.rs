@@ -136,8 +136,7 @@ async fn run_round(connection: &Arc<dyn MasterConnection>) -> Result<(), StepErr
             next
         };
         stage = match next {
-            // With an excuse, the round may have sent no `WAIT` that could have failed.
-            Next::Confirmed => return connection.check_current(),
+            Next::Confirmed => return Ok(()),
             Next::Unconfirmed(cause) => return Err(StepError::possible(cause)),
             Next::Census(reached) => {
                 take_census(&**connection).await?;

@@ -157,8 +157,8 @@ impl MasterConnection for Connection {
         self.server.now()
     }
 
-    fn check_current(&self) -> Result<(), StepError> {
-        (!self.master.has_moved()).ok_or_else(moved_away)
+    fn check_current(&self) -> Result<(), Cause> {
+        (!self.master.retired.initialized()).ok_or_else(|| moved_away().cause)
     }
 
     fn census(&self, detail: CensusDetail) -> BoxFuture<'_, Result<Census, StepError>> {

@@ -39,14 +39,12 @@ use redis::Value;
 
 use super::{Connection, is_script_missing};
 use crate::backend::recipes::script::{Script, ScriptCall};
+use crate::backend::redis::probe_key::{probe_key, random_probe_key};
 use crate::backend::redis::refusal::unless_refused;
 use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
 pub(crate) static PROBE: Script = Script::new("probe", &[], include_str!("probe.lua"));
-
-/// The prefix of the keys that a probe uses.
-pub(crate) const PROBE_PREFIX: &str = "lockkeeper_probe:";
 
 /// How many scripts look for the probe's key. Each has another random first key, its *route*.
 #[derive(Clone, Copy)]
@@ -108,10 +106,7 @@ impl Connection {
 
     /// Writes a key, looks for it on all routes, and removes it. That is one pipeline, so that no key stays behind.
     async fn probe_round(&self, size: ProbeSize) -> Result<Sharding, StepError> {
-        // The seed comes from the operating system. The thread's generator may have been given a fixed seed, by a
-        // simulation or by the application, and two clients could then choose the same key.
-        let mut random = fastrand::Rng::with_seed(u64::from_ne_bytes(crate::base::random::bytes()));
-        let key = probe_key(random.u64(..));
+        let key = random_probe_key();
 
         // There is nothing to remove yet, but the key's server gets the script.
         let removal = probe_call(&key, &key, "remove");
@@ -120,7 +115,7 @@ impl Connection {
         let mut calls = redis::pipe();
         calls.add_command(probe_call(&key, &key, "write").1);
         for _ in 0..size as usize {
-            calls.add_command(probe_call(&probe_key(random.u64(..)), &key, "find").1);
+            calls.add_command(probe_call(&probe_key(fastrand::u64(..)), &key, "find").1);
         }
         let replies = self.send_all(calls.add_command(removal.1)).await?;
         if replies.iter().all(|reply| *reply == FOUND) {
@@ -151,10 +146,6 @@ impl Connection {
 /// Whether the server refused a request because its keys are in different slots.
 pub(in crate::backend::redis) fn is_cross_slot(error: &StepError) -> bool {
     matches!(error.cause, Cause::Refused(Refusal::CrossSlot, _))
-}
-
-fn probe_key(number: u64) -> String {
-    format!("{PROBE_PREFIX}{{{number:016x}}}")
 }
 
 /// Builds a call of the probe's script. `route` is its first key, which only decides where a proxy sends it.

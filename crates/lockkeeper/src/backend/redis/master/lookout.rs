@@ -1,4 +1,4 @@
-//! Looks for a new master behind a plain `redis://` URL.
+//! Looks for other masters behind a plain `redis://` URL.
 //!
 //! After a failover, the old master may stay up. The keeper's connections then stay open, and no handshake would tell
 //! it of the new one. So the *lookout* proposes servers to [`CurrentMaster::admit`] by itself:
@@ -7,28 +7,29 @@
 //!   the keeper is idle, because an acquire could not wait for that.
 //! - When a replica has gone missing, it asks the master's own address on new connections. A proxy there may lead to
 //!   that replica soon.
+//!
+//! If the rule cannot order a listed master and the current one, the lookout compares their data.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use redis::Value;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::former::Relation;
 use super::pause::RECENT;
-use super::rule::{LOOKUP_INTERVAL, MISSES_TO_MOVE};
-use super::run::ReportedRun;
+use super::question::{Identity, have_same_data, identify};
+use super::rule::{Comparison, LOOKUP_INTERVAL, MISSES_TO_MOVE};
 use super::{Contact, CurrentMaster, Master};
-use crate::backend::redis::config::RedisConfig;
-use crate::backend::redis::raw::{DriverConnection, connect};
-use crate::backend::redis::refusal::not_connected;
-use crate::backend::redis::reply::{Role, info_field};
-use crate::base::random::HashMap;
+use crate::backend::redis::raw::DriverConnection;
+use crate::backend::redis::reply::Role;
+use crate::base::random::{HashMap, HashSet};
 use crate::base::task::join_all;
-use crate::base::timeouts::CONNECT_INTERVAL;
 use crate::connect::ask_resolver;
-use crate::engine::StepError;
+use crate::engine::{Cause, StepError};
+use crate::error::Refusal;
 
 /// After a hint of a missing replica, the master's address is asked in these rounds. Each costs a connection.
 const ROUNDS_AFTER_HINT: [u32; 10] = [0, 1, 2, 3, 4, 6, 9, 15, 30, 60];
@@ -39,23 +40,40 @@ const ROUNDS_BETWEEN_HINTS: u32 = 4;
 /// The settled addresses are forgotten after so many rounds, ten minutes, because one can pass to another server.
 const ROUNDS_PER_MEMORY: u32 = 300;
 
+/// How long a [survey](super::survey) waits for a silent address, while acquires wait for the survey.
+const SURVEY_PATIENCE: Duration = Duration::from_secs(1);
+
 /// The state of the lookout's task.
 pub(in crate::backend::redis) struct Lookout {
     current: Arc<CurrentMaster>,
+    next_round: Instant,
     rounds: u32,
     rounds_since_hint: u32,
     /// The servers that the last round has asked. A replica is asked in each, because it may be promoted.
     watched: HashMap<SocketAddr, Watch>,
-    /// The addresses that need no watching, and whether each leads to the current master.
-    settled: HashMap<SocketAddr, bool>,
+    /// The addresses that need no watching.
+    settled: HashMap<SocketAddr, Settled>,
     /// The number of the [`Master`] for which they were settled.
     settled_for: u64,
+    /// The addresses that have ever led to the same data as the master.
+    twins: HashSet<SocketAddr>,
+    has_put_off_proof: bool,
 }
 
 enum Watch {
     Idle(DriverConnection),
     /// A slow server's question goes on in the next round. A fleet that began again each time could keep it silent.
-    Asking(BoxFuture<'static, Result<(DriverConnection, Role, ReportedRun), StepError>>),
+    Asking(BoxFuture<'static, Result<Identity, StepError>>),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Settled {
+    /// The address leads to the run of the current master.
+    Home,
+    /// It leads to another run with the same data, or to a server that refuses to tell.
+    Other,
+    /// It leads to a master whose data the lookout has had no reason to compare yet.
+    Uncompared,
 }
 
 /// A server's reply, and whether the rule has admitted it.
@@ -68,64 +86,73 @@ impl Lookout {
     pub(in crate::backend::redis) fn new(current: Arc<CurrentMaster>) -> Self {
         Self {
             current,
+            next_round: Instant::now(),
             rounds: 0,
             rounds_since_hint: u32::MAX,
             watched: HashMap::default(),
             settled: HashMap::default(),
             settled_for: 0,
+            twins: HashSet::default(),
+            has_put_off_proof: false,
         }
     }
 
     /// Runs until its task is aborted.
     pub(in crate::backend::redis) async fn run(mut self) {
-        // The name may list two masters, and the first connection have reached the old one.
-        self.current.alerts.first_contact.wait().await;
-        let mut next_round = Instant::now();
+        let current = Arc::clone(&self.current);
+        current.alerts.first_contact.wait().await;
         loop {
-            if timeout_at(next_round, self.current.hint.notified()).await.is_ok() {
-                if self.rounds_since_hint < ROUNDS_BETWEEN_HINTS {
-                    continue;
+            // A survey interrupts an ordinary round, whose lookup may hang.
+            tokio::select! {
+                biased;
+                listed = current.survey.begin() => {
+                    self.next_round = Instant::now() + LOOKUP_INTERVAL;
+                    self.round(listed, SURVEY_PATIENCE).await;
                 }
-                self.rounds_since_hint = 0;
+                () = self.ordinary_round() => {}
             }
-
-            next_round = Instant::now() + LOOKUP_INTERVAL;
-            self.round().await;
-            self.rounds = self.rounds.wrapping_add(1);
-            self.rounds_since_hint = self.rounds_since_hint.saturating_add(1);
         }
     }
 
-    async fn round(&mut self) {
-        let master = self.current.get();
-        let Some(home) = self.current.address() else { return };
-        let Some(listed) = look_up(&master).await else { return };
-
-        if self.settled_for != master.number || self.rounds.is_multiple_of(ROUNDS_PER_MEMORY) {
-            self.settled.clear();
-            self.settled_for = master.number;
-        }
-        let leads_home = |address: &SocketAddr| *address == home || self.settled.get(address) == Some(&true);
-        let is_home_listed = listed.is_empty() || listed.iter().any(leads_home);
-        let (misses, is_rival_at_home) = self.current.update(|state, now| {
-            let is_rival_at_home = (state.rule.standoff).is_some_and(|standoff| standoff.rival == Some(home));
-            if !is_rival_at_home {
-                state.rule.note_lookup(is_home_listed, now);
+    /// Waits for the time of the next round or for a hint, and asks the servers that the name lists then.
+    async fn ordinary_round(&mut self) {
+        if timeout_at(self.next_round, self.current.hint.notified()).await.is_ok() {
+            if self.rounds_since_hint < ROUNDS_BETWEEN_HINTS {
+                return;
             }
-            (state.rule.misses, is_rival_at_home)
-        });
+            self.rounds_since_hint = 0;
+        }
+
+        self.next_round = Instant::now() + LOOKUP_INTERVAL;
+        if self.current.address().is_some()
+            && let Some(listed) = look_up(&self.current.get()).await
+        {
+            self.round(listed, LOOKUP_INTERVAL).await;
+        }
+        self.rounds_since_hint = self.rounds_since_hint.saturating_add(1);
+    }
+
+    /// Asks the `listed` servers that are due, and waits for the others than the master for at most `patience`.
+    async fn round(&mut self, listed: Vec<SocketAddr>, patience: Duration) {
+        let may_write = self.current.survey.has_acquirer();
+        if let Some(home) = self.current.address() {
+            self.ask_all(home, &listed, patience).await;
+        }
+        self.rounds = self.rounds.wrapping_add(1);
+        self.current.survey.finish(listed, self.has_put_off_proof && !may_write);
+    }
+
+    async fn ask_all(&mut self, home: SocketAddr, listed: &[SocketAddr], patience: Duration) {
+        let current = Arc::clone(&self.current);
+        let master = current.get();
+        let others = self.others_to_ask(&master, home, listed);
 
         let mut open = std::mem::take(&mut self.watched);
-        let is_due = |address| (misses > 0 && misses % MISSES_TO_MOVE == 0) || !self.settled.contains_key(&address);
-        let others: Vec<_> = listed
-            .iter()
-            .copied()
-            .filter(|other| *other != home && is_due(*other))
-            .collect();
-        let ask_other = |other: &SocketAddr| propose(&self.current, &master, *other, &listed, open.remove(other));
+        let ask_other = |other: &SocketAddr| propose(&current, &master, *other, listed, open.remove(other), patience);
         let answers = join_all(others.iter().map(ask_other)).await;
 
         // The master's own history may have changed since its last handshake, so a rejection is not final yet.
+        let is_rival_at_home = current.update(|state, _| state.rule.rivals.contains(Some(home)));
         let needs_new_connection = is_rival_at_home || ROUNDS_AFTER_HINT.contains(&self.rounds_since_hint);
         let has_rejected = answers
             .iter()
@@ -134,33 +161,113 @@ impl Lookout {
         let watch = (open.remove(&home)).filter(|watch| !needs_new_connection || watch.is_asking());
         let is_due = has_rejected || needs_new_connection || watch.as_ref().is_some_and(Watch::is_asking);
         if is_due && !master.retired.initialized() {
-            let (_, watch) = propose(&self.current, &master, home, &listed, watch).await;
+            let (_, watch) = propose(&current, &master, home, listed, watch, LOOKUP_INTERVAL).await;
             let watch = watch.filter(|watch| has_rejected || watch.is_asking());
             self.watched.extend(watch.map(|watch| (home, watch)));
         }
 
         for (address, (answer, watch)) in others.into_iter().zip(answers) {
             self.watched.extend(watch.map(|watch| (address, watch)));
-            match answer {
-                Ok(mut answer) => {
-                    answer.is_admitted = answer.is_admitted || self.current.admit(&master, &answer.contact).is_ok();
-                    if !self.needs_watching(&answer) {
-                        self.watched.remove(&address);
-                        self.settled.insert(address, answer.is_admitted);
-                    }
-                }
-                Err(error) if error.is_transient() => {}
-                Err(_) => drop(self.settled.insert(address, false)),
+            let settled = match answer {
+                Ok(answer) => self.settle(&master, home, address, answer).await,
+                Err(error) => (!error.is_transient()).then_some(Settled::Other),
+            };
+            if let Some(settled) = settled {
+                self.watched.remove(&address);
+                self.settled.insert(address, settled);
+            } else {
+                self.settled.remove(&address);
             }
         }
     }
 
-    /// A replica may be promoted, a relative demoted, and a young master may be about to become a replica.
-    fn needs_watching(&self, answer: &Answer<'_>) -> bool {
-        let Contact { address, role, run, .. } = &answer.contact;
-        let is_related = |run| self.current.update(|state, _| state.rule.is_related(*address, run));
-        *role == Role::Replica
-            || (!answer.is_admitted && run.as_ref().is_ok_and(|run| is_related(run) || run.uptime < RECENT))
+    /// Notes the lookup, and returns the addresses other than `home` that this round must ask.
+    fn others_to_ask(&mut self, master: &Master, home: SocketAddr, listed: &[SocketAddr]) -> Vec<SocketAddr> {
+        if self.settled_for != master.number || self.rounds.is_multiple_of(ROUNDS_PER_MEMORY) {
+            self.settled.clear();
+            self.settled_for = master.number;
+        }
+        let leads_home = |address: &SocketAddr| *address == home || self.settled.get(address) == Some(&Settled::Home);
+        let is_home_listed = listed.is_empty() || listed.iter().any(leads_home);
+        let misses = self.current.update(|state, now| {
+            state.rule.note_lookup(listed, is_home_listed, now);
+            state.rule.misses
+        });
+
+        let may_compare = is_home_listed && self.current.survey.has_acquirer();
+        let is_due = |address: &SocketAddr| match self.settled.get(address) {
+            None => true,
+            Some(Settled::Uncompared) if may_compare => true,
+            // A proxy may lead to the missing replica soon.
+            Some(Settled::Other) if ROUNDS_AFTER_HINT.contains(&self.rounds_since_hint) => true,
+            Some(_) => misses > 0 && misses.is_multiple_of(MISSES_TO_MOVE),
+        };
+        let others = listed.iter().copied().filter(|other| *other != home);
+        others.filter(is_due).collect()
+    }
+
+    /// Has a rejected server judged again, and compares its data if need be. `None` if it needs watching.
+    async fn settle(
+        &mut self,
+        master: &Master,
+        home: SocketAddr,
+        address: SocketAddr,
+        Answer { contact, is_admitted }: Answer<'_>,
+    ) -> Option<Settled> {
+        // A replica may be promoted.
+        if contact.role == Role::Replica {
+            return None;
+        }
+        if is_admitted || self.current.admit(master, &contact).is_ok() {
+            return Some(Settled::Home);
+        }
+
+        let mut settled = Settled::Uncompared;
+        if !master.retired.initialized() && self.current.update(|state, now| state.rule.is_unordered(&contact, now)) {
+            let comparison = self.compare(master, home, address).await;
+            self.current.note_comparison(master, &contact, comparison);
+            match comparison {
+                Comparison::SameData => {
+                    self.twins.insert(address);
+                    return Some(Settled::Other);
+                }
+                Comparison::OtherData | Comparison::Unanswered | Comparison::Failed => return None,
+                Comparison::Refused => settled = Settled::Other,
+                Comparison::PutOff => self.has_put_off_proof = true,
+            }
+        }
+
+        // A relative may be demoted, and a young master may be about to become a replica.
+        let is_young = contact.run.as_ref().is_ok_and(|run| run.uptime < RECENT);
+        let needs_watching = self.current.update(|state, _| {
+            state.rule.relation(&contact) != Relation::Unrelated || state.rule.rivals.contains(contact.address)
+        });
+        (!is_young && !needs_watching).then_some(settled)
+    }
+
+    /// It borrows mutably only to be `Send`, because a [`Watch`] is not `Sync`.
+    async fn compare(&mut self, master: &Master, home: SocketAddr, other: SocketAddr) -> Comparison {
+        if !self.current.survey.has_acquirer() {
+            return Comparison::PutOff;
+        }
+        let unanswered = if self.twins.contains(&other) {
+            Comparison::Failed
+        } else {
+            Comparison::Unanswered
+        };
+        let (Some(Watch::Idle(home)), Some(Watch::Idle(other))) = (self.watched.get(&home), self.watched.get(&other))
+        else {
+            return unanswered;
+        };
+
+        match have_same_data(&master.config, home, other).await {
+            Ok(true) => Comparison::SameData,
+            Ok(false) => Comparison::OtherData,
+            Err(error) if !error.cause.is_reply() => unanswered,
+            Err(error) if error.is_transient() => Comparison::Failed,
+            Err(error) if matches!(error.cause, Cause::Refused(Refusal::OutOfMemory, _)) => Comparison::Failed,
+            Err(_) => Comparison::Refused,
+        }
     }
 }
 
@@ -171,17 +278,18 @@ async fn propose<'a>(
     address: SocketAddr,
     listed: &'a [SocketAddr],
     watch: Option<Watch>,
+    patience: Duration,
 ) -> (Result<Answer<'a>, StepError>, Option<Watch>) {
     let mut question = match watch {
         Some(Watch::Asking(question)) => question,
-        Some(Watch::Idle(connection)) => ask_in_time(master.config.clone(), address, Some(connection)).boxed(),
-        None => ask_in_time(master.config.clone(), address, None).boxed(),
+        Some(Watch::Idle(connection)) => identify(master.config.clone(), address, Some(connection)).boxed(),
+        None => identify(master.config.clone(), address, None).boxed(),
     };
-    let (reply, watch) = match timeout(LOOKUP_INTERVAL, &mut question).await {
+    let (reply, watch) = match timeout(patience, &mut question).await {
         Ok(Ok((connection, role, run))) => (Ok((role, run)), Some(Watch::Idle(connection))),
         Ok(Err(error)) => (Err(error), None),
         Err(_) => (
-            Err(StepError::no_answer(address, LOOKUP_INTERVAL)),
+            Err(StepError::no_answer(address, patience)),
             Some(Watch::Asking(question)),
         ),
     };
@@ -215,47 +323,4 @@ async fn look_up(master: &Master) -> Option<Vec<SocketAddr>> {
     };
     // This has no timeout, because the system's lookup would go on, and each further one would block a thread.
     ask_resolver(host, port).await.ok().filter(|listed| !listed.is_empty())
-}
-
-async fn ask_in_time(
-    config: RedisConfig,
-    address: SocketAddr,
-    open: Option<DriverConnection>,
-) -> Result<(DriverConnection, Role, ReportedRun), StepError> {
-    // A connection that has fallen silent is replaced soon.
-    let limit = match open {
-        Some(_) => LOOKUP_INTERVAL,
-        None => config.options.connect_timeout.max(CONNECT_INTERVAL),
-    };
-    let result = timeout(limit, ask(&config, address, open)).await;
-    result.unwrap_or_else(|_| Err(StepError::no_answer(address, limit)))
-}
-
-async fn ask(
-    config: &RedisConfig,
-    address: SocketAddr,
-    open: Option<DriverConnection>,
-) -> Result<(DriverConnection, Role, ReportedRun), StepError> {
-    let mut connection = if let Some(connection) = open {
-        connection
-    } else {
-        let login = config.options.current_login(&config.server()).await?;
-        connect(
-            &config.with_login(&login).resolved_to(address),
-            config,
-            None,
-            Box::new(drop),
-        )
-        .await?
-    };
-
-    let mut commands = redis::pipe();
-    commands.cmd("INFO").arg("server").cmd("INFO").arg("replication");
-    let replies = commands
-        .ignore_errors()
-        .query_async::<[Value; 2]>(&mut connection.multiplexed)
-        .await;
-    let [server, replication] = replies.map_err(|error| not_connected(config, &error))?;
-    let run = ReportedRun::from_replies(config, &server, &replication)?;
-    Ok((connection, Role::reported(info_field(&replication, "role")), run))
 }

@@ -2,20 +2,27 @@
 //!
 //! An address is no identity: the server behind it restarts, is demoted, or stays up beside its promoted replica. A
 //! keeper that used two of them would grant one lock twice. So each engine has one [`CurrentMaster`], and every
-//! connection belongs to one [`Master`]. The sentinels, the slot map and the resolver only propose addresses.
+//! connection belongs to one [`Master`]. The sentinels or the slot map decide at which address that is. Behind a plain
+//! URL, the keeper must decide by itself.
 //!
 //! [`CurrentMaster::admit`] judges each handshake by the [`rule`]. A [`Change`] retires the old connections, has all
 //! holds checked, and may start a [`pause`].
 //!
 //! - [`run`] is what a server says about itself.
-//! - [`lookout`] finds a new master behind a host name or a proxy, while the old connections still work.
+//! - [`former`] remembers how other masters are related to the current one.
+//! - [`lookout`] finds other masters behind a host name or a proxy, with the [`question`]s that it asks them.
+//! - [`survey`] makes the first acquire wait for that, and a [`standoff`] stops all acquires.
 //! - [`membership`] tells the nodes of the keeper's cluster from other servers.
 
+mod former;
 pub(super) mod lookout;
 pub(super) mod membership;
 mod pause;
+mod question;
 mod rule;
 pub(crate) mod run;
+mod standoff;
+mod survey;
 
 use std::future::pending;
 use std::net::SocketAddr;
@@ -27,15 +34,16 @@ use redis::Value;
 use tokio::sync::{Notify, SetOnce};
 
 pub(super) use self::rule::Contact;
-use self::rule::{Admission, MasterRule, Rejection};
+use self::rule::{Admission, Comparison, MasterRule, Rejection};
 use self::run::ServerRun;
+use self::survey::Survey;
 use super::config::RedisConfig;
 use super::confirmation::Confirmer;
 use super::reply::info_field;
 use crate::base::clock::{Clock, Moment};
 use crate::base::random::HashSet;
 use crate::base::{SETUP_TARGET, lock, watch};
-use crate::engine::{Cause, Step, StepError};
+use crate::engine::{Action, BarrierAction, Cause, Step, StepError};
 use crate::error::Refusal;
 
 pub(super) const MASTER_CHANGED: &str = "the master has changed";
@@ -52,7 +60,7 @@ pub(super) enum Change {
     Move {
         lookups: u32,
     },
-    /// The URL has led back to the previous master for too long.
+    /// The URL has led to a second master for too long.
     Standoff,
 }
 
@@ -82,7 +90,7 @@ impl Master {
         })
     }
 
-    pub(super) fn has_moved(&self) -> bool {
+    fn has_moved(&self) -> bool {
         matches!(self.retired.get(), Some(Change::Failover | Change::Move { .. }))
     }
 
@@ -116,6 +124,7 @@ pub(super) struct CurrentMaster {
     pub(super) alerts: Arc<Alerts>,
     /// Hurries the [`lookout`], because a replica is missing, which may have been promoted.
     pub(super) hint: Notify,
+    pub(super) survey: Survey,
     clock: Arc<dyn Clock>,
 }
 
@@ -123,7 +132,7 @@ struct State {
     master: Arc<Master>,
     rule: MasterRule,
     /// Why the latest handshake has not told its run.
-    untold: Option<StepError>,
+    run_error: Option<StepError>,
     /// The second masters of which the keeper has warned since its last move.
     warned_of: HashSet<Option<SocketAddr>>,
 }
@@ -133,7 +142,7 @@ impl CurrentMaster {
         let state = State {
             master: Master::new(config.clone(), 0, None),
             rule: MasterRule::new(config.is_plain()),
-            untold: None,
+            run_error: None,
             warned_of: HashSet::default(),
         };
         Arc::new(Self {
@@ -142,6 +151,7 @@ impl CurrentMaster {
             changes: watch::Sender::default(),
             alerts,
             hint: Notify::new(),
+            survey: Survey::default(),
             clock: Arc::clone(clock),
         })
     }
@@ -159,24 +169,29 @@ impl CurrentMaster {
     /// The master's run. `None` before the first handshake, and an error if the latest has not told it.
     pub(super) fn run(&self) -> Result<Option<ServerRun>, StepError> {
         let state = lock(&self.state);
-        state.untold.clone().map_or_else(|| Ok(state.rule.run.clone()), Err)
+        state.run_error.clone().map_or_else(|| Ok(state.rule.run.clone()), Err)
     }
 
     fn update<T>(&self, update: impl FnOnce(&mut State, Moment) -> T) -> T {
         let now = Moment::of(&*self.clock);
         let mut state = lock(&self.state);
         state.rule.advance_to(now);
+        let was_lasting = state.rule.rivals.has_lasting();
         let result = update(&mut state, now);
+        if state.rule.rivals.has_lasting() && !was_lasting {
+            let config = state.master.config.clone();
+            self.change(&mut state, Change::Standoff, config);
+        }
 
-        let is_restricted = !state.rule.pause.is_over(now) || state.rule.standoff.is_some();
+        let is_restricted = !state.rule.pause.is_over(now) || !state.rule.rivals.is_empty();
         self.is_restricted.store(is_restricted, Ordering::Release);
         result
     }
 
     // Changes.
 
-    /// Judges a handshake that has begun under the master `sought`. Returns the master to which the connection belongs.
-    pub(super) fn admit(&self, sought: &Master, contact: &Contact<'_>) -> Result<Arc<Master>, StepError> {
+    /// Judges a handshake that has begun while `earlier` was the master. Returns the master to which the connection belongs.
+    pub(super) fn admit(&self, earlier: &Master, contact: &Contact<'_>) -> Result<Arc<Master>, StepError> {
         self.update(|state, now| {
             let [known, found] = [
                 state.rule.run.as_ref().map(|run| &run.reported),
@@ -184,14 +199,14 @@ impl CurrentMaster {
             ];
             let is_known = known.zip(found).is_some_and(|(known, found)| known.id == found.id);
             // Several handshakes find the same restart. But one that predates a demotion has a wrong role.
-            if (sought.retired.get()).is_some_and(|change| !is_known || *change == Change::Demotion) {
+            if (earlier.retired.get()).is_some_and(|change| !is_known || *change == Change::Demotion) {
                 return Err(StepError::not_sent(MASTER_CHANGED));
             }
 
             let _ = self.alerts.first_contact.set(now);
             let first_contact = self.alerts.first_contact.get().map_or(now, |first| *first);
             // The keeper forgets the node that imports a slot again and again, and must not pause there each time.
-            let acquainted = if sought.config.asking {
+            let known_for = if earlier.config.asking {
                 Duration::ZERO
             } else {
                 now.since(first_contact)
@@ -201,10 +216,20 @@ impl CurrentMaster {
             if known.is_none() && found.is_some_and(|run| run.has_lost_replicas) {
                 self.hint.notify_one();
             }
-            let was_lasting = state.rule.has_lasting_standoff();
-            state.untold = contact.run.as_ref().err().cloned();
+            let is_first = state.rule.run.is_none();
+            state.run_error = contact.run.as_ref().err().cloned();
 
-            match state.rule.admit(contact, acquainted, now) {
+            let admission = state.rule.admit(contact, known_for, now);
+            let is_new_run = match admission {
+                Admission::Join => is_first && state.rule.run.is_some(),
+                Admission::Change(change) => change != Change::Demotion,
+                Admission::Reject(_) => false,
+            };
+            if is_new_run && contact.listed.len() > 1 {
+                self.survey.request(contact.listed);
+            }
+
+            match admission {
                 // Probably a proxy whose ids change, but a check of the holds costs little.
                 Admission::Join if state.rule.run.as_ref().is_some_and(|run| run.number > runs) => {
                     self.alerts.risks.notify_one();
@@ -213,22 +238,32 @@ impl CurrentMaster {
                 Admission::Change(change) => {
                     if let Change::Move { .. } = change {
                         tracing::warn!(
-                            server = %sought.config.server(), from = %shown(from), to = %shown(contact.address),
+                            server = %earlier.config.server(), from = %shown(from), to = %shown(contact.address),
                             "the host name leads to another master; moving there"
                         );
                         state.warned_of.clear();
                     }
-                    self.change(state, change, sought.config.clone());
+                    self.change(state, change, earlier.config.clone());
                 }
-                Admission::Reject(rejection) => {
-                    if state.rule.has_lasting_standoff() && !was_lasting {
-                        self.change(state, Change::Standoff, sought.config.clone());
-                    }
-                    return Err(state.rejected(rejection, contact.address));
-                }
+                Admission::Reject(rejection) => return Err(state.rejected(rejection, contact.address)),
             }
             Ok(Arc::clone(&state.master))
         })
+    }
+
+    /// Notes how the data of a rejected server compare with those of `master`.
+    fn note_comparison(&self, master: &Master, contact: &Contact<'_>, comparison: Comparison) {
+        self.update(|state, now| {
+            if !master.retired.initialized() {
+                state.rule.note_comparison(contact, comparison, now);
+                if matches!(
+                    comparison,
+                    Comparison::OtherData | Comparison::Refused | Comparison::PutOff
+                ) {
+                    state.warn_of(contact.address);
+                }
+            }
+        });
     }
 
     /// Follows the sentinels to this address, where they know so many replicas. Returns whether that is a failover.
@@ -248,9 +283,9 @@ impl CurrentMaster {
 
     /// Notes that `master` has returned an error that only a replica returns.
     pub(super) fn note_demotion(&self, master: &Master) {
-        self.update(|state, now| {
+        self.update(|state, _| {
             if !master.retired.initialized() {
-                state.rule.demote(now);
+                state.rule.demote();
                 self.change(state, Change::Demotion, master.config.clone());
             }
         });
@@ -285,10 +320,13 @@ impl CurrentMaster {
 
     /// Notes that a new connection to this address has failed. A master that refuses it is not gone.
     pub(super) fn note_failure(&self, address: Option<SocketAddr>, error: &StepError) {
-        self.update(|state, now| match error.cause.is_reply() {
-            _ if state.rule.address != address => {}
-            true => state.rule.note_refusal(),
-            false => state.rule.note_silence(now),
+        self.update(|state, now| {
+            state.rule.note_failed_question(address, !error.is_transient(), now);
+            match error.cause.is_reply() {
+                _ if state.rule.address != address => {}
+                true => state.rule.note_refusal(),
+                false => state.rule.note_silence(now),
+            }
         });
     }
 
@@ -314,22 +352,22 @@ impl CurrentMaster {
         self.is_restricted.load(Ordering::Acquire)
     }
 
-    /// Fails if a standoff forbids the step. A release harms nobody, and neither do the renewals of the first seconds.
+    /// Fails if a standoff forbids the step. A release harms nobody, and running work goes on until it lasts.
     pub(super) fn check_standoff(&self, step: &Step) -> Result<(), StepError> {
         if !self.is_restricted() {
             return Ok(());
         }
-        self.update(|state, _| match (state.rule.standoff, step) {
-            (None, _) | (_, Step::Release(_) | Step::ReturnTicket(_)) => Ok(()),
-            (Some(standoff), Step::Renew(_)) if !standoff.is_lasting() => Ok(()),
-            (Some(standoff), _) => Err(StepError::none(Cause::TwoMasters(state.two_masters(standoff.rival)))),
+        self.update(|state, _| match step {
+            Step::Release(_) | Step::ReturnTicket(_) => Ok(()),
+            _ if serves_running_work(step) && !state.rule.rivals.has_lasting() => Ok(()),
+            _ => state.standoff().map_or(Ok(()), |cause| Err(StepError::none(cause))),
         })
     }
 
     /// Fails while acquires must wait. Returns `false` if a pause is due, but begins only with the next script.
     pub(super) fn check_pause(&self, server: &str) -> Result<bool, StepError> {
-        let result = self.update(|state, now| match state.rule.standoff {
-            Some(standoff) => Err(Cause::TwoMasters(state.two_masters(standoff.rival))),
+        let result = self.update(|state, now| match state.standoff() {
+            Some(cause) => Err(cause),
             // The nodes of a quorum have a quarantine instead.
             None if state.master.config.is_quorum_node() => Ok(true),
             None if state.rule.pause.awaits_script() => Ok(false),
@@ -346,10 +384,14 @@ impl CurrentMaster {
 
 impl State {
     fn rejected(&mut self, rejection: Rejection, address: Option<SocketAddr>) -> StepError {
-        if rejection != Rejection::SecondMaster {
+        if matches!(rejection, Rejection::Stranger | Rejection::Unordered) {
             return StepError::not_sent(format!("{} is not the master that this keeper uses", shown(address)));
         }
+        self.warn_of(address);
+        StepError::refused(Refusal::NotReady, self.two_masters(address))
+    }
 
+    fn warn_of(&mut self, address: Option<SocketAddr>) {
         if self.warned_of.insert(address) {
             tracing::warn!(
                 target: SETUP_TARGET,
@@ -357,7 +399,11 @@ impl State {
                 "the host name leads to two masters, which can grant the same lock; demote one"
             );
         }
-        StepError::refused(Refusal::NotReady, self.two_masters(address))
+    }
+
+    fn standoff(&self) -> Option<Cause> {
+        let rivals = &self.rule.rivals;
+        (!rivals.is_empty()).then(|| Cause::TwoMasters(self.two_masters(rivals.first_address())))
     }
 
     fn two_masters(&self, other: Option<SocketAddr>) -> String {
@@ -368,6 +414,16 @@ impl State {
             shown(self.rule.address),
             shown(other)
         )
+    }
+}
+
+fn serves_running_work(step: &Step) -> bool {
+    match step {
+        Step::Operate(operation) => matches!(
+            operation.action,
+            Action::RaiseMark { .. } | Action::Barrier(BarrierAction::Heartbeat { .. })
+        ),
+        _ => matches!(step, Step::Renew(_)),
     }
 }
 

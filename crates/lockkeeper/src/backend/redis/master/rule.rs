@@ -1,25 +1,27 @@
 //! Decides which server is the master. It does no I/O, and reads no clock.
 //!
-//! | the server that a handshake has reached | becomes the master |
-//! |---|---|
-//! | a replica of the master that was promoted | at once |
-//! | another one that was promoted from the same old master | once the name no longer lists the master |
-//! | a *predecessor*: the master was promoted from it, or the keeper has left it | after a [standoff](Standoff) |
-//! | another run at the master's address | if it is younger, or the keeper has lost a connection there |
-//! | an unrelated one at another address | after three lookups without the master, or one if that is silent |
+//! Another master is judged by its [`Relation`] to the current one, and by how the host name lists the two:
 //!
-//! The last, and a predecessor, also take over from a master that was demoted or is gone.
+//! | the other master | listed beside the current one | listed instead, or at its address |
+//! |---|---|---|
+//! | was promoted from the current one | takes over | takes over |
+//! | is its predecessor | is ignored | [standoff](super::standoff) |
+//! | was left by the keeper | standoff, if its data differ | standoff |
+//! | is a sibling, or the keeper has returned from it | the same | takes over |
+//! | is unrelated | the same | takes over after three lookups, or as a restart |
+//!
+//! Any listed master takes over from one that was demoted or is gone.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::Change;
+use super::former::{FormerMasters, Relation};
 use super::pause::{Pause, RECENT};
 use super::run::{ReportedRun, ServerRun};
+use super::standoff::{Rival, Rivalry, Rivals};
 use crate::backend::redis::reply::Role;
 use crate::base::clock::Moment;
-use crate::base::random::HashSet;
 use crate::engine::StepError;
 
 pub(super) const LOOKUP_INTERVAL: Duration = Duration::from_secs(2);
@@ -29,6 +31,9 @@ pub(super) const MISSES_TO_MOVE: u32 = 3;
 
 /// After so many, which take five minutes, no cache is to blame. The name has moved back, and new processes follow it.
 const MISSES_TO_RETURN: u32 = 150;
+
+/// A rival that was last seen this long ago has been missing from three lookups.
+const UNLISTED_AFTER: Duration = Duration::from_millis(5_500);
 
 /// A master counts as gone once it has not replied for this long.
 const GONE_AFTER: Duration = Duration::from_secs(15);
@@ -46,8 +51,22 @@ pub(in crate::backend::redis) struct Contact<'a> {
 
 impl Contact<'_> {
     fn lists(&self, address: Option<SocketAddr>) -> bool {
-        self.listed.is_empty() || address.is_some_and(|address| self.listed.contains(&address))
+        lists(self.listed, address)
     }
+}
+
+/// A URL without a host name counts as listing every address.
+fn lists(listed: &[SocketAddr], address: Option<SocketAddr>) -> bool {
+    listed.is_empty() || address.is_some_and(|address| listed.contains(&address))
+}
+
+/// Where another master is, and how the host name lists it and the current one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Listing {
+    Unlisted,
+    AtSameAddress,
+    Beside,
+    Instead,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,31 +80,31 @@ pub(super) enum Admission {
 const RESTART: Admission = Admission::Change(Change::Restart);
 const MOVE: Admission = Admission::Change(Change::Move { lookups: 1 });
 const STRANGER: Admission = Admission::Reject(Rejection::Stranger);
-const SECOND_MASTER: Admission = Admission::Reject(Rejection::SecondMaster);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rejection {
     /// The name does not list it, or has only just begun to.
     Stranger,
-    /// A master that the name lists too, or that the keeper has left.
-    SecondMaster,
+    /// The name lists it beside the master, which was promoted from it.
+    Superseded,
+    /// The name lists it beside the master, and nothing shows which of the two is the newer one.
+    Unordered,
+    /// The name leads back to it. The resolver may be stale, or the name may have moved back for all new processes.
+    LedBack,
 }
 
-/// The name leads back to a predecessor that is still a master.
-///
-/// The resolver may be stale, or the name may have moved back, and new processes lock there. So the keeper uses neither.
-#[derive(Clone, Copy)]
-pub(super) struct Standoff {
-    pub(super) rival: Option<SocketAddr>,
-    since: Moment,
-    last_seen: Moment,
-}
-
-impl Standoff {
-    /// Whether it has lasted for three lookups. The keeper then gives up its holds, which the rival does not protect.
-    pub(super) fn is_lasting(&self) -> bool {
-        self.last_seen.since(self.since) > LOOKUP_INTERVAL * (MISSES_TO_MOVE - 1) - LOOKUP_INTERVAL / 4
-    }
+/// Whether an [unordered](Rejection::Unordered) master is really a second one. Proxies often have ids of their own.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Comparison {
+    SameData,
+    OtherData,
+    /// A reply or a connection is missing, and the address has never led to the same data.
+    Unanswered,
+    /// One of the two accepts no writes for now, so it grants nothing either.
+    Failed,
+    Refused,
+    /// The keeper has never acquired, so it writes nothing.
+    PutOff,
 }
 
 /// What has happened to the master since its last handshake.
@@ -112,17 +131,10 @@ pub(super) struct MasterRule {
     pub(super) address: Option<SocketAddr>,
     health: Health,
     pub(super) pause: Pause,
-    pub(super) standoff: Option<Standoff>,
+    pub(super) rivals: Rivals,
     /// How many lookups in a row have lacked the master.
     pub(super) misses: u32,
-    /// The histories of its predecessors.
-    predecessors: HashSet<Arc<str>>,
-    /// Where and when the keeper has left the latest. If that restarts there, it has a new history.
-    former_address: Option<(SocketAddr, Moment)>,
-    /// The ids of the masters that the keeper has moved away from.
-    left: HashSet<Arc<str>>,
-    /// The id of the master from which it has moved back to a predecessor. If that restarts, no history links the two.
-    successor: Option<Arc<str>>,
+    former_masters: FormerMasters,
 }
 
 impl MasterRule {
@@ -133,35 +145,38 @@ impl MasterRule {
         }
     }
 
-    fn is_predecessor(&self, address: Option<SocketAddr>, found: &ReportedRun) -> bool {
-        (found.history.as_ref()).is_some_and(|history| self.predecessors.contains(history))
-            || self.former_address.is_some_and(|(former, _)| Some(former) == address)
-            || self.left.contains(&found.id)
+    pub(super) fn relation(&self, contact: &Contact<'_>) -> Relation {
+        match (&contact.run, &self.run) {
+            (Ok(found), Some(current)) => self.former_masters.relation(contact.address, found, &current.reported),
+            _ => Relation::Unrelated,
+        }
     }
 
-    fn is_promoted(&self, found: &ReportedRun, current: &ReportedRun) -> bool {
-        found.was_replica_of(current) || self.successor.as_ref() == Some(&found.id)
+    fn listing(&self, contact: &Contact<'_>) -> Listing {
+        if !contact.lists(contact.address) {
+            Listing::Unlisted
+        } else if contact.listed.is_empty() || contact.address == self.address {
+            Listing::AtSameAddress
+        } else if contact.lists(self.address) {
+            Listing::Beside
+        } else {
+            Listing::Instead
+        }
     }
 
-    /// Whether a master is a predecessor, or was promoted from one.
-    pub(super) fn is_related(&self, address: Option<SocketAddr>, found: &ReportedRun) -> bool {
-        self.is_predecessor(address, found)
-            || (found.former_history.as_ref()).is_some_and(|history| self.predecessors.contains(history))
-    }
+    /// Judges a server, and notes the result. The keeper first reached the deployment `known_for` ago.
+    pub(super) fn admit(&mut self, contact: &Contact<'_>, known_for: Duration, now: Moment) -> Admission {
+        if let Ok(found) = &contact.run {
+            self.former_masters.note_meeting(found, contact.role, now);
+        }
 
-    pub(super) fn has_lasting_standoff(&self) -> bool {
-        self.standoff.is_some_and(|standoff| standoff.is_lasting())
-    }
-
-    /// Judges a server, and notes the result. The keeper has known the deployment for `acquainted`.
-    pub(super) fn admit(&mut self, contact: &Contact<'_>, acquainted: Duration, now: Moment) -> Admission {
         let is_replica = self.is_plain && contact.role == Role::Replica;
         let (found, current) = match (&contact.run, self.run.clone()) {
             (Ok(found), Some(current)) if found.id == current.reported.id => return self.confirm(contact, found, now),
             (Ok(found), Some(current)) if !is_replica => (found, current),
             // A node of a cluster, or one that the sentinels name, may have restarted under another address.
             (Ok(found), None) if !is_replica => {
-                let has_restarted = !self.is_plain && found.is_younger_than(acquainted.min(RECENT));
+                let has_restarted = !self.is_plain && found.is_younger_than(known_for.min(RECENT));
                 let admission = if has_restarted { RESTART } else { Admission::Join };
                 return self.adopt(admission, contact, found, now);
             }
@@ -179,47 +194,63 @@ impl MasterRule {
         };
 
         match self.judge(contact, found, &current, now) {
-            Admission::Reject(rejection) => self.reject(rejection, contact, found, now),
+            Admission::Reject(rejection) => self.reject(rejection, contact, now),
             admission => self.adopt(admission, contact, found, now),
         }
     }
 
     /// Applies the table above to a master that is not the `current` one.
     fn judge(&self, contact: &Contact<'_>, found: &ReportedRun, current: &ServerRun, now: Moment) -> Admission {
-        let is_at_same_address = contact.listed.is_empty() || contact.address == self.address;
-        let is_current_listed = contact.lists(self.address);
+        use Listing::{AtSameAddress, Beside, Instead, Unlisted};
+        use Relation::{Left, Predecessor, Promoted, ReturnedFrom, Sibling, Unrelated};
+
         let is_younger = current.is_older_than(found, now);
-        let is_promoted = self.is_promoted(found, &current.reported);
-        let is_related = is_promoted || self.is_related(contact.address, found);
-
         // Some proxies report another id on each connection.
-        if is_at_same_address && !is_related && !is_younger && self.health == Health::Sound {
-            return Admission::Join;
-        }
-        if !contact.lists(contact.address) {
-            return STRANGER;
-        }
-        if is_at_same_address && !is_related {
-            return RESTART;
-        }
-        if is_promoted || self.is_given_up() {
-            return MOVE;
-        }
-        if is_related {
-            let is_listed_beside = is_current_listed && !is_at_same_address;
-            let must_wait = self.is_predecessor(contact.address, found) || is_listed_beside;
-            return if must_wait { SECOND_MASTER } else { MOVE };
-        }
+        let may_be_same_run = !is_younger && self.health == Health::Sound;
 
-        match self.health {
-            _ if self.misses >= MISSES_TO_MOVE => MOVE,
-            _ if is_current_listed => SECOND_MASTER,
-            Health::Silent { .. } if is_younger && found.uptime < RECENT => RESTART,
-            // The keepers that still reach the master need their three lookups.
-            Health::Silent { .. } => Admission::Change(Change::Move {
-                lookups: MISSES_TO_MOVE + 1 - self.misses,
-            }),
-            _ => STRANGER,
+        match (self.relation(contact), self.listing(contact)) {
+            (Unrelated, AtSameAddress) if may_be_same_run => Admission::Join,
+            (Unrelated, Unlisted) if may_be_same_run && contact.address == self.address => Admission::Join,
+            (_, Unlisted) => STRANGER,
+            (Unrelated, AtSameAddress) => RESTART,
+            (Promoted, _) => MOVE,
+            _ if self.is_given_up() => MOVE,
+            (Predecessor, Beside) => Admission::Reject(Rejection::Superseded),
+            (_, Beside) => Admission::Reject(Rejection::Unordered),
+            (Predecessor | Left, _) => Admission::Reject(Rejection::LedBack),
+            (Sibling | ReturnedFrom, _) => MOVE,
+            (Unrelated, Instead) => match self.health {
+                _ if self.misses >= MISSES_TO_MOVE => MOVE,
+                Health::Silent { .. } if is_younger && found.uptime < RECENT => RESTART,
+                // The keepers that still reach the master need their three lookups.
+                Health::Silent { .. } => Admission::Change(Change::Move {
+                    lookups: MISSES_TO_MOVE + 1 - self.misses,
+                }),
+                _ => STRANGER,
+            },
+        }
+    }
+
+    /// Whether only a [`Comparison`] can tell if this master is a rival.
+    pub(super) fn is_unordered(&self, contact: &Contact<'_>, now: Moment) -> bool {
+        let (Ok(found), Some(current)) = (&contact.run, &self.run) else {
+            return false;
+        };
+        self.judge(contact, found, current, now) == Admission::Reject(Rejection::Unordered)
+    }
+
+    pub(super) fn note_comparison(&mut self, contact: &Contact<'_>, comparison: Comparison, now: Moment) {
+        let address = contact.address;
+        match comparison {
+            Comparison::OtherData => {
+                // A replica's pod can be an empty master for a few seconds.
+                let is_old = contact.run.as_ref().is_ok_and(|run| run.uptime >= RECENT);
+                let rivalry = if is_old { Rivalry::Listed } else { Rivalry::Tentative };
+                self.rivals.note(address, rivalry, now);
+            }
+            Comparison::Unanswered => self.rivals.note(address, Rivalry::Tentative, now),
+            Comparison::Failed if self.rivals.contains(address) => self.rivals.note(address, Rivalry::Tentative, now),
+            _ => self.remove_rivals(now, |rival| rival.address == address),
         }
     }
 
@@ -231,31 +262,34 @@ impl MasterRule {
     /// Notes that the server is the current master.
     fn confirm(&mut self, contact: &Contact<'_>, found: &ReportedRun, now: Moment) -> Admission {
         if self.is_plain && contact.role == Role::Replica {
-            return self.demote(now).map_or(Admission::Join, Admission::Change);
+            return self.demote().map_or(Admission::Join, Admission::Change);
         }
 
+        self.use_run(contact, found, now);
+        Admission::Join
+    }
+
+    fn use_run(&mut self, contact: &Contact<'_>, found: &ReportedRun, now: Moment) {
         self.run = Some(ServerRun::after(self.run.take(), found.clone(), now));
-        self.predecessors.extend(found.former_history.clone());
+        self.former_masters.note_origin_of(found);
         self.health = Health::Sound;
         if contact.lists(contact.address) {
             self.address = contact.address;
-            self.note_lookup(true, now);
+            self.note_lookup(contact.listed, true, now);
+            self.remove_rivals(now, |rival| rival.address == contact.address);
         }
-        Admission::Join
     }
 
     /// Makes the server the current master.
     fn adopt(&mut self, admission: Admission, contact: &Contact<'_>, found: &ReportedRun, now: Moment) -> Admission {
-        let old = self.run.take();
-        if let (Admission::Change(Change::Move { .. }), Some(old)) = (admission, &old) {
-            self.leave(&old.reported, contact.address, found, now);
+        if let (Admission::Change(Change::Move { .. }), Some(old)) = (admission, &self.run) {
+            (self.former_masters).note_move((self.address, &old.reported), (contact.address, found), now);
         }
-        self.predecessors.extend(found.former_history.clone());
-        self.run = Some(ServerRun::after(old, found.clone(), now));
-        self.health = Health::Sound;
-        if contact.lists(contact.address) {
-            (self.address, self.standoff, self.misses) = (contact.address, None, 0);
+        if admission != Admission::Join {
+            // A survey follows, and judges them against the new master.
+            self.rivals = Rivals::default();
         }
+        self.use_run(contact, found, now);
 
         if let Admission::Change(Change::Move { lookups }) = admission {
             self.pause.extend(LOOKUP_INTERVAL * lookups, now);
@@ -268,39 +302,19 @@ impl MasterRule {
         admission
     }
 
-    /// Remembers the `old` master, which the keeper leaves for the one that it has `found` at `address`.
-    fn leave(&mut self, old: &ReportedRun, address: Option<SocketAddr>, found: &ReportedRun, now: Moment) {
-        let is_promoted = self.is_promoted(found, old);
-        self.successor = None;
-        if !is_promoted && self.is_predecessor(address, found) {
-            self.successor = Some(Arc::clone(&old.id));
-            self.predecessors.clear();
-        } else if is_promoted || self.is_related(address, found) {
-            self.predecessors.extend(old.history.clone());
-            self.former_address = self.address.map(|address| (address, now));
-        }
-        self.former_address.take_if(|(former, _)| Some(*former) == address);
-        self.left.insert(Arc::clone(&old.id));
-        self.left.remove(&found.id);
-    }
-
-    /// Notes a master that is not admitted. A predecessor in place of the current one is a standoff.
-    fn reject(&mut self, rejection: Rejection, contact: &Contact<'_>, found: &ReportedRun, now: Moment) -> Admission {
-        let is_at_same_address = contact.address == self.address;
+    /// Notes a master that is not admitted.
+    fn reject(&mut self, rejection: Rejection, contact: &Contact<'_>, now: Moment) -> Admission {
         match rejection {
-            _ if !is_at_same_address => {}
+            _ if contact.address != self.address => {}
             // The master may only have restarted, and still serve the keepers whose resolvers list it.
             Rejection::Stranger => self.note_refusal(),
             _ => self.note_silence(now),
         }
 
-        let is_instead = contact.lists(contact.address) && (is_at_same_address || !contact.lists(self.address));
-        if is_instead && self.is_predecessor(contact.address, found) {
-            self.standoff = Some(Standoff {
-                rival: contact.address,
-                since: self.standoff.map_or(now, |standoff| standoff.since),
-                last_seen: now,
-            });
+        match rejection {
+            Rejection::LedBack => self.rivals.note(contact.address, Rivalry::LedBack, now),
+            Rejection::Superseded => self.remove_rivals(now, |rival| rival.address == contact.address),
+            Rejection::Stranger | Rejection::Unordered => {}
         }
         Admission::Reject(rejection)
     }
@@ -310,14 +324,11 @@ impl MasterRule {
         if address == self.address {
             self.note_silence(now);
         }
-        if self.standoff.is_some_and(|standoff| standoff.rival == address) {
-            self.end_standoff(now);
-        }
+        self.remove_rivals(now, |rival| rival.address == address);
     }
 
     /// Notes that the master has become a replica, unless that is known.
-    pub(super) fn demote(&mut self, now: Moment) -> Option<Change> {
-        self.end_standoff(now);
+    pub(super) fn demote(&mut self) -> Option<Change> {
         (std::mem::replace(&mut self.health, Health::Demoted) != Health::Demoted).then_some(Change::Demotion)
     }
 
@@ -343,28 +354,36 @@ impl MasterRule {
         }
     }
 
-    pub(super) fn note_lookup(&mut self, lists_master: bool, now: Moment) {
+    pub(super) fn note_lookup(&mut self, listed: &[SocketAddr], lists_master: bool, now: Moment) {
         self.misses = if lists_master { 0 } else { self.misses.saturating_add(1) };
-        if lists_master {
-            self.end_standoff(now);
-        }
+        // Answers may take turns in listing a rival beside the master.
+        let has_left = |rival: &Rival| {
+            (lists_master && rival.rivalry == Rivalry::LedBack) || now.since(rival.last_seen) > UNLISTED_AFTER
+        };
+        self.remove_rivals(now, |rival| !lists(listed, rival.address) && has_left(rival));
     }
 
-    /// Forgets an old address, a silence that nobody has checked again, and a standoff whose rival is gone.
+    /// Notes a failed question to any address. Time alone ends no standoff, because the lookups may be failing.
+    pub(super) fn note_failed_question(&mut self, address: Option<SocketAddr>, is_final: bool, now: Moment) {
+        let is_gone = |rival: &Rival| is_final || now.since(rival.last_seen) >= GONE_AFTER;
+        self.remove_rivals(now, |rival| rival.address == address && is_gone(rival));
+    }
+
+    /// Forgets an old address, a silence that nobody has checked again, and a rival that nobody can ask.
     pub(super) fn advance_to(&mut self, now: Moment) {
-        (self.former_address).take_if(|(_, left)| now.since(*left) >= LOOKUP_INTERVAL * MISSES_TO_RETURN);
+        (self.former_masters).forget_addresses(LOOKUP_INTERVAL * MISSES_TO_RETURN, now);
         if matches!(self.health, Health::Silent { until, .. } if now.since(until) > LOOKUP_INTERVAL * (MISSES_TO_MOVE + 1))
         {
             self.health = Health::Suspect;
         }
-        if (self.standoff).is_some_and(|standoff| now.since(standoff.last_seen) >= GONE_AFTER) {
-            self.end_standoff(now);
-        }
+        self.remove_rivals(now, |rival| {
+            rival.address.is_none() && now.since(rival.last_seen) >= GONE_AFTER
+        });
     }
 
     /// The processes that have started during a long standoff have locked on the rival, and must follow first.
-    fn end_standoff(&mut self, now: Moment) {
-        if self.standoff.take().is_some_and(|standoff| standoff.is_lasting()) {
+    fn remove_rivals(&mut self, now: Moment, is_over: impl Fn(&Rival) -> bool) {
+        if self.rivals.remove(is_over) {
             self.pause.extend(LOOKUP_INTERVAL, now);
         }
     }

@@ -195,11 +195,9 @@ async fn the_old_one_of_two_masters_is_demoted() {
     send(new, "REPLICAOF NO ONE").await;
 
     let mut procedure = Procedure::named("Demoting one of two masters");
-    let former = new.info_field("replication", procedure.then("master_replid2")).await;
-    assert_eq!(
-        former,
-        old.info_field("replication", procedure.then("master_replid")).await
-    );
+    let sign = procedure.then("MASTER MODE enabled");
+    let log = |node: &RedisServer| std::fs::read_to_string(node.folder().join("server.log")).unwrap();
+    assert!(log(new).contains(sign) && !log(old).contains(sign));
     send(old, &with_address(procedure.then("REPLICAOF HOST PORT"), new.address())).await;
     for command in ["CLIENT KILL TYPE normal", "CLIENT KILL TYPE pubsub"] {
         send(old, procedure.then(command)).await;

@@ -8,11 +8,11 @@ use tokio::task::AbortHandle;
 
 use super::calls::{Journal, Turn};
 use super::scenario::Scenario;
-use crate::fixture::{Client, Site};
+use crate::fixture::{Client, Model};
 
-pub(super) struct Stage {
+pub(super) struct RunContext {
     pub(super) scenario: Scenario,
-    pub(super) site: Site,
+    pub(super) model: Model,
     pub(super) journal: Journal,
     /// The task of each process.
     pub(super) tasks: RefCell<Vec<AbortHandle>>,
@@ -20,10 +20,10 @@ pub(super) struct Stage {
     pub(super) lasting_fault: Cell<Option<FaultId>>,
 }
 
-impl Stage {
+impl RunContext {
     pub(super) fn new(scenario: Scenario, seed: u64) -> Self {
         Self {
-            site: Site::of(scenario.setup, scenario.deployment, seed),
+            model: Model::of(scenario.setup, scenario.deployment, seed),
             scenario,
             journal: Journal::default(),
             tasks: RefCell::default(),
@@ -36,6 +36,6 @@ impl Stage {
     }
 
     pub(super) async fn take_turn(&self, client: &Client, turn: &Turn) -> Result<(), String> {
-        self.journal.take_turn(&self.site, &self.scenario, client, turn).await
+        self.journal.take_turn(&self.model, &self.scenario, client, turn).await
     }
 }

@@ -1,0 +1,351 @@
+//! The host name of a `redis://` URL lists two masters at once.
+
+use std::assert_matches;
+use std::time::Duration;
+
+use lockkeeper::{Error, HoldState, LossReason};
+use lockkeeper_redis_model::{DataKept, Deployment, Entrance, Fault, NodeId, Request, Restart, Step, Topology};
+use tokio::time::{sleep, timeout};
+
+use super::host_names::{NEW, OLD, keeper_on, locks_on, moved_keeper, unrelated_masters, wait_for_move};
+use crate::fixture::{Client, Model, Setup, hourly, ms, secs, timed};
+
+const THIRD: NodeId = 2;
+
+/// Why the replication ids do not show a promotion.
+#[derive(Clone, Copy, Debug)]
+enum Obscurity {
+    BacklogExpired,
+    NoWriteSinceCopy,
+    SecondPromotion,
+    Restart,
+}
+
+const OBSCURITIES: [Obscurity; 4] = [
+    Obscurity::BacklogExpired,
+    Obscurity::NoWriteSinceCopy,
+    Obscurity::SecondPromotion,
+    Obscurity::Restart,
+];
+
+impl Obscurity {
+    /// Promotes [`NEW`]. Afterwards both masters have been up for over a minute.
+    async fn promote(self, model: &Model) {
+        match self {
+            Self::BacklogExpired | Self::Restart => {}
+            Self::NoWriteSinceCopy => {
+                model.restart(NEW, DataKept::Nothing);
+                model.next(Step::FullCopy).await;
+            }
+            Self::SecondPromotion => {
+                model.promote(THIRD);
+                model.demote(NEW, THIRD);
+                sleep(secs(5)).await;
+            }
+        }
+        model.promote(NEW);
+        if matches!(self, Self::Restart) {
+            model.restart(NEW, DataKept::All);
+        }
+
+        let has_to_expire = matches!(self, Self::BacklogExpired);
+        sleep(if has_to_expire { secs(3_700) } else { secs(70) }).await;
+    }
+}
+
+#[track_caller]
+fn assert_standoff<T: std::fmt::Debug>(result: &Result<T, Error>) {
+    assert_matches!(result, Err(error) if error.to_string().contains("demote one"));
+}
+
+async fn assert_acquires_nothing(client: &Client) {
+    assert_standoff(&client.mutex("tried").try_lock().await);
+}
+
+fn is_probe(request: &Request) -> bool {
+    request.is("SET") && request.words[1].starts_with(b"lockkeeper_probe:")
+}
+
+#[test(paused, model = OBSCURITIES)]
+async fn neither_master_is_used_until_one_is_demoted(obscurity: Obscurity) {
+    let model = Model::new(Setup::HostName, 2);
+    let holder = keeper_on(&model, OLD).await;
+    obscurity.promote(&model).await;
+    let guard = holder.mutex("seat").lock().await.unwrap();
+
+    model.point_name(&[NEW, OLD]);
+    let newcomer = model.connect_lazy("");
+    assert_standoff(&newcomer.mutex("seat").try_lock().await);
+    let reason = timeout(secs(7), guard.lost()).await.unwrap();
+    assert_matches!(reason, LossReason::RenewalFailed(error) if error.to_string().contains("demote one"));
+
+    sleep(secs(900)).await;
+    for client in [&holder, &newcomer] {
+        assert_acquires_nothing(client).await;
+    }
+    model.demote(OLD, NEW);
+    for client in [&holder, &newcomer] {
+        assert!(locks_on(&model, client, NEW).await);
+    }
+}
+
+#[test(paused)]
+async fn a_keeper_that_has_seen_the_promotion_goes_on_after_the_ids_are_gone() {
+    let model = Model::new(Setup::HostName, 1);
+    let moved = moved_keeper(&model).await;
+    model.point_name(&[NEW, OLD]);
+    let later = model.connect("").await.unwrap();
+    let guards = [moved.mutex("a").lock().await, later.mutex("b").lock().await];
+
+    sleep(secs(3_700)).await;
+
+    for (client, guard) in [moved, later].iter().zip(guards) {
+        assert_eq!(guard.unwrap().state(), HoldState::Held);
+        assert!(locks_on(&model, client, NEW).await);
+    }
+    assert_acquires_nothing(&model.connect_lazy("")).await;
+}
+
+/// Each has left the master that the other uses.
+#[test(paused)]
+async fn a_move_between_unrelated_masters_does_not_order_them() {
+    let model = unrelated_masters();
+    let mut clients = Vec::new();
+    for (from, to) in [(OLD, NEW), (NEW, OLD)] {
+        let process = model.next_process() + 1;
+        model.begin(Fault::ResolverSays(process, vec![from]));
+        let client = model.connect("").await.unwrap();
+        model.begin(Fault::ResolverSays(process, vec![to]));
+        wait_for_move(&model, &client, to).await;
+        clients.push(client);
+    }
+
+    model.point_name(&[OLD, NEW]);
+    model.heal();
+    sleep(secs(3)).await;
+
+    for client in &clients {
+        assert_acquires_nothing(client).await;
+    }
+}
+
+#[test(paused)]
+async fn a_predecessor_that_was_promoted_again_is_a_rival() {
+    let model = Model::new(Setup::HostName, 2);
+    let client = moved_keeper(&model).await;
+
+    model.promote(THIRD);
+    model.demote(OLD, THIRD);
+    sleep(secs(10)).await;
+    model.begin(Fault::ResolverSays(model.next_process() + 1, vec![THIRD]));
+    assert!(locks_on(&model, &model.connect("").await.unwrap(), THIRD).await);
+    model.promote(OLD);
+    model.point_name(&[NEW, OLD]);
+    sleep(secs(3)).await;
+
+    assert_acquires_nothing(&client).await;
+}
+
+#[test(paused, model = [DataKept::Nothing, DataKept::All])]
+async fn a_replica_that_is_a_master_for_some_seconds_costs_no_hold(data: DataKept) {
+    let model = Model::new(Setup::HostName, 1);
+    model.point_name(&[OLD, NEW]);
+    let holder = model.connect("").await.unwrap();
+    let guard = holder.mutex("seat").lock().await.unwrap();
+
+    let restart = Restart {
+        has_snapshot: true,
+        forgets_master: true,
+        ..Restart::keeping(data)
+    };
+    model.end(model.begin(Fault::Down(NEW, restart)));
+    model.point_name(&[NEW, OLD]);
+    let newcomer = model.connect_lazy("");
+    assert_standoff(&newcomer.mutex("seat").try_lock().await);
+    sleep(secs(50)).await;
+    model.demote(NEW, OLD);
+
+    let (is_there, took) = timed(locks_on(&model, &holder, OLD)).await;
+    assert!(is_there && took < secs(3), "{took:?}");
+    assert!(locks_on(&model, &newcomer, OLD).await);
+    assert_eq!(guard.state(), HoldState::Held);
+}
+
+#[test(paused)]
+async fn a_young_master_that_stays_ends_the_holds_after_its_first_minute() {
+    let model = unrelated_masters();
+    let client = keeper_on(&model, OLD).await;
+    let guard = client.mutex("seat").lock().await.unwrap();
+
+    model.restart(NEW, DataKept::Nothing);
+    model.point_name(&[OLD, NEW]);
+
+    let (_, took) = timed(guard.lost()).await;
+    assert!((secs(59)..secs(64)).contains(&took), "{took:?}");
+}
+
+#[test(paused)]
+async fn the_standoff_lasts_while_one_of_two_rivals_is_left() {
+    let model = unrelated_masters();
+    let client = keeper_on(&model, OLD).await;
+    model.point_name(&[OLD, NEW, THIRD]);
+    sleep(secs(3)).await;
+
+    model.demote(NEW, OLD);
+
+    assert_standoff(&client.mutex("name").max_wait(secs(60)).lock().await);
+}
+
+#[test(paused, model = [OLD, NEW])]
+async fn the_master_that_stays_listed_is_used(kept: NodeId) {
+    let model = unrelated_masters();
+    let client = keeper_on(&model, OLD).await;
+    model.point_name(&[OLD, NEW]);
+    sleep(secs(30)).await;
+
+    model.point_name(&[kept]);
+
+    assert!(locks_on(&model, &client, kept).await, "no lock on the other meanwhile");
+}
+
+#[test(paused)]
+async fn the_standoff_outlasts_failing_lookups_and_short_answers() {
+    for short_answer in [&[][..], &[OLD]] {
+        let model = unrelated_masters();
+        let client = keeper_on(&model, OLD).await;
+        let length = if short_answer.is_empty() { 30 } else { 2 };
+
+        for _ in 0..5 {
+            model.point_name(&[OLD, NEW]);
+            sleep(ms(2_050)).await;
+            model.point_name(short_answer);
+            assert_standoff(&client.mutex("name").max_wait(secs(length)).lock().await);
+        }
+    }
+}
+
+#[test(paused)]
+async fn a_master_that_accepts_no_further_connection_is_not_trusted_beside_another() {
+    let model = unrelated_masters();
+    let client = keeper_on(&model, OLD).await;
+
+    model.begin(Fault::OutOfConnections(OLD));
+    model.point_name(&[OLD, NEW]);
+    sleep(secs(3)).await;
+
+    assert_acquires_nothing(&client).await;
+}
+
+#[test(paused)]
+async fn a_predecessor_that_has_been_a_replica_is_a_rival() {
+    let model = Model::new(Setup::HostName, 1);
+    let client = moved_keeper(&model).await;
+    model.point_name(&[NEW, OLD]);
+
+    model.demote(OLD, NEW);
+    model.next(Step::FullCopy).await;
+    sleep(secs(3)).await;
+    model.promote(OLD);
+    sleep(secs(3)).await;
+
+    assert_acquires_nothing(&client).await;
+}
+
+#[test(paused)]
+async fn a_job_that_finishes_beside_a_young_master_is_recorded() {
+    let model = unrelated_masters();
+    let client = keeper_on(&model, OLD).await;
+
+    let work = async |_| {
+        model.restart(NEW, DataKept::Nothing);
+        model.point_name(&[OLD, NEW]);
+        sleep(secs(5)).await;
+        Ok::<_, Error>(())
+    };
+    let (ran, took) = timed(hourly(&client, "report").run(work)).await;
+
+    assert!(ran.is_ok() && took < secs(6), "{ran:?} {took:?}");
+}
+
+#[test(paused)]
+async fn a_master_that_was_listed_alone_is_compared_once_both_are() {
+    let model = unrelated_masters();
+    let client = keeper_on(&model, OLD).await;
+    model.point_name(&[NEW]);
+    sleep(ms(2_500)).await;
+
+    model.point_name(&[NEW, OLD]);
+    sleep(ms(2_100)).await;
+
+    assert_acquires_nothing(&client).await;
+}
+
+#[test(paused)]
+async fn a_keeper_writes_nothing_until_it_acquires() {
+    let model = unrelated_masters();
+    model.point_name(&[OLD]);
+    let client = model.connect("").await.unwrap();
+    model.point_name(&[OLD, NEW]);
+
+    sleep(secs(61)).await;
+    client.inspect("seat").await.unwrap();
+    assert_eq!(model.count_since(Duration::ZERO, is_probe), 0);
+
+    assert_acquires_nothing(&client).await;
+}
+
+#[test(paused, model = ["INFO", "SET", "PEXPIRE"])]
+async fn without_a_proof_the_keeper_locks(refused: &'static str) {
+    let model = unrelated_masters();
+    model.point_name(&[OLD, NEW]);
+    for server in [OLD, NEW] {
+        model.begin(Fault::Refuses(server, refused));
+    }
+    let client = model.connect("").await.unwrap();
+
+    let (guard, took) = timed(client.mutex("seat").lock()).await;
+    sleep(secs(60)).await;
+
+    assert!(took < ms(100), "{took:?}");
+    assert_eq!(guard.unwrap().state(), HoldState::Held);
+    assert!(model.count_since(Duration::ZERO, is_probe) <= 1);
+}
+
+#[test(paused)]
+async fn a_name_with_one_address_costs_no_more_than_the_address() {
+    let [by_name, by_address] = [Setup::HostName, Setup::Server].map(async |setup| {
+        let model = Model::of(setup, Deployment::new(Topology::Standalone, 0), 1);
+        let (guard, took) = timed(model.connect_lazy("").mutex("seat").lock()).await;
+        sleep(secs(5)).await;
+        drop(guard);
+        (took, model.count_since(Duration::ZERO, |_| true))
+    });
+
+    assert_eq!(by_name.await, by_address.await);
+}
+
+#[test(paused)]
+async fn a_dead_or_silent_address_delays_only_the_first_acquire_by_a_second_at_most() {
+    let dead = Fault::Down(NEW, Restart::keeping(DataKept::All));
+    for (fault, limit) in [(dead, ms(100)), (Fault::Frozen(NEW), ms(1_100))] {
+        let model = unrelated_masters();
+        model.begin(fault.clone());
+        model.point_name(&[OLD, NEW]);
+        let client = model.connect_lazy("");
+
+        let (first, took) = timed(client.mutex("first").try_lock()).await;
+        assert!(first.is_ok() && took < limit, "{fault:?} {took:?}");
+        let (is_there, took) = timed(locks_on(&model, &client, OLD)).await;
+        assert!(is_there && took < ms(50), "{fault:?} {took:?}");
+        assert_eq!(model.attempts(&client, Entrance::Node(NEW)), 1, "{fault:?}");
+    }
+}
+
+#[test(paused)]
+async fn a_silent_address_does_not_hide_a_rival_from_a_new_process() {
+    let model = unrelated_masters();
+    model.begin(Fault::Frozen(THIRD));
+    model.point_name(&[OLD, THIRD, NEW]);
+
+    assert_acquires_nothing(&model.connect_lazy("")).await;
+}
