@@ -114,10 +114,12 @@ async fn acquire_and_print(server: &Server, arguments: &AcquireArguments) -> Res
     };
     let exit = match detached {
         Ok(hold) => {
+            // After one lease, there is nothing left to extend.
+            let impatient = mutex.clone().max_wait(request.lease.duration());
             let exit = tokio::select! {
                 biased;
                 number = stop => Exit::Signalled(number),
-                exit = print_and_extend(&mutex, &hold, arguments) => exit,
+                exit = print_and_extend(&impatient, &hold, arguments) => exit,
             };
             if exit != Exit::Success {
                 release_after_failure(&mutex, &hold).await;
@@ -154,7 +156,7 @@ async fn print_and_extend(mutex: &Mutex, hold: &DetachedHold, arguments: &Acquir
 /// A pipeline whose `acquire` has failed may skip its `release`.
 async fn release_after_failure(mutex: &Mutex, hold: &DetachedHold) {
     match mutex.clone().max_wait(REPLY_TIMEOUT).release(hold).await {
-        Ok(_) | Err(Error::Lost { .. }) => print_error("the lock is released"),
+        Ok(_) | Err(Error::Lost { .. }) => print_error("the printed hold has ended"),
         Err(error) => print_error(format_args!(
             "the lock may stay held, so run lockkeeper release: {error}"
         )),

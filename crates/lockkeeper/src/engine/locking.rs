@@ -167,12 +167,6 @@ pub(crate) struct Release {
     pub(crate) is_uncontended: bool,
     /// The earlier requests of the owner id, if some of them are unanswered and may still run ([`Finality`]).
     pub(crate) unanswered: Option<Arc<InFlightRequests>>,
-    /// Whether Redis's replicas must confirm the reply. A detached hold that a failover brings back may last for a day.
-    #[cfg_attr(
-        not(feature = "redis"),
-        expect(dead_code, reason = "no other store has replicas to wait for")
-    )]
-    pub(crate) must_be_confirmed: bool,
 }
 
 impl Release {
@@ -184,7 +178,6 @@ impl Release {
             queue_entry: None,
             is_uncontended: false,
             unanswered: None,
-            must_be_confirmed: false,
         }
     }
 

@@ -113,9 +113,8 @@ impl WaitQueue {
         core.check(&self.target)?;
         let retry_deadline = core.settings.retry_deadline(wait_timeout, core.now());
         let ask = |is_retried| {
-            core.ask_until(StepOrigin::Caller, name, retry_deadline, is_retried, || Release {
-                must_be_confirmed: true,
-                ..Release::new(&self.target, owner)
+            core.ask_until(StepOrigin::Caller, name, retry_deadline, is_retried, || {
+                Release::new(&self.target, owner)
             })
         };
 

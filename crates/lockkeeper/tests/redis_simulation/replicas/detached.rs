@@ -64,3 +64,22 @@ async fn a_release_that_finds_nothing_is_confirmed_too() {
         assert_matches!(mutex().release(&hold).await, Err(Error::Lost { .. }));
     }
 }
+
+#[test(paused)]
+async fn a_slow_replica_does_not_hide_a_loss() {
+    for (parameters, stalled_for) in [("", 1), ("", 3), ("", 20), ("replicas=1", 1), ("replicas=1", 7)] {
+        let model = replicated_without_failover();
+        let mutex = model.connect(parameters).await.unwrap().mutex("a").max_wait(secs(60));
+        let hold = mutex.lock().await.unwrap().detach(secs(5)).await.unwrap();
+        sleep(secs(10)).await;
+
+        stall_replica(&model);
+        let heal = async {
+            sleep(secs(stalled_for)).await;
+            model.heal();
+        };
+        let (released, ()) = tokio::join!(mutex.release(&hold), heal);
+
+        assert_matches!(released, Err(Error::Lost { .. }), "{parameters} {stalled_for}");
+    }
+}

@@ -7,9 +7,9 @@ local function replicate_absence(key_note)
     return extend_and_replicate(key_note, 1)
   end
   -- A server that is out of memory allows SET only after another write command.
-  call('DEL', key_note)
+  call('PEXPIRE', key_note, 0)
   call('SET', key_note, '', 'PX', 1)
-  call('DEL', key_note)
+  call('PEXPIRE', key_note, 0)
 end
 
 -- Performs a transfer, and returns the script's reply.

@@ -37,7 +37,7 @@ use super::config::Confirmation;
 use super::warnings::Warning;
 use crate::base::clock::Moment;
 use crate::base::{Locked, lock};
-use crate::engine::{Acquired, Action, Answer, Cause, NewTtl, Renewed, Reply, Step, StepError};
+use crate::engine::{Acquired, Action, Answer, Cause, NewTtl, Released, Renewed, Reply, Step, StepError};
 
 /// One connection to a master. An error that is not transient means that a server refuses the command.
 pub(crate) trait MasterConnection: Send + Sync + 'static {
@@ -116,7 +116,8 @@ impl Confirmer {
 pub(crate) fn may_need_confirmation(step: &Step) -> bool {
     match step {
         Step::Acquire(_) => true,
-        Step::Release(release) => release.must_be_confirmed,
+        // A detached hold that a failover brings back may last for a day.
+        Step::Release(release) => release.owner.is_detached(),
         Step::Renew(entries) => entries.iter().any(|entry| entry.ttl != NewTtl::Unchanged),
         Step::Operate(operation) => matches!(
             operation.action,
@@ -180,6 +181,11 @@ pub(crate) async fn confirmed(
         *unconfirmed = None;
         return Ok(answer);
     };
+
+    // The caller must still be able to report a loss, once a later release is confirmed.
+    if matches!(&answer.reply, Reply::Released(reply) if reply.outcome == Released::NotThere) {
+        return Err(StepError::none(cause));
+    }
 
     // A renewal that has found its hold gone needs no confirmation.
     let Reply::Renewed(results) = &mut answer.reply else {

@@ -67,7 +67,7 @@ async fn a_crowd_of_extensions_shares_its_requests_and_leaves_no_session() {
 }
 
 /// One session in four is alive, so a keeper that only looks just behind its own would soon see no expired one.
-#[test(stores, multi_thread)]
+#[test(timed, multi_thread)]
 async fn one_keeper_removes_the_sessions_of_many_abandoned_holds() {
     let server = PostgresServer::start().await;
     let keeper = connect(&server.url()).await;
@@ -84,7 +84,6 @@ async fn one_keeper_removes_the_sessions_of_many_abandoned_holds() {
         )
         .await;
 
-    // A heartbeat sees only the eight sessions behind its own, so those before it may stay until one is opened.
     let expired = "SELECT count(*) FROM lockkeeper.session WHERE timeout = '1 day' AND expires_at < now()";
     wait_until("the clean-up", LONG_TIMEOUT, async || {
         server.sql(expired).await == ["0"]
@@ -117,4 +116,88 @@ async fn etcd_moves_a_covered_hold_only_after_an_election() {
     assert_ne!(second, first);
     assert_eq!(lease_after_extension().await, second);
     assert!(time_left(&keeper).await > HOUR / 2);
+}
+
+/// The owner ids of a mutex `a` and of its deed, as an earlier release has stored them.
+const EARLIER_OWNER: &str = "8eb4a505-03d9-4126-937b-69d82bd5185a:7592810625536036073";
+const EARLIER_DEED: &str = "8eb4a505-03d9-4126-937b-69d82bd5185a:8693149379815068253:detached\
+                            +8eb4a505-03d9-4126-937b-69d82bd5185a:7592810625536036073";
+const EARLIER_DEED_TEXT: &str = "detached 0  a note";
+const EARLIER_HOLD: &str = "lockkeeper1.8eb4a505-03d9-4126-937b-69d82bd5185a.8693149379815068253.1799539294702222.\
+                            1799542857704.e8b7be43.8a3a4cf5";
+
+/// Extends, resumes and unlocks the earlier release's hold. `dump` shows the stored owner ids and texts.
+async fn assert_earlier_hold_is_shared(keeper: &Keeper, dump: impl AsyncFn() -> String) {
+    let hold: DetachedHold = EARLIER_HOLD.parse().unwrap();
+    let mutex = keeper.mutex("a");
+    for time in [Duration::from_secs(5), 3 * HOUR] {
+        mutex.extend(&hold, time).await.unwrap();
+        assert!(mutex.try_lock().await.unwrap_err().is_busy());
+        assert!(time_left(keeper).await > time.max(HOUR) * 9 / 10);
+    }
+
+    // These are what that release reads.
+    let stored = dump().await;
+    for part in [
+        &format!("mutex-{EARLIER_OWNER}"),
+        &format!("process-{EARLIER_DEED}"),
+        EARLIER_DEED_TEXT,
+    ] {
+        assert_eq!(stored.matches(part).count(), 1, "{part} in {stored}");
+    }
+
+    mutex.resume(&hold).await.unwrap().unlock().await.unwrap();
+    drop(mutex.try_lock().await.unwrap());
+}
+
+#[test(stores, multi_thread)]
+async fn a_hold_of_an_earlier_release_is_shared_on_postgres() {
+    let server = PostgresServer::start().await;
+    let keeper = connect(&server.url()).await;
+    keeper
+        .mutex("creates the schema")
+        .lock()
+        .await
+        .unwrap()
+        .unlock()
+        .await
+        .unwrap();
+    let rows = format!(
+        "INSERT INTO lockkeeper.session (id, timeout, expires_at) VALUES (32325218511563167, '1 h', now() + '1 h');
+        INSERT INTO lockkeeper.entry (session, id, position, token, since, tokens, is_shared, owner, name, role, text)
+        VALUES (32325218511563167, 1, 1, 1, now(), 1024, false, '{EARLIER_OWNER}', 'a', 'mutex', NULL),
+            (32325218511563167, 2, 2, NULL, now(), 1024, false, '{EARLIER_DEED}', 'a:lockkeeper_mark', 'process',
+                '{EARLIER_DEED_TEXT}')"
+    );
+    server.sql(&rows).await;
+
+    let entries = "SELECT concat(role, '-', owner, ' ', text) FROM lockkeeper.entry";
+    assert_earlier_hold_is_shared(&keeper, async || server.sql(entries).await.join("\n")).await;
+}
+
+#[test(stores, multi_thread)]
+async fn a_hold_of_an_earlier_release_is_shared_on_etcd() {
+    let server = Ensemble::start(Store::Etcd, 1).await;
+    let etcdctl = |arguments: &[&str]| {
+        let output = server.etcdctl().args(arguments).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let root = server.fresh_root();
+    let granted = etcdctl(&["lease", "grant", "3600"]);
+    let lease = granted.split(' ').nth(1).unwrap();
+    let entry = [
+        format!("{root}/a/d6c6c0502e2a8101-0"),
+        format!("694da2fce6701606-2-mutex-{EARLIER_OWNER}"),
+    ];
+    let deed = [
+        format!("{root}/a:lockkeeper_mark/{lease}-1-process-{EARLIER_DEED}"),
+        EARLIER_DEED_TEXT.to_owned(),
+    ];
+    for [key, value] in [entry, deed] {
+        etcdctl(&["put", "--lease", lease, &key, &value]);
+    }
+
+    let keeper = connect(&format!("etcd://{}{root}", server.address(0))).await;
+    assert_earlier_hold_is_shared(&keeper, async || etcdctl(&["get", "--prefix", &root])).await;
 }
