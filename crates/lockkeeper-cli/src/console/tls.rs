@@ -15,8 +15,7 @@ pub(super) fn handshake(certificate: &Path, key: &Path) -> Result<Handshake, Con
         problem,
     };
     let read = |path: &Path| match lockkeeper::read_small_file(path) {
-        // An editor may have added a byte order mark.
-        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', "").into_bytes()),
+        Ok(bytes) => Ok(lockkeeper::tidy_pem(&bytes)),
         Err(problem) => Err(unusable(path, problem.to_string())),
     };
 

@@ -23,6 +23,20 @@ pub fn read_small_file(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+/// Repairs what keeps a PEM parser from seeing a block: byte order marks, indentation, and files that were joined
+/// without a newline.
+///
+/// Unstable: the CLI reads its certificates with it too.
+#[must_use]
+pub fn tidy_pem(bytes: &[u8]) -> Vec<u8> {
+    let text = String::from_utf8_lossy(bytes).replace('\u{feff}', "");
+    let tidy = |line: &str| match line.trim() {
+        end if end.starts_with("-----END") => end.replace("-----BEGIN", "\n-----BEGIN"),
+        other => other.to_owned(),
+    };
+    text.lines().map(tidy).collect::<Vec<_>>().join("\n").into_bytes()
+}
+
 #[cfg(all(test, unix))]
 mod tests {
     use super::*;

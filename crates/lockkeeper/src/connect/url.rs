@@ -146,6 +146,14 @@ impl<'a> ServerUrl<'a> {
         Ok(())
     }
 
+    /// Whether further URLs follow the first, as in `redis://a,redis://b`.
+    #[cfg(feature = "redis")]
+    pub(crate) fn is_list_of_urls(&self) -> bool {
+        let rest = [self.authority, self.path].concat();
+        rest.split_once("://")
+            .is_some_and(|(first, _)| first.contains([',', ';', ' ']))
+    }
+
     /// Returns at least one host with its port.
     pub(crate) fn hosts(&self, default_port: u16) -> Result<Vec<(String, u16)>, Error> {
         let (_, hosts) = self.login_and_hosts();

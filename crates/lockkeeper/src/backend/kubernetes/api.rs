@@ -34,7 +34,7 @@ pub(super) const TIMEOUTS_PER_LEASE: u32 = 3;
 /// How long each watch lasts. The client asks the server to end the watch after this time, and then starts a new one.
 pub(super) const WATCH_DURATION: Duration = Duration::from_mins(5);
 
-/// The end of the error for a reply above [`MAX_REPLY_BYTES`].
+/// The error for a reply above [`MAX_REPLY_BYTES`].
 pub(super) const REPLY_TOO_LARGE: &str = "the reply is larger than 1 MiB";
 
 /// Where a listing continues.
@@ -114,6 +114,7 @@ pub(crate) struct ApiClient {
     /// The server's address, for errors.
     server: String,
     namespace: String,
+    kubectl_advice: &'static str,
     /// The end of the pause that the server has asked for with the status 429, for each [`ApiTraffic`].
     throttled_until: [AtomicMoment; 3],
     /// Until when a denial counts as transient (see [`STARTUP_TIME`]).
@@ -131,6 +132,7 @@ impl ApiClient {
             clock,
             server: config.address(),
             namespace: config.namespace.clone(),
+            kubectl_advice: config.kubectl_advice(),
             throttled_until: Default::default(),
             may_be_starting_until: AtomicMoment::default(),
             response_timeout: config.options.response_timeout,
@@ -402,7 +404,10 @@ impl ApiClient {
         match status {
             401 => StepError::refused(
                 denial,
-                format!("{server} did not accept the token (HTTP 401); it is missing, invalid or expired"),
+                format!(
+                    "{server} did not accept the token (HTTP 401); it is missing, invalid or expired{}",
+                    self.kubectl_advice
+                ),
             ),
             403 => StepError::refused(
                 denial,
@@ -432,5 +437,5 @@ impl ApiClient {
 }
 
 fn is_too_large(error: &StepError) -> bool {
-    matches!(&error.cause, Cause::Unreachable(text) if text.ends_with(REPLY_TOO_LARGE))
+    matches!(&error.cause, Cause::Unreachable(text) if text.contains(REPLY_TOO_LARGE))
 }

@@ -14,11 +14,11 @@ use hyper::HeaderMap;
 #[cfg(feature = "kubeconfig")]
 use super::kubeconfig::read_context;
 use super::lease::is_label;
-use super::server::{ApiServer, HTTPS_PORT};
+use super::server::{ApiServer, HTTPS_PORT, KubeContext};
 use super::token::{TokenFile, TokenSource, namespace_of_pod};
 use crate::connect::url::{ServerUrl, invalid, is_loopback};
 use crate::connect::{ConnectOptions, PemSource, TlsSettings, authority};
-use crate::engine::StepError;
+use crate::engine::{Cause, StepError};
 use crate::error::Error;
 
 /// The scheme without TLS, which is meant for `kubectl proxy`.
@@ -108,6 +108,7 @@ pub(crate) struct KubernetesConfig {
     /// Further headers of each request, with which a context's user impersonates another.
     pub(super) headers: HeaderMap,
     token_source: Option<Arc<TokenSource>>,
+    context: Option<KubeContext>,
     pub(crate) options: ConnectOptions,
 }
 
@@ -151,6 +152,7 @@ impl KubernetesConfig {
             namespace,
             base_path: server.base_path,
             headers: server.headers,
+            context: server.context,
             token_source: server.token_source.map(Arc::new),
             options: ConnectOptions::new(login, &url.parameters, server.tls)?,
         })
@@ -159,7 +161,7 @@ impl KubernetesConfig {
     /// Checks the credentials and the TLS files. Call it after the keeper's builder has applied its settings, because
     /// the builder may supply credentials that the URL lacks.
     pub(crate) fn check(&self) -> Result<(), Error> {
-        match (&self.options.tls, &self.token_source) {
+        let mut checked = match (&self.options.tls, &self.token_source) {
             (None, _) if self.options.has_credentials() => Err(invalid(
                 "kubernetes+http:// never sends a token, because it is not encrypted; leave the password out, or use \
                  kubernetes://",
@@ -168,7 +170,31 @@ impl KubernetesConfig {
             // that the token of a pod or a context is one. So with that token, only the TLS files are checked.
             (Some(tls), Some(_)) => tls.check(),
             _ => self.options.check(&self.address(), is_loopback(&self.server.0)),
+        };
+        if let Err(Error::Invalid { detail, .. }) = &mut checked {
+            detail.push_str(self.kubectl_advice());
         }
+        checked
+    }
+
+    /// The end of an error about a certificate or a login.
+    pub(super) const fn kubectl_advice(&self) -> &'static str {
+        match self.context {
+            Some(_) => "; if kubectl works with this context, use `kubectl proxy`",
+            None => "",
+        }
+    }
+
+    /// Adds what helps with a context to a failure to reach its server.
+    pub(super) fn with_advice(&self, mut cause: Cause) -> Cause {
+        match &mut cause {
+            Cause::Tls(_, detail) => detail.push_str(self.kubectl_advice()),
+            Cause::Unreachable(detail) | Cause::NoReply(detail, _) if self.context.is_some_and(|it| it.has_proxy) => {
+                detail.push_str("; Lockkeeper ignores HTTPS_PROXY, so use `kubectl proxy` if the server needs it");
+            }
+            _ => {}
+        }
+        cause
     }
 
     /// The server as `host:port`.

@@ -34,6 +34,9 @@ use crate::error::Effect;
 /// Each class has this limit for itself, so that a leader's renewals and releases never wait behind other requests.
 const MAX_REQUESTS: usize = 16;
 
+/// Some gateways reply 403 to an expired token. That status mostly blames the Role, so only so old a token is replaced.
+const FORBIDDEN_TOKEN_AGE: Duration = Duration::from_mins(1);
+
 /// The connections of one keeper to the API server.
 ///
 /// Its requests must run on the keeper's runtime. A new connection is driven by a task on the runtime of the request
@@ -76,7 +79,10 @@ impl ApiTransport for HttpTransport {
             {
                 self.idle.clear();
             }
-            reply.map_err(|cause| StepError { cause, effect })
+            reply.map_err(|cause| StepError {
+                cause: self.config.with_advice(cause),
+                effect,
+            })
         })
     }
 
@@ -121,8 +127,14 @@ impl HttpTransport {
         let reply = self
             .exchange(request, token.as_deref(), traffic, timeout, effect)
             .await?;
+        let min_age = match reply.status {
+            401 => Duration::ZERO,
+            // A Role need not allow watches.
+            403 if traffic != ApiTraffic::Watch => FORBIDDEN_TOKEN_AGE,
+            _ => return Ok(reply),
+        };
         let login = self.config.token_source().zip(token);
-        if reply.status != 401 || !login.is_some_and(|(source, token)| source.replace(&token)) {
+        if !login.is_some_and(|(source, token)| source.replace(&token, min_age)) {
             return Ok(reply);
         }
 

@@ -1,9 +1,9 @@
 //! Reads one context of the user's kubeconfig, with the crate `kube`.
 //!
-//! `kube` parses and merges the files, and runs a [login program](super::login). It sends no request.
+//! `kube` only parses and merges the files.
 
 use std::env;
-use std::path::{Path, PathBuf};
+use std::path::{MAIN_SEPARATOR, Path, PathBuf};
 use std::sync::Arc;
 
 use base64::Engine;
@@ -17,7 +17,7 @@ use secrecy::ExposeSecret;
 
 use super::layers::headers_of;
 use super::login::LoginProgram;
-use super::server::{ApiServer, HTTPS_PORT};
+use super::server::{ApiServer, HTTPS_PORT, KubeContext};
 use super::token::{TokenFile, TokenSource};
 use crate::connect::url::invalid;
 use crate::connect::{ClientIdentity, PemSource, TlsSettings};
@@ -51,9 +51,10 @@ pub(super) fn read_context(name: &str, tls: TlsSettings) -> Result<ApiServer, Er
 
 /// Finds the server of a context. `tls` has the URL's settings, which win over those of the context.
 pub(super) fn context_in(mut kubeconfig: Kubeconfig, name: &str, tls: TlsSettings) -> Result<ApiServer, Error> {
+    tidy(&mut kubeconfig);
     let cluster = cluster_of(&kubeconfig, name)?.clone();
     let unusable = |problem: &str| invalid(format!("the context {name:?} cannot be used: {problem}"));
-    if cluster.proxy_url.as_ref().is_some_and(|url| !url.is_empty()) {
+    if cluster.proxy_url.is_some() {
         return Err(unusable("Lockkeeper supports no proxy-url; use `kubectl proxy`"));
     }
 
@@ -72,15 +73,53 @@ pub(super) fn context_in(mut kubeconfig: Kubeconfig, name: &str, tls: TlsSetting
         base_path: url.path().trim_end_matches('/').to_owned(),
         headers: impersonation.ok_or_else(|| unusable("HTTP does not allow a character of the user to impersonate"))?,
         namespace: namespace_of(&config),
+        context: Some(KubeContext {
+            has_proxy: config.proxy_url.is_some(),
+        }),
         ..ApiServer::at(address_of(url, default_port), None)
     };
 
     // Like kubectl, send no login in plain text.
     if is_encrypted {
         server.tls = Some(complete_tls(tls, &cluster, &config.auth_info).map_err(|problem| unusable(&problem))?);
-        add_token(&mut server, config).map_err(|problem| unusable(&problem))?;
+        add_token(&mut server, config.auth_info).map_err(|problem| unusable(&problem))?;
     }
     Ok(server)
+}
+
+/// Like kubectl, takes an empty field for an unset one, and lets Base64 have line breaks.
+fn tidy(kubeconfig: &mut Kubeconfig) {
+    let tidy_text = |field: &mut Option<String>| drop(field.take_if(|text| text.is_empty()));
+    // `kube` has turned an empty path into the kubeconfig's folder.
+    let tidy_path =
+        |field: &mut Option<String>| drop(field.take_if(|path| path.is_empty() || path.ends_with(MAIN_SEPARATOR)));
+    let tidy_data = |data: &str| Some(data.split_whitespace().collect::<String>()).filter(|data| !data.is_empty());
+
+    for cluster in kubeconfig
+        .clusters
+        .iter_mut()
+        .filter_map(|named| named.cluster.as_mut())
+    {
+        tidy_text(&mut cluster.proxy_url);
+        tidy_text(&mut cluster.tls_server_name);
+        tidy_path(&mut cluster.certificate_authority);
+        cluster.certificate_authority_data = cluster.certificate_authority_data.as_deref().and_then(tidy_data);
+    }
+    for user in kubeconfig
+        .auth_infos
+        .iter_mut()
+        .filter_map(|named| named.auth_info.as_mut())
+    {
+        user.token.take_if(|token| token.expose_secret().is_empty());
+        tidy_text(&mut user.impersonate);
+        tidy_text(&mut user.impersonate_uid);
+        tidy_path(&mut user.token_file);
+        tidy_path(&mut user.client_certificate);
+        tidy_path(&mut user.client_key);
+        user.client_certificate_data = user.client_certificate_data.as_deref().and_then(tidy_data);
+        let key = user.client_key_data.as_ref().map(ExposeSecret::expose_secret);
+        user.client_key_data = key.and_then(tidy_data).map(Into::into);
+    }
 }
 
 fn cluster_of<'a>(kubeconfig: &'a Kubeconfig, name: &str) -> Result<&'a Cluster, Error> {
@@ -173,14 +212,17 @@ fn pem(field: &'static str, data: Option<&str>, file: Option<&str>) -> Result<Op
 }
 
 /// Gives the server the token of the context's user. The order of the sources is kubectl's.
-fn add_token(server: &mut ApiServer, config: Config) -> Result<(), String> {
-    let user = &config.auth_info;
+fn add_token(server: &mut ApiServer, user: AuthInfo) -> Result<(), String> {
     if let Some(file) = &user.token_file {
         server.token_source = Some(TokenSource::File(TokenFile::named(PathBuf::from(file))?));
     } else if let Some(token) = &user.token {
         server.fixed_token = Some(token.expose_secret().to_owned());
-    } else if user.exec.is_some() || user.auth_provider.is_some() {
-        server.token_source = Some(TokenSource::Program(LoginProgram::new(config)));
+    } else if let Some(exec) = user.exec {
+        server.token_source = Some(TokenSource::Program(LoginProgram::new(exec)));
+    } else if let Some(mut provider) = user.auth_provider {
+        // Only the provider `oidc` stores a token, which kubectl refreshes.
+        let token = provider.config.remove("id-token");
+        server.fixed_token = Some(token.ok_or("its auth-provider has no id-token; use `kubectl proxy`")?);
     }
     Ok(())
 }

@@ -3,24 +3,18 @@
 //! The program runs for the first request, and again whenever the server rejects its token. It often takes longer than
 //! a request may. So it runs on a thread of its own, outlasts the request that started it, and serves all that wait.
 
-use std::io::{self, ErrorKind, IsTerminal};
 use std::sync::Mutex;
 use std::time::Duration;
 use std::{fmt, thread};
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
-use hyper::header::AUTHORIZATION;
-use kube::Config;
-use kube::client::{AuthError, ConfigExt};
-use kube::config::ExecInteractiveMode;
-use tokio::runtime::Builder;
+use kube::config::ExecConfig;
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::Instant;
 
-use self::LoginFailure::{Failed, Unusable};
-use super::layers::headers_of;
-use super::transport::quotable;
+use super::program::LoginFailure::{self, Failed, Unusable};
+use super::program::{not_started, run};
 use crate::base::lock;
 use crate::engine::{Cause, StepError};
 use crate::error::{InputError, InvalidInput};
@@ -29,45 +23,33 @@ use crate::error::{InputError, InvalidInput};
 const LOGIN_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// One run of the program.
-type LoginRun = Shared<BoxFuture<'static, Result<String, LoginFailure>>>;
-
-/// Why a run has given no token. Each text is the end of a sentence about the program.
-#[derive(Clone)]
-enum LoginFailure {
-    /// Another run may succeed.
-    Failed(String),
-    /// The user must correct the setup.
-    Unusable(String),
+struct LoginRun {
+    began: Instant,
+    result: Shared<BoxFuture<'static, Result<String, LoginFailure>>>,
 }
 
 pub(super) struct LoginProgram {
-    config: Box<Config>,
+    exec: Box<ExecConfig>,
     latest: Mutex<Option<LoginRun>>,
 }
 
 impl LoginProgram {
-    pub(super) fn new(mut config: Config) -> Self {
-        // `kube` would give the program our standard input even if that is a pipe, whose data is meant for others.
-        if let Some(exec) = &mut config.auth_info.exec
-            && !io::stdin().is_terminal()
-        {
-            exec.interactive_mode = Some(ExecInteractiveMode::Never);
-        }
-
+    pub(super) fn new(exec: ExecConfig) -> Self {
         Self {
-            config: Box::new(config),
+            exec: Box::new(exec),
             latest: Mutex::default(),
         }
     }
 
     /// Returns the latest token. If there is none, it waits for a run of the program.
     pub(super) async fn token(&self) -> Result<String, StepError> {
-        let run = {
+        let result = {
             let mut latest = lock(&self.latest);
-            latest.take_if(|run| matches!(run.peek(), Some(Err(_))));
-            latest.get_or_insert_with(|| start(Config::clone(&self.config))).clone()
+            latest.take_if(|run| matches!(run.result.peek(), Some(Err(_))));
+            let run = latest.get_or_insert_with(|| start(ExecConfig::clone(&self.exec)));
+            run.result.clone()
         };
-        run.await.map_err(|failure| match failure {
+        result.await.map_err(|failure| match failure {
             Failed(problem) => StepError::not_sent(format!("{self} {problem}")),
             Unusable(problem) => {
                 let error = InputError(InvalidInput::Configuration, format!("{self} {problem}"));
@@ -76,29 +58,27 @@ impl LoginProgram {
         })
     }
 
-    /// Forgets a token that the server has rejected, unless another request has replaced it already.
-    pub(super) fn forget(&self, rejected: &str) {
-        lock(&self.latest).take_if(|run| matches!(run.peek(), Some(Ok(token)) if token == rejected));
+    /// Forgets a token that the server has rejected, if it is at least `min_age` old.
+    ///
+    /// Returns whether the next token comes from another run, which another request may have started already.
+    pub(super) fn forget(&self, rejected: &str, min_age: Duration) -> bool {
+        let is_rejected = |run: &LoginRun| matches!(run.result.peek(), Some(Ok(token)) if token == rejected);
+        let mut latest = lock(&self.latest);
+        latest.take_if(|run| is_rejected(run) && run.began.elapsed() >= min_age);
+        !latest.as_ref().is_some_and(is_rejected)
     }
 
     pub(super) fn is_running(&self) -> bool {
-        lock(&self.latest).as_ref().is_some_and(|run| run.peek().is_none())
+        let latest = lock(&self.latest);
+        latest.as_ref().is_some_and(|run| run.result.peek().is_none())
     }
 }
 
 /// Names the program without its arguments, which may be secret.
 impl fmt::Display for LoginProgram {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self
-            .config
-            .auth_info
-            .exec
-            .as_ref()
-            .and_then(|exec| exec.command.as_ref())
-        {
-            Some(command) => write!(f, "the kubeconfig's login program {command:?}"),
-            None => f.write_str("the kubeconfig's login provider"),
-        }
+        let command = self.exec.command.as_deref().unwrap_or_default();
+        write!(f, "the kubeconfig's login program {command:?}")
     }
 }
 
@@ -108,61 +88,17 @@ impl fmt::Debug for LoginProgram {
     }
 }
 
-fn start(config: Config) -> LoginRun {
+fn start(exec: ExecConfig) -> LoginRun {
     let (sender, result) = oneshot::channel();
     let thread = thread::Builder::new().name("lockkeeper-login".to_owned());
-    let started = thread.spawn(move || drop(sender.send(run(&config))));
+    let started = thread.spawn(move || drop(sender.send(run(&exec, LOGIN_TIMEOUT))));
 
-    let result = timeout(LOGIN_TIMEOUT, result);
     let login = async move {
-        started.map_err(|error| Failed(format!("could not be started: {error}")))?;
-        match result.await {
-            Ok(Ok(token)) => token,
-            // `kube` panics on such a token.
-            Ok(Err(_)) => Err(Unusable(
-                "returned a token with a character that HTTP does not allow".to_owned(),
-            )),
-            Err(_) => Err(Failed(format!(
-                "has not finished within {LOGIN_TIMEOUT:?}; it can ask questions only on a terminal"
-            ))),
-        }
+        started.map_err(|error| not_started(&error))?;
+        result.await.unwrap_or_else(|_| Err(Failed("failed".to_owned())))
     };
-    login.boxed().shared()
-}
-
-/// Blocks until the program has ended.
-fn run(config: &Config) -> Result<String, LoginFailure> {
-    let no_token = || Unusable("returned no token; if it returns a client certificate, use `kubectl proxy`".to_owned());
-    let layer = config.auth_layer().map_err(|error| match error {
-        kube::Error::Auth(error) => describe(&error),
-        other => Failed(format!("failed: {other}")),
-    })?;
-    let layer = layer.ok_or_else(no_token)?;
-
-    // If the token expires within a minute, the layer runs the program once more, for which it needs a runtime.
-    let runtime = Builder::new_current_thread().build();
-    let runtime = runtime.map_err(|error| Failed(format!("could not be started: {error}")))?;
-    let headers = runtime.block_on(headers_of(&layer));
-    let headers = headers.map_err(|error| error.downcast_ref().map_or_else(no_token, describe))?;
-
-    let authorization = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
-    let token = authorization.and_then(|value| value.strip_prefix("Bearer "));
-    token.map(str::to_owned).ok_or_else(no_token)
-}
-
-/// Some of `kube`'s own messages quote the program's standard output, which may have a token.
-fn describe(error: &AuthError) -> LoginFailure {
-    match error {
-        AuthError::AuthExecStart(error)
-            if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) =>
-        {
-            Unusable(format!("cannot be run: {error}; is it installed?"))
-        }
-        AuthError::AuthExecRun { out, .. } => match quotable(&String::from_utf8_lossy(&out.stderr)) {
-            message if message.is_empty() => Failed(format!("failed with {}", out.status)),
-            message => Failed(format!("failed with {}: {message}", out.status)),
-        },
-        AuthError::AuthExecParse(_) => Failed("printed something other than an ExecCredential".to_owned()),
-        other => Failed(format!("failed: {other}")),
+    LoginRun {
+        began: Instant::now(),
+        result: login.boxed().shared(),
     }
 }

@@ -28,6 +28,8 @@ pub(crate) mod lease;
 #[cfg(feature = "kubeconfig")]
 mod login;
 mod observations;
+#[cfg(feature = "kubeconfig")]
+mod program;
 mod server;
 mod steps;
 #[cfg(test)]

@@ -17,6 +17,15 @@ pub(super) struct ApiServer {
     pub(super) token_source: Option<TokenSource>,
     pub(super) base_path: String,
     pub(super) headers: HeaderMap,
+    pub(super) context: Option<KubeContext>,
+}
+
+/// The server is that of a kubeconfig's context. `kubectl proxy` can then do whatever Lockkeeper cannot.
+#[derive(Clone, Copy, Debug)]
+#[cfg_attr(not(feature = "kubeconfig"), expect(dead_code))]
+pub(super) struct KubeContext {
+    /// Whether `HTTPS_PROXY` is set, which Lockkeeper ignores.
+    pub(super) has_proxy: bool,
 }
 
 impl ApiServer {
@@ -30,6 +39,7 @@ impl ApiServer {
             token_source: None,
             base_path: String::new(),
             headers: HeaderMap::new(),
+            context: None,
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
+use std::time::Duration;
 
 #[cfg(feature = "kubeconfig")]
 use super::login::LoginProgram;
@@ -29,13 +30,14 @@ impl TokenSource {
         }
     }
 
-    /// Notes that the server has rejected a token. Returns whether the next one may be better.
+    /// Notes that the server has rejected a token, which is kept if it is younger than `min_age`.
+    ///
+    /// Returns whether the next one may be better.
     #[cfg_attr(not(feature = "kubeconfig"), expect(unused_variables))]
-    pub(super) fn replace(&self, rejected: &str) -> bool {
+    pub(super) fn replace(&self, rejected: &str, min_age: Duration) -> bool {
         #[cfg(feature = "kubeconfig")]
         if let Self::Program(program) = self {
-            program.forget(rejected);
-            return true;
+            return program.forget(rejected, min_age);
         }
         false
     }

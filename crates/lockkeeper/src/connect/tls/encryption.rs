@@ -19,7 +19,7 @@ use tokio_rustls::TlsConnector;
 use super::resumption::TlsMaterial;
 use super::verifier::ServerVerifier;
 use super::{CertificateCheck, ClientIdentity, PemSource, TlsSettings};
-use crate::base::file::read_small_file;
+use crate::base::file::{read_small_file, tidy_pem};
 use crate::connect::ServerStream;
 use crate::connect::url::invalid;
 use crate::engine::Cause;
@@ -206,14 +206,13 @@ fn system_roots() -> Vec<CertificateDer<'static>> {
     rustls_native_certs::load_native_certs().certs
 }
 
-/// Reads PEM text without its byte order marks. A bundle can have one before each certificate.
 fn read(source: &PemSource) -> Result<Vec<u8>, Error> {
     let bytes = match source {
         PemSource::File(file) => read_small_file(file).map_err(|error| unusable(source, &error.to_string()))?,
         #[cfg(feature = "kubeconfig")]
         PemSource::Inline { text, .. } => text.to_vec(),
     };
-    Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', "").into_bytes())
+    Ok(tidy_pem(&bytes))
 }
 
 fn certificates(source: &PemSource) -> Result<Vec<CertificateDer<'static>>, Error> {

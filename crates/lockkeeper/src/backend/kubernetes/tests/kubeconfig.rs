@@ -1,20 +1,22 @@
 //! The contexts of a kubeconfig. The CLI's tests cover how its files are found.
 
 use std::path::Path;
-use std::time::Duration;
-use std::{assert_matches, fs};
+use std::process::Command;
+use std::time::{Duration, Instant};
+use std::{assert_matches, fs, thread};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use lockkeeper_testkit::KubernetesCluster;
+use lockkeeper_testkit::{Authority, KubernetesCluster};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::backend::kubernetes::config::KubernetesConfig;
 use crate::backend::kubernetes::http::HttpTransport;
 use crate::backend::kubernetes::kubeconfig::context_in;
+use crate::backend::kubernetes::program;
 use crate::backend::kubernetes::transport::{ApiRequest, ApiTraffic, ApiTransport};
 use crate::connect::TlsSettings;
 use crate::connect::url::ServerUrl;
@@ -186,6 +188,112 @@ fn an_unusable_context_gets_advice_without_its_secrets() {
         assert!(message.contains(advice), "{advice}: {message}");
         assert!(!message.contains("hunter2"), "{message}");
     }
+}
+
+#[test]
+async fn an_empty_field_is_unset_and_base64_may_be_wrapped() {
+    let authority = Authority::new();
+    let identity = authority.issue(&[]);
+    let wrapped = |file: &Path| {
+        let data = inline(file);
+        let lines = data.as_bytes().chunks(76).map(|line| str::from_utf8(line).unwrap());
+        lines.collect::<Vec<_>>().join("\r\n") + "\n"
+    };
+    let printer = TokenPrinter::new("printed");
+    let mut cluster = json!({ "server": "https://api", "certificate-authority-data": wrapped(authority.file()) });
+    let mut user = printer.user("true");
+    user["client-certificate-data"] = wrapped(identity.certificate()).into();
+    user["client-key-data"] = wrapped(identity.key()).into();
+    parse(URL, &cluster, &user).unwrap().check().unwrap();
+
+    let of_user = "token tokenFile as client-certificate client-certificate-data client-key client-key-data";
+    let of_cluster = "proxy-url tls-server-name certificate-authority certificate-authority-data";
+    for (section, fields) in [(&mut user, of_user), (&mut cluster, of_cluster)] {
+        for field in fields.split(' ') {
+            section[field] = "".into();
+        }
+    }
+    let config = parse(URL, &cluster, &user).unwrap();
+
+    config.check().unwrap();
+    assert_eq!(config.current_token().await.unwrap().unwrap(), "printed");
+    assert!(config.headers.is_empty());
+    assert_eq!(config.options.tls.unwrap().server_name, None);
+}
+
+#[test]
+async fn a_login_program_gets_its_variables_and_the_request() {
+    let script = r#"case $KUBERNETES_EXEC_INFO in *'"server":"https://api.invalid"'*)
+        echo "{\"status\": {\"token\": \"$PROFILE\"}}"; esac"#;
+    let mut user = user_with_script(script, Path::new("login"));
+    user["exec"]["env"] = json!([{ "name": "PROFILE", "value": "staging" }]);
+    user["exec"]["provideClusterInfo"] = true.into();
+
+    assert_eq!(parse_user(&user).current_token().await.unwrap().unwrap(), "staging");
+}
+
+/// The program's child keeps a pipe open, so its end shows.
+#[test(timed)]
+fn a_login_program_that_hangs_is_ended_with_its_children() {
+    let folder = TempDir::new().unwrap();
+    let pipe = folder.path().join("pipe");
+    assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    let user = user_with_script(r#"sleep 100 >"$0"; true"#, &pipe);
+    let exec = serde_json::from_value(user["exec"].clone()).unwrap();
+    let reader = thread::spawn(move || fs::read(pipe).unwrap());
+    let began = Instant::now();
+
+    let failure = program::run(&exec, Duration::from_secs(2)).unwrap_err();
+
+    assert!(format!("{failure:?}").contains("run `kubectl` once"), "{failure:?}");
+    reader.join().unwrap();
+    assert!(began.elapsed() < Duration::from_secs(50));
+}
+
+#[test]
+async fn what_only_kubectl_can_do_points_to_its_proxy() {
+    let cluster = json!({ "server": "https://api" });
+    let damaged = json!({ "client-certificate-data": "hunter22", "client-key-data": "hunter22" });
+    let google = json!({ "auth-provider": { "name": "gcp" } });
+    for user in [damaged, google] {
+        let checked = parse(URL, &cluster, &user).and_then(|config| config.check());
+        assert!(checked.unwrap_err().to_string().contains("`kubectl proxy`"), "{user}");
+    }
+}
+
+#[test(stores)]
+async fn an_expired_oidc_token_points_to_kubectl_proxy() {
+    let cluster = KubernetesCluster::shared().await;
+    let user = |token| json!({ "auth-provider": { "name": "oidc", "config": { "id-token": token } } });
+
+    connect(cluster, "default", &user(KubernetesCluster::ADMIN_TOKEN))
+        .await
+        .unwrap();
+    let error = connect(cluster, "default", &user("expired")).await.unwrap_err();
+
+    assert!(error.to_string().contains("`kubectl proxy`"), "{error}");
+}
+
+#[test(stores)]
+async fn a_forbidden_token_is_replaced_at_most_once_a_minute() {
+    let cluster = KubernetesCluster::shared().await;
+    let namespace = cluster.fresh_namespace();
+    let printer = TokenPrinter::new(&cluster.account(&namespace, "app", &["get"], &[]).await);
+    let transport = HttpTransport::new(config_on(cluster, &namespace, &printer.user("true")));
+    let status = async || {
+        let request = ApiRequest::Get("/api/v1/namespaces".to_owned());
+        let reply = transport.send(request, ApiTraffic::Other, Duration::from_mins(1)).await;
+        reply.unwrap().status
+    };
+
+    assert_eq!([status().await, status().await], [403, 403]);
+    printer.set_token(KubernetesCluster::ADMIN_TOKEN);
+    assert_eq!((status().await, printer.runs()), (403, 1));
+
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_mins(1)).await;
+    tokio::time::resume();
+    assert_eq!((status().await, printer.runs()), (200, 2));
 }
 
 #[test]

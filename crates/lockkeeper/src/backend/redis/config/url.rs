@@ -62,6 +62,15 @@ impl Deployment {
             }
         }
 
+        let has_several_logins = form == "sentinel" && url.clone().split_by_login().len() > 1;
+        if has_several_logins || (matches!(form, "one server" | "sentinel") && url.is_list_of_urls()) {
+            return Err(invalid(
+                "a list of sentinels has one scheme and one login, as in \
+                 redis+sentinel://:PASSWORD@host1:26379,host2:26379/master-name; the sentinels' own login goes into \
+                 ?sentinel-login=:PASSWORD",
+            ));
+        }
+
         let one = match form {
             "cluster" => return cluster(each_host(url, is_encrypted)?),
             "quorum" => return quorum(each_host(url, is_encrypted)?),
