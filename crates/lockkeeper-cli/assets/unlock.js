@@ -2,9 +2,11 @@
 
 import { call } from "./api.js";
 import { at, keepingFocus, make, showError, update, withAttributes } from "./dom.js";
-import { MAX_HOLDERS, alarmingFirst, connection, count, visibleName, who } from "./words.js";
+import { alarmingFirst, connection, count, visibleName, who } from "./words.js";
 
 const POLL_PAUSE_MS = 1000;
+// The dead holder may be any of them, if the console cannot see the connections.
+const MAX_CHOICES = 200;
 // A forced unlock takes the console at most 15 seconds.
 const UNLOCK_TIMEOUT_MS = 20_000;
 
@@ -33,10 +35,11 @@ function showHolders(current, isLive) {
   dialog.lock = current;
 
   const holders = current.holders.toSorted((a, b) => alarmingFirst(a, b) || a.owner_hash.localeCompare(b.owner_hash));
-  const listed = holders.slice(0, MAX_HOLDERS);
+  const listed = holders.slice(0, MAX_CHOICES);
+  const unlisted = current.holder_count - listed.length;
   const describe = (one) => `${who(one, true).textContent}: ${connection(isLive || one.detached ? one : { connected: null })}`;
   const isChoice = holders.length > 1;
-  at("unlock-holders").textContent = isChoice ? `${count(current.holder_count)} holders` : listed.map(describe)[0] ?? "nobody that is listed now";
+  at("unlock-holders").textContent = isChoice ? `${count(current.holder_count)} holders${unlisted > 0 ? `, of whom ${count(unlisted)} are not listed here` : ""}` : listed.map(describe)[0] ?? "nobody that is listed now";
   showChoice(isChoice ? [...listed.map((one) => [one.owner_hash, `${describe(one)} [${one.owner_hash}]`]), ["", `All ${count(current.holder_count)}, even the healthy ones`]] : []);
   at("unlock-go").disabled = !current.can_unlock;
 
@@ -117,3 +120,7 @@ async function forceUnlock(event) {
 at("unlock").addEventListener("submit", forceUnlock);
 at("unlock-cancel").addEventListener("click", () => at("dialog").close());
 at("dialog").addEventListener("cancel", (event) => dialog.isSending && event.preventDefault());
+// The browser returns the focus to the button that opened the dialog, unless its row has gone.
+at("dialog").addEventListener("close", () => {
+  if (!document.activeElement.closest("main") && !at("dialog").open) at("count").focus();
+});

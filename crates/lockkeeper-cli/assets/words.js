@@ -2,8 +2,6 @@
 
 import { make } from "./dom.js";
 
-export const MAX_HOLDERS = 20;
-
 const numbers = new Intl.NumberFormat("en");
 export const count = (value) => numbers.format(value);
 

@@ -134,12 +134,12 @@ impl Observation {
         let before = self.interruptions.take();
         if begun >= self.next_scan {
             let interruptions = self.keeper.interruptions();
-            self.rescan().await?;
+            self.rescan().await.map_err(about_no_lock)?;
             self.scanned = Some(begun);
             self.interruptions = Some(interruptions);
             self.next_scan = Instant::now() + pause_after_scan(begun.elapsed(), self.every);
         } else {
-            self.refresh().await?;
+            self.refresh().await.map_err(about_no_lock)?;
             self.interruptions = before;
         }
 
@@ -223,6 +223,16 @@ impl Observation {
         all.retain(|found| found.kind.is_some() && !self.foreign.is_data(found));
         Ok(reports(&self.keeper, all).await)
     }
+}
+
+/// An outage is not the fault of the lock that was inspected first.
+fn about_no_lock(mut error: Error) -> Error {
+    if error.is_retryable()
+        && let Error::Unreachable { name, .. } | Error::Refused { name, .. } = &mut error
+    {
+        *name = None;
+    }
+    error
 }
 
 /// How a lock changed between two snapshots.

@@ -32,8 +32,9 @@ let latest = null;
 let complaint = "";
 // The id of the run that the user has asked to stop.
 let stopping = null;
-// Whether the user has changed the form. It then keeps what they have entered.
+// Whether the user has changed the form since their last start. It then keeps what they have entered.
 let isEdited = false;
+let isOrdering = false;
 // The page width that the ResizeObserver last reported.
 let width = 0;
 
@@ -133,7 +134,7 @@ function judge(figures, state) {
   if (figures.failed > 0) return [`${count(figures.failed)} failed`, "harm"];
   if (figures.turned_away > 0) return [`${count(figures.turned_away)} turned away`, ""];
   if (state !== "done") return [state === "running" || state === "stopped" ? `${count(figures.left)} left` : "", ""];
-  return [figures.left === 0 ? "each sold once" : `${count(figures.left)} left, each once`, "good"];
+  return [figures.left === 0 ? "each sold once" : `none sold twice, ${count(figures.left)} left`, "good"];
 }
 
 function bar(place, figures) {
@@ -226,6 +227,14 @@ function form({ order }) {
   for (const box of document.querySelectorAll("input[name=strategy]")) box.checked = order.strategies.includes(box.value);
 }
 
+// Only one of the two buttons can be used, so the keyboard's focus passes between them.
+function buttons(isRunning) {
+  const hadFocus = [at("start"), at("stop")].includes(document.activeElement);
+  at("start").disabled = isRunning;
+  at("stop").hidden = !isRunning;
+  if (hadFocus) at(isRunning ? "stop" : "start").focus({ preventScroll: true });
+}
+
 function state(view) {
   const done = view.laps.filter((lap) => !["waiting", "running"].includes(lap.state)).length;
   const says = {
@@ -235,13 +244,13 @@ function state(view) {
     stopped: "Stopped before the end.",
     failed: "The run failed.",
   };
+  const said = view.state === "running" && view.outage ? `${says.running} Held up: ${view.outage}.` : says[view.state];
   // A screen reader would announce the same text again.
-  if (at("state").textContent !== says[view.state]) at("state").textContent = says[view.state];
+  if (at("state").textContent !== said) at("state").textContent = said;
   const { order } = view;
   const limit = view.short_of_files ? " The limit on open files (ulimit -n) allows no more." : "";
   at("ordered").textContent = order ? `${several(order.requests, "request")} for ${several(order.stock, "ticket")} in each sale, ${count(order.concurrency)} at once.${limit}` : "";
-  at("start").disabled = view.state === "running";
-  at("stop").hidden = view.state !== "running";
+  buttons(view.state === "running");
   const causes = view.laps.flatMap(({ figures }) => Object.entries(figures.failures).map(([cause, failed]) => `${figures.strategy}: ${count(failed)} failed. ${cause}.`));
   at("failures").textContent = causes.join("\n");
   at("failures").hidden = causes.length === 0;
@@ -290,10 +299,11 @@ async function ask(path, options) {
 
 async function order(event) {
   event.preventDefault();
+  if (isOrdering) return;
   complain("");
   const strategies = [...document.querySelectorAll("input[name=strategy]:checked")].map((box) => box.value);
   if (strategies.length === 0) return complain("Choose at least one strategy.");
-  at("start").disabled = true;
+  isOrdering = true;
   try {
     const body = JSON.stringify({
       stock: at("stock").valueAsNumber,
@@ -302,11 +312,13 @@ async function order(event) {
       strategies,
     });
     await ask("/api/v1/runs", { method: "POST", headers: { "content-type": "application/json" }, body });
+    isEdited = false;
+    buttons(true);
   } catch (error) {
     // The page cannot tell when a cause on another instance ends.
     complain(error.cause ? error.message : `Not started at ${new Date().toLocaleTimeString()}. ${error.message}`);
-    at("start").disabled = latest?.state === "running";
   }
+  isOrdering = false;
 }
 
 async function stop() {
@@ -330,8 +342,7 @@ function lose(says) {
   document.body.dataset.stale = "yes";
   if (latest?.state !== "running") return;
   at("state").textContent = "The service does not answer, so the run may have ended.";
-  at("stop").hidden = true;
-  at("start").disabled = false;
+  buttons(false);
 }
 
 async function poll() {

@@ -20,6 +20,7 @@ pub(crate) enum Kind {
     Contended,
     CrossSite,
     Database,
+    DatabaseLocked,
     FencedOff,
     Internal,
     LockServer,
@@ -57,6 +58,11 @@ impl Kind {
                 Is::SERVICE_UNAVAILABLE,
                 "database-unavailable",
                 "The database request failed",
+            ),
+            Self::DatabaseLocked => (
+                Is::SERVICE_UNAVAILABLE,
+                "database-locked",
+                "Another program has locked the database",
             ),
             Self::FencedOff => (
                 Is::SERVICE_UNAVAILABLE,
@@ -122,6 +128,7 @@ impl Kind {
             | Self::LockLost
             | Self::StockReset => Some(1),
             Self::Database
+            | Self::DatabaseLocked
             | Self::LockServer
             | Self::NoConnection
             | Self::NotReady
@@ -205,6 +212,7 @@ impl From<SaleError> for Problem {
             SaleError::Crowded => Self::new(Kind::TooManyWaiters, "the shop is full; come back in a moment"),
             SaleError::Lock(error) => error.into(),
             SaleError::Stock(StockError::Reset) => Self::new(Kind::StockReset, "nothing was sold; try again"),
+            SaleError::Stock(StockError::Locked) => Self::new(Kind::DatabaseLocked, "nothing was sold"),
             SaleError::Stock(StockError::OtherStrategy(strategy)) => Self::new(
                 Kind::OtherStrategy,
                 format!("nothing was sold; use strategy={strategy}, or reset the stock with PUT /api/v1/stock"),

@@ -7,6 +7,8 @@ use crate::report::LockReport;
 pub(super) const MAX_PATTERN_BYTES: usize = 1_024;
 
 /// The pattern for the names that contain `part`. It ignores case, unless that would make it too long.
+///
+/// A `*` in it stands for any text, including itself.
 pub(super) fn pattern_for(part: &str) -> String {
     if part.is_empty() {
         return "*".to_owned();
@@ -23,13 +25,17 @@ pub(super) fn pattern_for(part: &str) -> String {
 
 fn literal(character: char) -> String {
     match character {
-        '*' | '?' | '[' | '\\' => format!("\\{character}"),
+        '?' | '[' | '\\' => format!("\\{character}"),
         _ => character.to_string(),
     }
 }
 
 /// A class matches one byte, so it is repeated for each byte of the letter. That may also match a related letter.
 fn in_any_case(character: char) -> String {
+    if "Σσς".contains(character) {
+        return "[Σσς]".repeat(character.len_utf8());
+    }
+
     let lower = character.to_lowercase().to_string();
     let upper = character.to_uppercase().to_string();
     if lower == upper || lower.len() != upper.len() {
@@ -42,13 +48,13 @@ fn in_any_case(character: char) -> String {
 ///
 /// They have only the abbreviated owner id, which is no secret.
 pub(super) fn has_holder(lock: &LockReport, part: &str) -> bool {
-    let part = part.to_lowercase();
+    let part = part.to_uppercase();
     let abbreviated = abbreviation_for(lock);
     let mut holders = lock.holders.iter().map(|holder| {
         let alarm = if holder.overdue { ", not renewed" } else { "" };
         format!("{}{alarm} {}", holder.description, abbreviated(&holder.owner))
     });
-    let has_part = |words: String| words.to_lowercase().contains(&part);
+    let has_part = |words: String| words.to_uppercase().contains(&part);
     holders.any(has_part) || lock.failed_tries.iter().map(ToString::to_string).any(has_part)
 }
 
@@ -63,6 +69,10 @@ mod tests {
         for (part, name, other) in [
             ("acme", "Invoice:ACME", "Invoice:ACNE"),
             ("ÉTÉ", "un été", "un ete"),
+            ("ΟΔΟΣ", "lock:οδος", "lock:οδοι"),
+            ("οδος", "ΟΔΟΣ", "ΟΔΟΙ"),
+            ("a*b", "lock:a*b", "lock:b*a"),
+            ("order:*:items", "lock:order:7:items", "lock:order:7"),
             ("straße", "Straße", "Strafe"),
             ("[a]?*\\", "x[A]?*\\", "xa-b\\"),
             (&long, &long, "x"),

@@ -92,7 +92,10 @@ impl Runs {
         });
 
         let probing = Arc::clone(&inner);
-        tokio::spawn(stop.run_until_cancelled_owned(async move { probing.outages.probe(&probing.shop).await }));
+        tokio::spawn(stop.run_until_cancelled_owned(async move {
+            let is_running = || probing.running().is_some();
+            probing.outages.probe(&probing.shop, is_running).await;
+        }));
         Self(inner)
     }
 
@@ -152,8 +155,8 @@ impl Runs {
         let inner = Arc::clone(&self.0);
         self.0.tasks.spawn(async move {
             let ending = inner.conduct_under(&guard, &order, &stop).await;
-            // A run that has finished keeps its result, even if the release finds the lock lost.
-            let _ = guard.unlock().await;
+            // A run that has finished keeps its result, even if the release fails. A slow one goes on by itself.
+            let _ = tokio::time::timeout(RUN_LOCK_WAIT, guard.unlock()).await;
             inner.end(&id, ending);
         });
         Ok(view.clone())

@@ -20,10 +20,14 @@ impl Outages {
         *self.latest.borrow()
     }
 
-    pub(super) async fn probe(&self, shop: &Shop) {
+    pub(super) async fn probe(&self, shop: &Shop, is_running: impl Fn() -> bool) {
         loop {
             self.asked.notified().await;
-            self.latest.send_replace(shop.outage().await);
+            let mut outage = shop.outage().await;
+            if outage.is_none() && is_running() && shop.is_database_locked().await {
+                outage = Some("another program seems to have locked the database");
+            }
+            self.latest.send_replace(outage);
             tokio::time::sleep(PROBE_INTERVAL).await;
         }
     }

@@ -13,6 +13,9 @@ pub enum StockError {
     /// The database refused, or could not be reached.
     #[error("database error: {0}")]
     Database(sqlx::Error),
+    /// SQLite has given up waiting for another writer.
+    #[error("another program has locked the database")]
+    Locked,
     /// The event was never put up for sale.
     #[error("nothing is for sale under \"{0}\"")]
     NotForSale(String),
@@ -40,6 +43,9 @@ impl StockError {
 // `#[from]` would also return the cause, which the message shows, as the source.
 impl From<sqlx::Error> for StockError {
     fn from(error: sqlx::Error) -> Self {
-        Self::Database(error)
+        match error.as_database_error() {
+            Some(refusal) if refusal.message() == "database is locked" => Self::Locked,
+            _ => Self::Database(error),
+        }
     }
 }

@@ -2,6 +2,7 @@
 
 use super::fixture::{Console, JAVA, JAVA_SHOWN, TIMEOUT, execute, exists, holder};
 use super::page::{DESK, ESCAPE, is_dialog_open, open_browser, property, row, wait_for_text, wait_until_gone};
+use futures_util::future::try_join_all;
 use lockkeeper::{Keeper, Lease};
 use lockkeeper_testkit::browser::Browser;
 use lockkeeper_testkit::{Matcher, PostgresServer, Proxy, RedisServer, wait_until};
@@ -173,4 +174,39 @@ async fn a_dead_holder_on_postgres_is_marked_and_can_be_listed() {
     browser.click("#disconnected").await;
     wait_until_gone(&browser, &row("healthy")).await;
     wait_for_text(&browser, &row("exports"), "dead on ").await;
+}
+
+#[test(long, multi_thread)]
+async fn the_focus_stays_in_the_list_when_the_lock_has_gone() {
+    let server = RedisServer::start();
+    execute(&server, &["HSET", "report", JAVA, "1"]).await;
+    let console = Console::start(&server, &[]).await;
+    let Some(browser) = open_browser(DESK, &console.url).await else {
+        return;
+    };
+    browser.click(&format!("{} .unlock", row("report"))).await;
+    execute(&server, &["DEL", "report"]).await;
+    wait_until_gone(&browser, &row("report")).await;
+
+    browser.press(ESCAPE).await;
+
+    wait_for_text(&browser, "#count:focus", "0 in total").await;
+}
+
+#[test(multi_thread, long = [(23_u32, 23_u32, "23 holders"), (210, 200, "of whom 10 are not listed")])]
+async fn it_offers_the_holders_or_says_that_there_are_more((permits, offered, words): (u32, u32, &'static str)) {
+    let server = RedisServer::start();
+    let keeper = Keeper::connect(&server.url()).await.unwrap();
+    let semaphore = keeper.semaphore("pool").permits(permits);
+    let _held = try_join_all((0..permits).map(|_| semaphore.acquire())).await.unwrap();
+    let console = Console::start(&server, &[]).await;
+    let Some(browser) = open_browser(DESK, &console.url).await else {
+        return;
+    };
+
+    browser.click(&format!("{} .unlock", row("pool"))).await;
+
+    wait_for_text(&browser, "#unlock-holders", words).await;
+    let choices_with_all = property(&browser, "#unlock-choice", "elements.length").await;
+    assert_eq!(choices_with_all, offered + 1);
 }

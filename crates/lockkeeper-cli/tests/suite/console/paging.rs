@@ -1,7 +1,7 @@
 //! Turning the pages of a long list in the browser.
 
 use super::fixture::{Console, JAVA, execute};
-use super::page::{DESK, open_browser, wait_for_text};
+use super::page::{DESK, open_browser, property, visit, wait_for_text};
 use lockkeeper_testkit::RedisServer;
 use lockkeeper_testkit::browser::{Browser, Window};
 
@@ -53,4 +53,74 @@ async fn a_restart_with_another_pattern_shows_the_first_page() {
     let _restarted = Console::start(&server, &["--listen", console.authority(), "--pattern", "order:1*"]).await;
 
     wait_for_text(&browser, "#range", "1–50 of 100").await;
+}
+
+#[test(long, multi_thread)]
+async fn a_reload_stays_on_its_page() {
+    let server = server_with_three_pages().await;
+    let console = Console::start(&server, &["--pattern", "order:*"]).await;
+    let Some(browser) = open_browser(DESK, &console.url).await else {
+        return;
+    };
+    for range in ["51–100", "101–150"] {
+        browser.click("#next").await;
+        wait_for_text(&browser, "#range", range).await;
+    }
+
+    visit(
+        &browser,
+        browser.run("return location.href").await.as_str().expect("text"),
+    )
+    .await;
+
+    wait_for_text(&browser, "#range", "101–150").await;
+}
+
+#[test(long, multi_thread)]
+async fn a_small_phone_shows_the_labels_the_summary_and_the_dialogs_buttons() {
+    let server = server_with_three_pages().await;
+    let console = Console::start(&server, &[]).await;
+    let phone = Window {
+        width: 320,
+        height: 568,
+        ..DESK
+    };
+    let Some(browser) = open_browser(phone, &console.url).await else {
+        return;
+    };
+    browser.assert_fits().await;
+    for field in ["#pattern", "#holder"] {
+        let show_hint = format!("const field = document.querySelector('{field}'); field.value = field.placeholder");
+        browser.run(&show_hint).await;
+        let [needed, shown] = ["scrollWidth", "clientWidth"].map(|width| property(&browser, field, width));
+        assert_eq!(needed.await, shown.await, "{field}");
+    }
+
+    let headings_to_summary = "scrollTo(0, document.querySelector('thead').getBoundingClientRect().top + scrollY)";
+    browser.run(headings_to_summary).await;
+    assert!(!is_in_view(&browser, "thead [value=name]").await);
+    assert!(is_in_view(&browser, "#count").await);
+
+    browser.run("document.querySelector('.unlock').click()").await;
+    assert!(is_in_view(&browser, "#unlock-go").await && is_in_view(&browser, "#unlock-cancel").await);
+}
+
+#[test(long, multi_thread)]
+async fn an_outage_between_two_scans_is_blamed_on_no_lock() {
+    let server = RedisServer::start();
+    let fill = "for n = 1, 2000 do redis.call('HSET', 'order:' .. n, ARGV[1], 1) end";
+    execute(&server, &["EVAL", fill, "0", JAVA]).await;
+    let console = Console::start(&server, &[]).await;
+    let Some(browser) = open_browser(DESK, &console.url).await else {
+        return;
+    };
+    let record = "const error = document.querySelector('#error'); window.said = '';
+        new MutationObserver(() => said += error.textContent).observe(error, { childList: true })";
+    browser.run(record).await;
+
+    server.kill();
+
+    wait_for_text(&browser, "#error", "could not be reached").await;
+    let said = browser.run("return said").await.to_string();
+    assert!(!said.contains("order:"), "{said}");
 }

@@ -24,7 +24,10 @@ async fn wait_for_names(browser: &Browser, names: &[&str]) {
 async fn a_name_is_found_in_any_case_and_as_the_page_shows_it() {
     let server = RedisServer::start();
     let odd = ["a  b ", "a\u{a0}b", "a\u{2423}b", "a\\u{41}b"];
-    for name in ["Invoice:ACME", "lock:order:1", "Счёт"].iter().chain(&odd) {
+    for name in ["Invoice:ACME", "lock:order:1", "Счёт", "lock:οδος", "lock:x*y"]
+        .iter()
+        .chain(&odd)
+    {
         execute(&server, &["HSET", name, JAVA, "1"]).await;
     }
     let console = Console::start(&server, &[]).await;
@@ -38,6 +41,8 @@ async fn a_name_is_found_in_any_case_and_as_the_page_shows_it() {
         ("acme".to_owned(), "Invoice:ACME"),
         (example.expect("an example").to_owned(), "lock:order:1"),
         ("сЧЁТ".to_owned(), "Счёт"),
+        ("ΟΔΟΣ".to_owned(), "lock:οδος"),
+        ("x*y".to_owned(), "lock:x*y"),
     ];
     for name in odd {
         let script = format!(

@@ -462,3 +462,19 @@ async fn an_open_page_does_not_keep_the_service_from_stopping() {
     })
     .await;
 }
+
+#[test(long)]
+async fn the_focus_passes_between_start_and_stop() {
+    let service = start(|arguments| arguments.think = Duration::from_millis(200)).await;
+    let Some(browser) = opened(DESK, &service).await else {
+        return;
+    };
+    browser.run("document.querySelector('#start').focus()").await;
+
+    for (state, focused) in [("Sale 1 of", "Stop"), ("Stopped", "Start the sale")] {
+        browser.press(" ").await;
+        wait_for_text(&browser, "#state", state).await;
+        assert_eq!(browser.text("button:focus").await, focused);
+    }
+    service.stop().await;
+}

@@ -68,3 +68,24 @@ async fn many_pages_do_not_block_a_start() {
     wait_for_end_of_run(&browser).await;
     service.stop().await;
 }
+
+#[test(long)]
+async fn a_tab_that_has_started_a_sale_follows_the_next_tabs_order() {
+    let service = start(|_| {}).await;
+    let Some(browser) = opened(DESK, &service).await else {
+        return;
+    };
+    choose(&browser, &["mutex"]).await;
+    browser.fill("#stock", "30").await;
+    browser.fill("#requests", "29").await;
+    browser.click("#start").await;
+    wait_for_end_of_run(&browser).await;
+    wait_for_text(&browser, ".verdict", "none sold twice, 1 left").await;
+
+    let order = json!({"stock": 7, "requests": 8, "concurrency": 1, "strategies": ["fair"]});
+    assert_eq!(start_run(service.address(), &order).await.status, 202);
+
+    wait_for_text(&browser, "#ordered", "7 tickets").await;
+    assert_eq!(browser.run("return document.querySelector('#stock').value").await, "7");
+    service.stop().await;
+}

@@ -8,7 +8,7 @@ use lockkeeper_testkit::browser::Browser;
 use lockkeeper_testkit::{PostgresServer, RedisServer, independent_masters, wait_until};
 use serde_json::json;
 use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 #[test(long)]
 async fn an_unreachable_lock_server_is_named_as_the_cause() {
@@ -245,4 +245,42 @@ async fn a_frozen_or_crashed_service_leaves_no_run_that_seems_live() {
     refused.assert_problem(409, "run-in-progress");
     assert!(refused.text.contains("crashed, the lock expires in"), "{refused:?}");
     next.stop().await;
+}
+
+#[test(long)]
+async fn a_stop_during_an_outage_names_the_cause_and_ends_soon() {
+    let redis = RedisServer::start();
+    let service = start(|arguments| arguments.stores = on_redis(&redis.url())).await;
+    let Some(browser) = opened(DESK, &service).await else {
+        return;
+    };
+    assert_eq!(start_run(service.address(), &endless_run()).await.status, 202);
+    wait_for_text(&browser, "#legend", "mutex").await;
+    redis.kill();
+    wait_for_text(&browser, "#state", "the lock server is unreachable").await;
+
+    let began = Instant::now();
+    browser.click("#stop").await;
+
+    wait_for_text(&browser, "#state", "Stopped").await;
+    assert!(began.elapsed() < Duration::from_secs(14), "{:?}", began.elapsed());
+    service.stop().await;
+}
+
+#[test(long)]
+async fn a_database_that_is_locked_before_a_run_is_named_as_the_cause() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let database = sqlite_url(&folder.path().join("stock.db")).expect("text");
+    let service = start(|arguments| arguments.stores.database = Some(database.clone())).await;
+    let Some(browser) = opened(DESK, &service).await else {
+        return;
+    };
+    let writer = block_writes(&database).await;
+
+    browser.click("#start").await;
+
+    wait_for_text(&browser, "#state", "locked the database").await;
+    wait_for_text(&browser, "#error", "another program has locked the database").await;
+    drop(writer);
+    service.stop().await;
 }
