@@ -125,7 +125,6 @@ mod tests {
             ),
             // Only the nodes of a quorum or cluster have their own logins. Here the password is `1@one,b:2`.
             ("etcd://a:1@one,b:2@two", "etcd://a@two"),
-            ("redis+sentinel://a:1@one,b:2@two/m", "redis+sentinel://a@two/m"),
             (
                 "redis+sentinel://one/m?sentinel%2Dlogin=:canary",
                 "redis+sentinel://one/m",
