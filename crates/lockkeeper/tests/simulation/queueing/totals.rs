@@ -283,7 +283,7 @@ async fn a_refused_total_fails_only_the_callers_that_declare_it() {
 #[test(paused, model = STORES)]
 async fn an_unchanged_total_costs_no_request(store: Store) {
     let requests_of = async |declares: bool| {
-        let fleet = Fleet::on(store);
+        let fleet = Fleet::steady(store);
         let other = fleet.keeper().semaphore("s").permits(1);
         let _held = other.acquire().await.unwrap();
         let (link, keeper) = fleet.process(Keeper::builder());

@@ -126,9 +126,10 @@ async fn unrelated_keys_are_not_inspected() {
     all.exec_async(&mut server.connection().await).await.unwrap();
 
     let _guard = keeper.mutex("order:7").lock().await.expect("it is free");
+    listed(&keeper, "*").await.expect("it loads the scripts");
     let before = server.calls("evalsha").await;
     assert!(listed(&keeper, "*").await.expect("a list").keys().eq(["order:7"]));
-    // The lock may take two calls, because its script must be loaded first.
+    // One call reads the lock, and one its failed tries.
     assert!(server.calls("evalsha").await - before <= 2);
 }
 

@@ -50,7 +50,7 @@ async fn a_mark_waits_for_the_standby_whatever_the_role_has_set() {
         Ok::<_, Error>(())
     });
     let releasing = async {
-        let waiting = "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query LIKE 'INSERT%'";
+        let waiting = "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query LIKE '%INSERT%'";
         let marks = "SELECT 1 FROM lockkeeper.entry WHERE name = 'job:lockkeeper_mark'";
         let is_waiting = async || standby.upstream().held_bytes() > 0 && !database.admin.sql(waiting).await.is_empty();
         wait_until("the write of the mark", LONG_TIMEOUT, is_waiting).await;
