@@ -214,7 +214,8 @@ impl World {
     /// Begins and ends spells. Every change of a fault, a link or a role calls it.
     pub(crate) fn note_conditions(&mut self) {
         for node in self.deployment.servers() {
-            let is_missing = !self.confirms_promptly(node) || self.follows_former_master(node);
+            let is_late = !self.confirms_promptly(node) || self.awaits_delayed_writes(node);
+            let is_missing = is_late || self.follows_former_master(node);
             self.note_condition(node, Condition::Missing, is_missing);
             self.note_condition(node, Condition::Synchronizing, self.is_synchronizing(node));
             self.note_condition(node, Condition::Isolated, self.is_isolated(node));

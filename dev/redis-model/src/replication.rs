@@ -290,6 +290,12 @@ impl World {
         is_reachable && is_in_step && self.is_running(replica) && self.lag_of(replica) < NOTICEABLE_LAG
     }
 
+    /// Whether a lag still delays a replica. The fault may be over, but later writes cannot overtake the delayed ones.
+    pub(crate) fn awaits_delayed_writes(&self, replica: NodeId) -> bool {
+        let mut in_flight = self.feed_of(replica).into_iter().flat_map(|feed| &feed.in_flight);
+        in_flight.any(|(arrives, _)| *arrives >= self.now + NOTICEABLE_LAG)
+    }
+
     pub(crate) fn is_synchronizing(&self, replica: NodeId) -> bool {
         self.feed_of(replica).is_some_and(|feed| !feed.is_online)
     }
@@ -413,7 +419,12 @@ impl World {
             let arrives = self.now + lag;
             if let Some(feed) = self.feed_mut(replica) {
                 feed.in_flight.push_back((arrives, message()));
-                self.after(lag, move |world| world.receive_writes(replica));
+                self.after(lag, move |world| {
+                    world.receive_writes(replica);
+                    if lag >= NOTICEABLE_LAG {
+                        world.note_conditions();
+                    }
+                });
             }
         }
     }
