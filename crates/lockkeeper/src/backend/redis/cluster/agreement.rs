@@ -39,7 +39,10 @@ impl MapVotes {
 /// Returns the first map on which enough masters agree, without waiting for the other reports.
 ///
 /// If there is none, it returns the map that most masters have reported, and among equals the earliest. So even a
-/// seed's map is used if it is the only one. But only an agreed map can bring back one of the `replaced_masters`.
+/// seed's map is used if it is the only one.
+///
+/// Only an agreed map can bring back one of the `replaced_masters`. In a cluster of one master, any other master's map
+/// is agreed without a vote, so such a map waits for the report of the known master.
 pub(super) async fn agreed_map(
     known_masters: &[HostAndPort],
     replaced_masters: &BTreeSet<HostAndPort>,
@@ -57,12 +60,13 @@ pub(super) async fn agreed_map(
         }
         tally[index].votes += usize::from(known_masters.contains(&node));
 
-        if tally[index].is_agreed(known_masters) {
+        let is_unbacked_return = tally[index].votes == 0 && tally[index].map.names_any(replaced_masters);
+        if tally[index].is_agreed(known_masters) && !is_unbacked_return {
             return Some(tally.swap_remove(index).map);
         }
     }
 
-    tally.retain(|seen| !seen.map.names_any(replaced_masters));
+    tally.retain(|seen| seen.is_agreed(known_masters) || !seen.map.names_any(replaced_masters));
     let commonest = tally.into_iter().min_by_key(|seen| Reverse(seen.votes))?;
     Some(commonest.map)
 }
@@ -141,6 +145,19 @@ mod tests {
         assert_eq!(chosen([('a', 1, "abc"), silent('x'), silent('b')]).await, None);
         let agreed = chosen([('a', 1, "abc"), silent('x'), ('b', 2, "abc")]).await;
         assert_eq!(agreed, Some(map_of("abc")));
+    }
+
+    #[test(paused)]
+    async fn the_only_master_outvotes_the_one_that_it_has_replaced() {
+        let chosen = async |replies: [NodeReply; 2]| {
+            let reports = replies.into_iter().map(report).collect();
+            agreed_map(&[address('x')], &BTreeSet::from([address('a')]), reports).await
+        };
+
+        assert_eq!(chosen([('a', 1, "a"), ('x', 2, "x")]).await, Some(map_of("x")));
+        // The replaced master may have been promoted again.
+        assert_eq!(chosen([('a', 1, "a"), ('x', 2, "a")]).await, Some(map_of("a")));
+        assert_eq!(chosen([('a', 1, "a"), silent('x')]).await, Some(map_of("a")));
     }
 
     #[test(paused)]
