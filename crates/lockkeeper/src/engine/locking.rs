@@ -86,6 +86,11 @@ impl Acquire {
         self.block <= 1 && self.from.is_none() && !waits
     }
 
+    /// Whether the step replaces a hold that this keeper has, and not a detached one.
+    pub(crate) fn is_by_live_holder(&self) -> bool {
+        self.from.as_ref().is_some_and(|from| !from.is_detached())
+    }
+
     /// Whether the step turns a detached hold into an ordinary one.
     pub(crate) fn is_resume(&self) -> bool {
         self.from.as_ref().is_some_and(Owner::is_detached) && !self.owner.is_detached()

@@ -15,7 +15,7 @@ use crate::base::task::spawn;
 /// The most spares of one master, on all runtimes together.
 const MAX_SPARES: usize = 3;
 
-/// A spare is opened once so many batches have been delayed on the last connection.
+/// A spare is opened once this number of batches have been delayed on the last connection.
 ///
 /// A few overlapping calls are not worth a handshake. Nor does a silent server get one, because it confirms no batch.
 const DELAYS_PER_SPARE: u64 = 16;
@@ -45,7 +45,7 @@ impl Spares {
         let mut chosen = None;
         let spares = all.iter().filter_map(Weak::upgrade);
         for spare in spares.filter(|spare| spare.reconnecting.runtime.id() == first.runtime.id()) {
-            // It is still connecting, or has broken. Until it has closed, no other is opened.
+            // The spare is still connecting, or has broken. Until it has closed, no other spare is opened.
             let Some(connection) = spare.reconnecting.current() else {
                 return chosen.map_or(first, Spare::checkout);
             };

@@ -20,7 +20,6 @@ use crate::backend::recipes::calls::{Window, return_ticket_call};
 use crate::backend::recipes::calls_of;
 use crate::backend::recipes::script::{ScriptCall, status};
 use crate::base::clock::Moment;
-use crate::base::owner::Owner;
 use crate::engine::{
     Acquire, Acquired, Answer, Busy, Cause, InFlightRequests, Operation, Rank, Release, Released, Reply, ReturnTicket,
     StepError, Target, UseBy,
@@ -60,7 +59,7 @@ pub(super) async fn acquire(
 ) -> Result<Answer, StepError> {
     // A holder that changes its own hold is exempt, because it finds out whether the server still has that. A detached
     // hold is not: the new master may have missed its resume, whose holder must learn of that first.
-    if connection.server.master.is_restricted() && step.from.as_ref().is_none_or(Owner::is_detached) {
+    if connection.server.master.is_restricted() && !step.is_by_live_holder() {
         Box::pin(check_pause(connection, step)).await?;
     }
 

@@ -66,3 +66,19 @@ async fn no_grant_of_the_old_master_counts_after_the_move() {
         assert_eq!(model.has(REPLICA, "a"), has_moved, "{start}");
     }
 }
+
+/// The proxy passes the server's id on, so it first looks like a second address of the same master.
+#[test(paused)]
+async fn a_keeper_follows_another_listed_proxy_that_switches_first() {
+    let model = Model::new(Setup::HostName, 1);
+    model.point_name(&[MASTER]);
+    model.add_proxy_to_name();
+    let client = model.connect("").await.unwrap();
+    lock_once(&client).await;
+    sleep(secs(10)).await;
+
+    switch_to_replica(&model);
+    let _guard = client.mutex("a").max_wait(secs(30)).lock().await.unwrap();
+
+    assert!(model.has(REPLICA, "a"));
+}

@@ -268,6 +268,23 @@ async fn a_job_that_finishes_beside_a_young_master_is_recorded() {
 }
 
 #[test(paused)]
+async fn beside_a_young_master_a_hold_can_be_detached_and_downgraded_but_not_upgraded() {
+    let model = unrelated_masters();
+    let client = keeper_on(&model, OLD).await;
+    let guard = client.mutex("detached").lock().await.unwrap();
+    let writer = client.rwlock("downgraded").write().await.unwrap();
+
+    model.restart(NEW, DataKept::Nothing);
+    model.point_name(&[OLD, NEW]);
+    sleep(secs(3)).await;
+
+    guard.detach(secs(600)).await.unwrap();
+    let reader = writer.downgrade().await.unwrap();
+    assert!(model.has(OLD, "detached"));
+    assert_standoff(&reader.try_upgrade().await.map_err(Error::from));
+}
+
+#[test(paused)]
 async fn a_master_that_was_listed_alone_is_compared_once_both_are() {
     let model = unrelated_masters();
     let client = keeper_on(&model, OLD).await;

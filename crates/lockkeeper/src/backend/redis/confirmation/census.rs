@@ -41,7 +41,7 @@ pub(crate) struct ListedReplica {
 pub(crate) enum ReplicaLink {
     /// The replica is waiting for a full copy, or receiving it.
     Synchronizing,
-    /// Its offset is 0. It is loading its copy, is a tool that never acknowledges, or has only just reconnected.
+    /// The replica's offset is 0. It is loading its copy, is a tool that never acknowledges, or has just reconnected.
     Unacknowledged {
         lag: Duration,
     },

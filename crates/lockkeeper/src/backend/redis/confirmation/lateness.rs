@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::base::clock::Moment;
 use crate::base::lock;
 
-/// So many late confirmations within [`SLOW_WINDOW`] show a slow replica.
+/// A replica counts as slow after this number of late confirmations within [`SLOW_WINDOW`].
 const LATE_UNTIL_SLOW: u32 = 5;
 
 const SLOW_WINDOW: Duration = Duration::from_mins(1);

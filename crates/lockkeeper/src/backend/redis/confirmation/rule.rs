@@ -53,9 +53,9 @@ pub(crate) struct WaitReply {
 pub(super) enum Stage {
     Begun,
     Counted,
-    /// It has replaced outdated evidence.
+    /// The round has replaced outdated evidence.
     Refreshed,
-    /// It has given the excused replicas a chance to come back.
+    /// The round has given the excused replicas a chance to come back.
     OfferedReturn,
     WaitedBriefly,
     InquiredOnce,

@@ -98,7 +98,7 @@ impl Connection {
         lock(&self.batches.0).in_flight
     }
 
-    /// Whether so many batches have had to wait for one that was then confirmed. If so, the count starts anew.
+    /// Whether `count` batches have had to wait for one that was then confirmed. If so, the count starts anew.
     pub(in crate::backend::redis) fn take_delays(&self, count: u64) -> bool {
         let mut queue = lock(&self.batches.0);
         let has_enough = queue.delayed >= count;

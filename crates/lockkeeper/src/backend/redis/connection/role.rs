@@ -21,7 +21,8 @@ impl Connection {
         self.server.warn(Warning::LedToReplica);
 
         let server = self.server.config.server();
-        let detail = format!("{server} has led to a replica; use the master's address, or redis+sentinel://");
+        let detail =
+            format!("{server} has led to a replica; if the master is up, use its address, or redis+sentinel://");
         Err(StepError::refused(Refusal::ReadOnly, detail))
     }
 

@@ -14,13 +14,13 @@ const LONG_ABSENCE: Duration = Duration::from_secs(30);
 /// What another master is to the current one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Relation {
-    /// It was promoted from the current master.
+    /// The other master was promoted from the current one.
     Promoted,
-    /// The current master was promoted from it, perhaps by way of others.
+    /// The current master was promoted from the other one, perhaps through several promotions.
     Predecessor,
-    /// It was promoted from a former master, but not from the current one.
+    /// The other master was promoted from a former master, but not from the current one.
     Sibling,
-    /// The keeper has left it, and knows of no promotion that orders the two.
+    /// The keeper has left the other master, and knows of no promotion that orders the two.
     Left,
     /// Like `Left`, but the keeper has left it only to return to the current master.
     ReturnedFrom,
@@ -29,11 +29,11 @@ pub(super) enum Relation {
 
 struct FormerMaster {
     relation: Relation,
-    /// What it last reported, and when. `None` if the keeper has never met it.
+    /// The master's last report, and its time. `None` if the keeper has never met this master.
     run: Option<(ReportedRun, Moment)>,
-    /// Its replication id, if another master was promoted from it or beside it.
+    /// The master's replication id, if another master was promoted from it or beside it.
     history: Option<Arc<str>>,
-    /// Where and when the keeper left it. If the master restarts there, nothing else identifies it.
+    /// The master's address, and when the keeper left it. If the master restarts there, nothing else identifies it.
     address: Option<(SocketAddr, Moment)>,
 }
 
@@ -58,7 +58,7 @@ impl FormerMaster {
     }
 }
 
-/// The latest comes last.
+/// The former masters of one shard, in the order in which the keeper has learnt of them.
 #[derive(Default)]
 pub(super) struct FormerMasters(Vec<FormerMaster>);
 

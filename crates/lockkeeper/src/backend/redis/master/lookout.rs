@@ -19,9 +19,10 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::former::Relation;
+use super::lookups::{LOOKUP_INTERVAL, MISSES_TO_MOVE};
 use super::pause::RECENT;
 use super::question::{Identity, have_same_data, identify};
-use super::rule::{Comparison, LOOKUP_INTERVAL, MISSES_TO_MOVE};
+use super::rule::Comparison;
 use super::{Contact, CurrentMaster, Master};
 use crate::backend::redis::raw::DriverConnection;
 use crate::backend::redis::reply::Role;
@@ -34,10 +35,10 @@ use crate::error::Refusal;
 /// After a hint of a missing replica, the master's address is asked in these rounds. Each costs a connection.
 const ROUNDS_AFTER_HINT: [u32; 10] = [0, 1, 2, 3, 4, 6, 9, 15, 30, 60];
 
-/// An earlier hint is ignored, so that a replica which comes and goes does not make the rounds more frequent.
+/// The fewest rounds between two hints that count. A replica that comes and goes must not make the rounds frequent.
 const ROUNDS_BETWEEN_HINTS: u32 = 4;
 
-/// The settled addresses are forgotten after so many rounds, ten minutes, because one can pass to another server.
+/// After this number of rounds, ten minutes, the settled addresses are forgotten. One can pass to another server.
 const ROUNDS_PER_MEMORY: u32 = 300;
 
 /// How long a [survey](super::survey) waits for a silent address, while acquires wait for the survey.
@@ -70,9 +71,9 @@ enum Watch {
 enum Settled {
     /// The address leads to the run of the current master.
     Home,
-    /// It leads to another run with the same data, or to a server that refuses to tell.
+    /// The address leads to another run with the same data, or to a server that refuses to tell.
     Other,
-    /// It leads to a master whose data the lookout has had no reason to compare yet.
+    /// The address leads to a master whose data the lookout has had no reason to compare yet.
     Uncompared,
 }
 
@@ -199,7 +200,7 @@ impl Lookout {
             None => true,
             Some(Settled::Uncompared) if may_compare => true,
             // A proxy may lead to the missing replica soon.
-            Some(Settled::Other) if ROUNDS_AFTER_HINT.contains(&self.rounds_since_hint) => true,
+            Some(Settled::Home | Settled::Other) if ROUNDS_AFTER_HINT.contains(&self.rounds_since_hint) => true,
             Some(_) => misses > 0 && misses.is_multiple_of(MISSES_TO_MOVE),
         };
         let others = listed.iter().copied().filter(|other| *other != home);
@@ -245,7 +246,7 @@ impl Lookout {
         (!is_young && !needs_watching).then_some(settled)
     }
 
-    /// It borrows mutably only to be `Send`, because a [`Watch`] is not `Sync`.
+    /// Compares the data behind two addresses. It borrows mutably only to be `Send`, because a [`Watch`] is not `Sync`.
     async fn compare(&mut self, master: &Master, home: SocketAddr, other: SocketAddr) -> Comparison {
         if !self.current.survey.has_acquirer() {
             return Comparison::PutOff;

@@ -11,11 +11,13 @@
 //! - [`run`] is what a server says about itself.
 //! - [`former`] remembers how other masters are related to the current one.
 //! - [`lookout`] finds other masters behind a host name or a proxy, with the [`question`]s that it asks them.
+//! - [`lookups`] sets the pace of the lookout.
 //! - [`survey`] makes the first acquire wait for that, and a [`standoff`] stops all acquires.
 //! - [`membership`] tells the nodes of the keeper's cluster from other servers.
 
 mod former;
 pub(super) mod lookout;
+mod lookups;
 pub(super) mod membership;
 mod pause;
 mod question;
@@ -43,7 +45,7 @@ use super::reply::info_field;
 use crate::base::clock::{Clock, Moment};
 use crate::base::random::HashSet;
 use crate::base::{SETUP_TARGET, lock, watch};
-use crate::engine::{Action, BarrierAction, Cause, Step, StepError};
+use crate::engine::{Action, BarrierAction, Cause, Step, StepError, WRITER};
 use crate::error::Refusal;
 
 pub(super) const MASTER_CHANGED: &str = "the master has changed";
@@ -56,7 +58,7 @@ pub(super) enum Change {
     Demotion,
     /// The sentinels name another address.
     Failover,
-    /// The URL leads to another master, and the old one may still be up. All keepers follow within so many lookups.
+    /// The URL leads to another master, and the old one may still be up. All keepers follow within these `lookups`.
     Move {
         lookups: u32,
     },
@@ -72,7 +74,7 @@ pub(super) struct Master {
     pub(super) number: u64,
     /// Whether it is another server than the one before it.
     pub(super) is_elsewhere: bool,
-    /// It outlasts a restart, as the replicas do.
+    /// The confirmer outlasts a restart of the master, as the replicas do.
     pub(super) confirmer: Arc<Confirmer>,
     /// The connections to a retired master count as closed.
     pub(super) retired: SetOnce<Change>,
@@ -190,7 +192,7 @@ impl CurrentMaster {
 
     // Changes.
 
-    /// Judges a handshake that has begun while `earlier` was the master. Returns the master to which the connection belongs.
+    /// Judges a handshake that has begun while `earlier` was the master. Returns the connection's master.
     pub(super) fn admit(&self, earlier: &Master, contact: &Contact<'_>) -> Result<Arc<Master>, StepError> {
         self.update(|state, now| {
             let [known, found] = [
@@ -213,10 +215,10 @@ impl CurrentMaster {
             };
             let from = state.rule.address;
             let runs = state.rule.run.as_ref().map_or(1, |run| run.number);
-            if known.is_none() && found.is_some_and(|run| run.has_lost_replicas) {
+            let is_first = known.is_none();
+            if is_first && found.is_some_and(|run| run.has_lost_replicas) {
                 self.hint.notify_one();
             }
-            let is_first = state.rule.run.is_none();
             state.run_error = contact.run.as_ref().err().cloned();
 
             let admission = state.rule.admit(contact, known_for, now);
@@ -266,7 +268,7 @@ impl CurrentMaster {
         });
     }
 
-    /// Follows the sentinels to this address, where they know so many replicas. Returns whether that is a failover.
+    /// Follows the sentinels to this address, where they know these `replicas`. Returns whether that is a failover.
     pub(super) fn follow_sentinels(&self, config: RedisConfig, replicas: u32) -> bool {
         self.update(|state, _| {
             let is_failover = !state.master.config.has_sentinels();
@@ -408,8 +410,8 @@ impl State {
 
     fn two_masters(&self, other: Option<SocketAddr>) -> String {
         format!(
-            "{} has led to two masters, which can grant the same lock: to {}, which this keeper has used, and to {}; if \
-             both are still up, demote one (see \"Demoting one of two masters\" in the guide)",
+            "{} has led to two masters, which can grant the same lock: to {} and to {}; if both are still up, demote \
+             one (see \"Demoting one of two masters\" in the guide's Maintenance chapter)",
             self.master.config.server(),
             shown(self.rule.address),
             shown(other)
@@ -423,6 +425,8 @@ fn serves_running_work(step: &Step) -> bool {
             operation.action,
             Action::RaiseMark { .. } | Action::Barrier(BarrierAction::Heartbeat { .. })
         ),
+        // A downgrade, or a transfer by a live holder. An upgrade takes more, and a detached hold may be elsewhere.
+        Step::Acquire(acquire) => acquire.is_by_live_holder() && acquire.target.spec != &WRITER,
         _ => matches!(step, Step::Renew(_)),
     }
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use redis::{Cmd, Value, cmd};
 use tokio::time::timeout;
 
-use super::rule::LOOKUP_INTERVAL;
+use super::lookups::LOOKUP_INTERVAL;
 use super::run::ReportedRun;
 use crate::backend::redis::config::RedisConfig;
 use crate::backend::redis::probe_key::random_probe_key;

@@ -17,23 +17,13 @@ use std::time::Duration;
 
 use super::Change;
 use super::former::{FormerMasters, Relation};
+use super::lookups::{LOOKUP_INTERVAL, MISSES_TO_MOVE, MISSES_TO_RETURN, UNLISTED_AFTER};
 use super::pause::{Pause, RECENT};
 use super::run::{ReportedRun, ServerRun};
 use super::standoff::{Rival, Rivalry, Rivals};
 use crate::backend::redis::reply::Role;
 use crate::base::clock::Moment;
 use crate::engine::StepError;
-
-pub(super) const LOOKUP_INTERVAL: Duration = Duration::from_secs(2);
-
-/// So many lookups in a row must lack a master. Fewer could come from caches that disagree for a moment.
-pub(super) const MISSES_TO_MOVE: u32 = 3;
-
-/// After so many, which take five minutes, no cache is to blame. The name has moved back, and new processes follow it.
-const MISSES_TO_RETURN: u32 = 150;
-
-/// A rival that was last seen this long ago has been missing from three lookups.
-const UNLISTED_AFTER: Duration = Duration::from_millis(5_500);
 
 /// A master counts as gone once it has not replied for this long.
 const GONE_AFTER: Duration = Duration::from_secs(15);
@@ -83,13 +73,13 @@ const STRANGER: Admission = Admission::Reject(Rejection::Stranger);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rejection {
-    /// The name does not list it, or has only just begun to.
+    /// The name does not list the server, or has only just begun to.
     Stranger,
-    /// The name lists it beside the master, which was promoted from it.
+    /// The name lists the server beside the master, which was promoted from it.
     Superseded,
-    /// The name lists it beside the master, and nothing shows which of the two is the newer one.
+    /// The name lists the server beside the master, and nothing shows which of the two is the newer one.
     Unordered,
-    /// The name leads back to it. The resolver may be stale, or the name may have moved back for all new processes.
+    /// The name leads back to a former master. The resolver may be stale, or the name may have moved back for good.
     LedBack,
 }
 
@@ -100,7 +90,7 @@ pub(super) enum Comparison {
     OtherData,
     /// A reply or a connection is missing, and the address has never led to the same data.
     Unanswered,
-    /// One of the two accepts no writes for now, so it grants nothing either.
+    /// One of the two servers accepts no writes for now, so it grants nothing either.
     Failed,
     Refused,
     /// The keeper has never acquired, so it writes nothing.
@@ -112,9 +102,9 @@ pub(super) enum Comparison {
 enum Health {
     #[default]
     Sound,
-    /// A connection to it has broken, or is overdue.
+    /// A connection to the master has broken, or is overdue.
     Suspect,
-    /// In this time, new connections have not reached it.
+    /// In this time, new connections have not reached the master.
     Silent {
         since: Moment,
         until: Moment,
@@ -372,7 +362,8 @@ impl MasterRule {
     /// Forgets an old address, a silence that nobody has checked again, and a rival that nobody can ask.
     pub(super) fn advance_to(&mut self, now: Moment) {
         (self.former_masters).forget_addresses(LOOKUP_INTERVAL * MISSES_TO_RETURN, now);
-        if matches!(self.health, Health::Silent { until, .. } if now.since(until) > LOOKUP_INTERVAL * (MISSES_TO_MOVE + 1))
+        if let Health::Silent { until, .. } = self.health
+            && now.since(until) > LOOKUP_INTERVAL * (MISSES_TO_MOVE + 1)
         {
             self.health = Health::Suspect;
         }

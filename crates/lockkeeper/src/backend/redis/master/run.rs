@@ -32,8 +32,8 @@ pub(crate) struct ReportedRun {
 impl ReportedRun {
     /// Parses the replies to `INFO server` and `INFO replication`. `None` if the first is an error or lacks a field.
     pub(crate) fn parse(server: &Value, replication: &Value) -> Option<Self> {
-        // A master that starts from a snapshot reports that snapshot's history too, but its backlog begins where that ends.
         let field = |name| info_field(replication, name);
+        // A master that starts from a snapshot reports its history too, but the backlog begins where that ends.
         let is_snapshot = |end| end != "1" && field("repl_backlog_first_byte_offset") == Some(end);
         let has_followed = !field("second_repl_offset").is_some_and(is_snapshot);
         Some(Self {
@@ -89,7 +89,7 @@ impl ServerRun {
             None => (1, uptime, now),
             // The reported uptime is ignored, because the server's clock may have been changed.
             Some(same) if same.reported.id == reported.id => (same.number, same.uptime, same.first_seen),
-            // It has had this role only since the old run was last seen, whatever uptime it reports.
+            // The new run has had this role only since the old run was last seen, whatever uptime it reports.
             Some(old) => (old.number + 1, uptime.min(now.since(old.last_seen)), now),
         };
         Self {

@@ -1,21 +1,18 @@
 //! A *standoff*: the URL leads to a *rival*, another master on which other processes may lock. The keeper uses neither.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
+use super::lookups::LASTING_AFTER;
 use crate::base::clock::Moment;
-
-/// A rival has then been seen in three lookups.
-const LASTING_AFTER: Duration = Duration::from_millis(3_500);
 
 /// Why a master is a rival.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Rivalry {
-    /// The name leads back to it.
+    /// The name leads back to the rival, which is a former master.
     LedBack,
-    /// The name lists it beside the master, and it has other data.
+    /// The name lists the rival beside the master, and the two have different data.
     Listed,
-    /// The same, but it may be a replica that is still starting, or the proof is missing. That costs no hold.
+    /// Like `Listed`, but the rival may be a replica that is starting, or the proof is missing. That costs no hold.
     Tentative,
 }
 

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::base::watch;
 
-/// The addresses are those that the host name has listed.
+/// How far a survey has got. The addresses in the variants are those that the host name has listed.
 #[derive(Default)]
 enum Progress {
     #[default]
@@ -26,7 +26,7 @@ struct State {
 #[derive(Default)]
 pub(in crate::backend::redis) struct Survey {
     state: watch::Sender<State>,
-    /// It spares the ordinary acquire the channel's lock.
+    /// Whether `state` lets an acquire begin. With this copy, an ordinary acquire need not lock the channel.
     is_clear: AtomicBool,
 }
 
