@@ -102,6 +102,10 @@ pub struct Promotion {
 pub struct SlotMove {
     /// The slot.
     pub slot: u16,
+    /// The master that gives the slot up.
+    pub source: NodeId,
+    /// The master that gets it.
+    pub target: NodeId,
     /// When the slot was marked as migrating.
     pub began: Duration,
     /// When the target owned it, or the operator gave up.

@@ -27,8 +27,13 @@ impl World {
         self.note(format!(
             "slot {slot} begins to move from node {source} to node {target}"
         ));
-        let (began, ended) = (self.now, self.now + length);
-        self.history.slot_moves.push(SlotMove { slot, began, ended });
+        self.history.slot_moves.push(SlotMove {
+            slot,
+            source,
+            target,
+            began: self.now,
+            ended: self.now + length,
+        });
         self.split_ranges_around(slot);
         self.member_mut(source).migrating = Some((slot, target));
         self.member_mut(target).importing = Some(slot);

@@ -72,7 +72,8 @@ impl<'a> Case<'a> {
         let deployment = &self.scenario.deployment;
         let is_in_shard = |node| deployment.shard_of(node) == deployment.shard_of(server);
         let mut scripts = (self.history.requests.iter()).filter(|request| self.is_served_for_name(request));
-        deployment.servers().contains(&server) && scripts.any(|request| is_in_shard(request.node))
+        let has_got_slot = || self.slot_moves().any(|moved| is_in_shard(moved.target));
+        deployment.servers().contains(&server) && (scripts.any(|request| is_in_shard(request.node)) || has_got_slot())
     }
 
     fn is_served_for_name(&self, request: &Request) -> bool {

@@ -317,11 +317,24 @@ fn holder_is_cut_off_from_restart(overlap: &Overlap<'_>) -> bool {
 fn idle_holder_has_silent_connections(overlap: &Overlap<'_>) -> bool {
     overlap.restarts_of_granting_server().any(|run| {
         let mut handshakes = overlap.victim.handshakes(run.node);
-        let is_in_time = |time| time + TIME_TO_CHECK < overlap.until;
-        let has_found_restart =
-            handshakes.any(|time| run.started <= time && is_in_time(ready_from(overlap, run, time)));
-        overlap.victim.was_silent(run) && !has_found_restart
+        let could_check = |connected| {
+            let ready = ready_from(overlap, run, connected);
+            let checked = ready + TIME_TO_CHECK;
+            // The server can fail again before it has become ready.
+            let mut obstacles = overlap.victim.obstacles(run.node, ready, checked);
+            checked < overlap.until && (connected < overlap.from || obstacles.next().is_none())
+        };
+        let has_found_restart = handshakes.any(|time| run.started <= time && could_check(time));
+        (overlap.victim.was_silent(run) || has_missed_cluster_failover(overlap.victim, run)) && !has_found_restart
     })
+}
+
+/// Whether the holder's open connections still lead to the node that this one replaced before its restart.
+fn has_missed_cluster_failover(case: &Case<'_>, run: &Run) -> bool {
+    let is_since_grant = |promotion: &Promotion| promotion.node == run.node && promotion.time >= case.stored();
+    case.scenario.setup == Setup::Cluster
+        && case.promotions(run.started).any(is_since_grant)
+        && case.handshakes(run.node).all(|time| time >= run.started)
 }
 
 /// Until when the server has served no script of a holder that has `connected` only during the overlap.

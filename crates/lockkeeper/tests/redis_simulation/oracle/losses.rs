@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lockkeeper::LossReason;
-use lockkeeper_redis_model::{Condition, Fault, FaultRecord, Host, Run, Spell, Topology};
+use lockkeeper_redis_model::{Condition, DataKept, Fault, FaultRecord, Host, Run, Spell, Topology};
 
 use super::case::Case;
 use super::splits::THREE_LOOKUPS;
@@ -64,11 +64,26 @@ fn verdict_on_missing_lock(case: &Case<'_>) -> Option<Verdict> {
                 .any(|moved| (granted..run.started).contains(&moved.ended))
             || case.writes().any(|write| write.node == run.node)
     };
-    if has_changed_masters || case.lossy_restarts(end).any(had_the_lock) {
+    if has_changed_masters || case.lossy_restarts(end).any(had_the_lock) || has_lost_data_in_move(case) {
         return None;
     }
 
     Some(exceptions::for_failover(case, end).into())
+}
+
+/// Whether a master has crashed and lost data while it was giving the hold's slot up. The move does not wait for it.
+fn has_lost_data_in_move(case: &Case<'_>) -> bool {
+    let mut moves = case
+        .slot_moves()
+        .filter(|moved| (case.stored()..=case.hold.until).contains(&moved.ended));
+    moves.any(|moved| {
+        case.history.faults.iter().any(|record| match record.fault {
+            Fault::Down(node, restart) => {
+                node == moved.source && restart.data != DataKept::All && record.overlaps(moved.began, moved.ended)
+            }
+            _ => false,
+        })
+    })
 }
 
 /// Whether the holder's last lease has seen a restart, a failover, or other trouble that was not brief.
