@@ -119,8 +119,8 @@ async fn an_orderly_end_leaves_the_mark_but_no_session(store: SessionStore) {
         SessionStore::Consensus(store) => {
             let ensemble = Ensemble::start(store, 1).await;
             let sessions = async || match store {
-                // One line is the heading, and one lease is the mark's.
-                Store::Etcd => etcdctl(&ensemble, "lease list").lines().count() - 2,
+                // One line is the heading. The job's mark and its count of tries have a lease each.
+                Store::Etcd => etcdctl(&ensemble, "lease list").lines().count() - 3,
                 // ZooKeeper's dump lists each session on a line that begins with a tab and its id.
                 Store::ZooKeeper => ensemble.ask(0, "dump").await.matches("\n\t0x").count(),
             };

@@ -36,16 +36,25 @@ struct Cost {
     statements_per_second: f64,
 }
 
-/// Measures the keepers behind `relay` for ten seconds.
+/// Measures the keepers behind `relay` for ten seconds, and then counts their connections for a while.
+///
+/// One slow reply rightly costs a second connection for about ten seconds, so the lowest count is the lasting cost.
 async fn measure(relay: &StatementRelay, keepers: u32) -> Cost {
     const WINDOW: Duration = Duration::from_secs(10);
     let keepers = f64::from(keepers);
     let before = relay.statements();
     sleep(WINDOW).await;
+    let statements = relay.statements() - before;
+
+    let mut connections = relay.connections();
+    for _ in 0..15 {
+        sleep(Duration::from_secs(1)).await;
+        connections = connections.min(relay.connections());
+    }
 
     Cost {
-        connections: f64::from(relay.connections()) / keepers,
-        statements_per_second: f64::from(relay.statements() - before) / keepers / WINDOW.as_secs_f64(),
+        connections: f64::from(connections) / keepers,
+        statements_per_second: f64::from(statements) / keepers / WINDOW.as_secs_f64(),
     }
 }
 
