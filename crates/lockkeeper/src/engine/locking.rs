@@ -87,6 +87,7 @@ impl Acquire {
     }
 
     /// Whether the step replaces a hold that this keeper has, and not a detached one.
+    #[cfg(feature = "redis")]
     pub(crate) fn is_by_live_holder(&self) -> bool {
         self.from.as_ref().is_some_and(|from| !from.is_detached())
     }
