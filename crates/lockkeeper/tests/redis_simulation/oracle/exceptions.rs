@@ -325,16 +325,13 @@ fn idle_holder_has_silent_connections(overlap: &Overlap<'_>) -> bool {
             checked < overlap.until && (connected < overlap.from || obstacles.next().is_none())
         };
         let has_found_restart = handshakes.any(|time| run.started <= time && could_check(time));
-        (overlap.victim.was_silent(run) || has_missed_cluster_failover(overlap.victim, run)) && !has_found_restart
+        (overlap.victim.was_silent(run) || has_missed_change_of_node(overlap.victim, run)) && !has_found_restart
     })
 }
 
-/// Whether the holder's open connections still lead to the node that this one replaced before its restart.
-fn has_missed_cluster_failover(case: &Case<'_>, run: &Run) -> bool {
-    let is_since_grant = |promotion: &Promotion| promotion.node == run.node && promotion.time >= case.stored();
-    case.scenario.setup == Setup::Cluster
-        && case.promotions(run.started).any(is_since_grant)
-        && case.handshakes(run.node).all(|time| time >= run.started)
+/// Whether a failover or a move has taken the lock to the restarted node, and the holder has not written it there.
+fn has_missed_change_of_node(case: &Case<'_>, run: &Run) -> bool {
+    case.scenario.setup == Setup::Cluster && case.master_at(run.started) != run.node
 }
 
 /// Until when the server has served no script of a holder that has `connected` only during the overlap.
