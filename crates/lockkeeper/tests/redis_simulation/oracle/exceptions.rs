@@ -22,6 +22,9 @@ pub(super) const CONNECT_INTERVAL: Duration = secs(5);
 /// master refuses keys.
 const NEW_PROCESS_AFTER_RESTART: Duration = secs(4);
 
+/// `rare-cases.md`: a process can miss a restart if it starts "up to two seconds before" a node returns elsewhere.
+const UPTIME_PRECISION: Duration = secs(2);
+
 /// A keeper works without confirmation for this long after a refusal.
 const REFUSAL_LAPSES_AFTER: Duration = secs(31);
 
@@ -357,7 +360,8 @@ fn process_is_new_after_restart(overlap: &Overlap<'_>) -> bool {
         let is_later = |later: &&Run| later.node == run.node && later.started <= overlap.from;
         let run = overlap.victim.history.runs.iter().rfind(is_later).unwrap_or(run);
         let is_new = overlap.rival.handshakes(run.node).all(|time| time >= run.started);
-        is_new && overlap.until <= run.loaded + NEW_PROCESS_AFTER_RESTART
+        let seems_new = run.has_moved && overlap.rival.first_contact() + UPTIME_PRECISION > run.started;
+        (is_new || seems_new) && overlap.until <= run.loaded + NEW_PROCESS_AFTER_RESTART
     })
 }
 
