@@ -11,8 +11,8 @@
 //! - [`run`] is what a server says about itself.
 //! - [`former`] remembers how other masters are related to the current one.
 //! - [`lookout`] finds other masters behind a host name or a proxy, with the [`question`]s that it asks them.
-//! - [`lookups`] sets the pace of the lookout.
 //! - [`survey`] makes the first acquire wait for that, and a [`standoff`] stops all acquires.
+//! - [`lookups`] sets the pace of the lookout.
 //! - [`membership`] tells the nodes of the keeper's cluster from other servers.
 
 mod former;
