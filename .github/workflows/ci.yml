@@ -195,6 +195,6 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - run: .ci/package
       - if: runner.os == 'macOS'
-        run: cargo test --locked
+        run: ./test --full --locked
       - if: runner.os != 'Windows'
         run: cargo package --locked -p lockkeeper -p lockkeeper-cli

@@ -8,20 +8,14 @@ use std::sync::Arc;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
 use tempfile::TempDir;
 
+use crate::Identity;
+
 /// A private certificate authority. Its files are removed when their last user is dropped.
 #[derive(Debug)]
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     folder: Arc<TempDir>,
     file: PathBuf,
-}
-
-/// A certificate and its key, as PEM files.
-#[derive(Clone, Debug)]
-pub struct Identity {
-    _folder: Arc<TempDir>,
-    certificate: PathBuf,
-    key: PathBuf,
 }
 
 impl Authority {
@@ -102,7 +96,7 @@ impl Authority {
 
     fn certify(&self, params: &CertificateParams, key: &KeyPair) -> Identity {
         let certificate = params.signed_by(key, &self.issuer).expect("a certificate");
-        Identity::write(Arc::clone(&self.folder), &certificate.pem(), key)
+        Identity::write(Arc::clone(&self.folder), &certificate.pem(), &key.serialize_pem())
     }
 }
 
@@ -113,56 +107,12 @@ impl Default for Authority {
 }
 
 impl Identity {
-    /// The URL parameters that present this certificate.
-    #[must_use]
-    pub fn parameters(&self) -> String {
-        format!(
-            "tls-cert={}&tls-key={}",
-            self.certificate().display(),
-            self.key().display()
-        )
-    }
-
     /// Creates a self-signed certificate.
     #[must_use]
     pub fn self_signed(names: &[&str]) -> Self {
         let key = KeyPair::generate().expect("a key");
         let certificate = params(names).self_signed(&key).expect("a certificate");
-        Self::write(Arc::new(folder()), &certificate.pem(), &key)
-    }
-
-    fn write(folder: Arc<TempDir>, certificate: &str, key: &KeyPair) -> Self {
-        let number = fs::read_dir(folder.path()).map_or(0, Iterator::count);
-        let identity = Self {
-            certificate: folder.path().join(format!("{number}.pem")),
-            key: folder.path().join(format!("{number}.key")),
-            _folder: folder,
-        };
-        fs::write(&identity.certificate, certificate).expect("the folder can be written to");
-        fs::write(&identity.key, key.serialize_pem()).expect("the folder can be written to");
-        identity
-    }
-
-    /// The certificate's file.
-    #[must_use]
-    pub fn certificate(&self) -> &Path {
-        &self.certificate
-    }
-
-    /// The key's file.
-    #[must_use]
-    pub fn key(&self) -> &Path {
-        &self.key
-    }
-
-    /// Overwrites the files with another certificate and key, as a rotation does.
-    ///
-    /// # Panics
-    ///
-    /// If the files cannot be written.
-    pub fn replace_by(&self, other: &Self) {
-        fs::copy(&other.certificate, &self.certificate).expect("the file can be written");
-        fs::copy(&other.key, &self.key).expect("the file can be written");
+        Self::write(Arc::new(folder()), &certificate.pem(), &key.serialize_pem())
     }
 }
 

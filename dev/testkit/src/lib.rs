@@ -30,17 +30,26 @@
 //! | [`real_time`] | timeouts that hold while tokio's clock is paused |
 //! | [`clock`] | the clock that timestamps histories |
 //!
+//! Certificates and the servers other than Redis need the `full` feature, which the library's
+//! [basic build](lanes#builds) leaves out.
+//!
 //! The kit panics with advice when it fails itself, for example if no server is installed or a wait times out. A test
 //! could not recover from such an error anyway.
 
+// Some shared items serve only the modules of that feature, whose builds check them.
+#![cfg_attr(not(feature = "full"), allow(dead_code, unused_imports))]
+
 #[cfg(feature = "browser")]
 pub mod browser;
+#[cfg(feature = "full")]
 pub mod certificates;
 pub mod clock;
 pub mod cluster;
+#[cfg(feature = "full")]
 pub mod ensemble;
 pub mod history;
 pub mod independent;
+#[cfg(feature = "full")]
 pub mod kubernetes;
 pub mod lanes;
 pub mod managed;
@@ -48,6 +57,7 @@ mod movable_name;
 pub mod network;
 pub mod one_replica;
 pub mod port;
+#[cfg(feature = "full")]
 pub mod postgres;
 pub mod process;
 pub mod proxy;
@@ -61,11 +71,13 @@ pub mod wait;
 
 mod delay;
 mod environment;
+mod identity;
 mod invalid;
 mod lost;
 mod need;
 mod programs;
 mod resp;
+#[cfg(feature = "full")]
 mod session_store;
 mod setting;
 mod shell;
@@ -73,13 +85,17 @@ mod signal;
 mod url;
 mod watchdog;
 
-pub use certificates::{Authority, Certificates, Identity};
+#[cfg(feature = "full")]
+pub use certificates::{Authority, Certificates};
 pub use clock::boot_time_ns;
 pub use cluster::RedisCluster;
 pub use delay::delayed;
+#[cfg(feature = "full")]
 pub use ensemble::{Ensemble, EnsembleBuilder, LossyRelay, Store};
+pub use identity::Identity;
 pub use independent::independent_masters;
 pub use invalid::assert_invalid;
+#[cfg(feature = "full")]
 pub use kubernetes::KubernetesCluster;
 pub use lanes::run_length;
 pub use lockkeeper_testkit_macros::test;
@@ -88,6 +104,7 @@ pub use movable_name::MovableName;
 pub use need::Need;
 pub use network::Network;
 pub use port::free_address;
+#[cfg(feature = "full")]
 pub use postgres::{
     PgBouncer, Pgpool, PostgresBuilder, PostgresServer, Replication, SqlClient, SqlError, StatementRelay,
 };
@@ -96,6 +113,7 @@ pub use proxy::{Matcher, Proxy, Rule};
 pub use relay::Relay;
 pub use replicated::ReplicatedGroup;
 pub use server::{RedisFeature, RedisServer, ServerBuilder, ServerVersion, acl_rules};
+#[cfg(feature = "full")]
 pub use session_store::SessionStore;
 pub use setting::{first_seed, is_thorough, repetitions, setting};
 pub use shell::shell_quoted;

@@ -27,8 +27,10 @@ pub enum Need {
     /// The program `openssl`.
     OpenSsl,
     /// A PostgreSQL server.
+    #[cfg(feature = "full")]
     Postgres,
     /// PgBouncer, and a PostgreSQL server.
+    #[cfg(feature = "full")]
     PgBouncer,
 }
 
@@ -52,7 +54,9 @@ impl Need {
                     )
             }
             Self::OpenSsl => is_available("openssl", Command::new("openssl").arg("version").output().is_ok()),
+            #[cfg(feature = "full")]
             Self::Postgres => crate::postgres::is_server_available(),
+            #[cfg(feature = "full")]
             Self::PgBouncer => crate::postgres::is_pooler_available(),
         }
     }

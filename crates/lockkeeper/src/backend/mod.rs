@@ -13,7 +13,7 @@
 pub(crate) mod embedded;
 #[cfg(feature = "etcd")]
 pub(crate) mod etcd;
-#[cfg(feature = "kubernetes")]
+#[cfg(feature = "__leases")]
 pub(crate) mod kubernetes;
 #[cfg(feature = "postgres")]
 pub(crate) mod postgres;

@@ -169,7 +169,7 @@ impl ReplyPace {
 
     /// Like [`note`](Self::note), but never lowers the value. It is for a request that may be quick while others are
     /// slow.
-    #[cfg(any(feature = "etcd", feature = "kubernetes"))]
+    #[cfg(any(feature = "etcd", feature = "__leases"))]
     pub(crate) fn note_if_longer(&self, waited: Duration) {
         self.waited_ms.fetch_max(whole_milliseconds(waited), Ordering::Relaxed);
     }
@@ -181,7 +181,7 @@ impl ReplyPace {
     }
 
     /// Like [`timeout`](Self::timeout), with another cap than an eighth of the lease, and without a minimum.
-    #[cfg(feature = "kubernetes")]
+    #[cfg(feature = "__leases")]
     pub(crate) fn timeout_up_to(&self, longest: Duration) -> Duration {
         self.timeout(Duration::ZERO, Duration::MAX).min(longest)
     }

@@ -37,7 +37,7 @@ pub(super) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>
 /// Like [`resolve`], for a lookup that no caller waits for, and that is therefore not blamed for a timeout.
 pub(crate) async fn ask_resolver(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     #[cfg(test)]
-    if let Some(addresses) = super::tests::look_up(host).await {
+    if let Some(addresses) = super::names_for_tests::look_up(host).await {
         return Ok(addresses);
     }
     #[cfg(feature = "__simulation")]

@@ -1,7 +1,5 @@
-//! Slow DNS lookups. A dead name server would affect the whole machine, so a table delays the lookups of single names.
+//! Slow DNS lookups.
 
-use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use lockkeeper_testkit::replicated::MASTER_NAME;
@@ -9,25 +7,13 @@ use lockkeeper_testkit::{RedisCluster, RedisFeature, RedisServer, ReplicatedGrou
 use redis::cmd;
 use tokio::time::Instant;
 
-use super::tests::publish_addresses;
+use super::names_for_tests::{NEVER, delay_lookups, publish_addresses};
 use crate::{Error, Keeper};
 
 /// How long glibc waits for a dead name server before it asks the next.
 const DEAD_NAME_SERVER: Duration = Duration::from_secs(5);
 
-pub(super) const NEVER: Duration = Duration::from_hours(1);
-
 const SHORT_TIMEOUTS: &str = "connect-timeout=500ms&response-timeout=500ms";
-
-static DELAYS: Mutex<BTreeMap<String, Duration>> = Mutex::new(BTreeMap::new());
-
-pub(super) fn delay_of(host: &str) -> Option<Duration> {
-    DELAYS.lock().unwrap().get(host).copied()
-}
-
-pub(super) fn delay_lookups(host: &str, delay: Duration) {
-    DELAYS.lock().unwrap().insert(host.to_owned(), delay);
-}
 
 /// Publishes a name for each sentinel below `domain`, and returns the names.
 fn name_sentinels(group: &ReplicatedGroup, domain: &str) -> Vec<String> {

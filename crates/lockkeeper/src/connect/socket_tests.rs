@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use lockkeeper_testkit::{Ensemble, PostgresServer, RedisServer, Store};
+use lockkeeper_testkit::RedisServer;
+#[cfg(feature = "__full-tests")]
+use lockkeeper_testkit::{Ensemble, PostgresServer, Store};
 use socket2::SockRef;
 use tokio::net::TcpStream;
 

@@ -1,46 +1,24 @@
 //! Host names with several addresses, on real servers.
 //!
-//! The system's resolver cannot be changed without privileges, so these names are kept in a table. Each of their
-//! addresses is a relay to the same server. A relay that holds its traffic accepts connections like a frozen server.
+//! Each address is a relay to the same server. A relay that holds its traffic accepts connections like a frozen server.
 
 use std::assert_matches;
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Mutex;
 use std::time::Duration;
 
-use lockkeeper_testkit::{Authority, Ensemble, RedisServer, Relay, Store, wait_until};
+#[cfg(feature = "__full-tests")]
+use lockkeeper_testkit::{Authority, Ensemble, Store};
+use lockkeeper_testkit::{RedisServer, Relay, wait_until};
 use tokio::time;
 
+use super::names_for_tests::publish_addresses;
 use crate::{Error, Keeper};
 
 /// A generous timeout whose only purpose is to fail a hung test.
 const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
-static NAMES: Mutex<BTreeMap<String, Vec<SocketAddr>>> = Mutex::new(BTreeMap::new());
-
-/// How many lookups of each host have begun.
-static LOOKUPS: Mutex<BTreeMap<String, usize>> = Mutex::new(BTreeMap::new());
-
-pub(super) fn lookups_of(host: &str) -> usize {
-    LOOKUPS.lock().unwrap().get(host).copied().unwrap_or(0)
-}
-
-/// Waits for the host's delay, if it has one, and returns its published addresses.
-pub(super) async fn look_up(host: &str) -> Option<Vec<SocketAddr>> {
-    *LOOKUPS.lock().unwrap().entry(host.to_owned()).or_default() += 1;
-    if let Some(delay) = super::lookup_tests::delay_of(host) {
-        time::sleep(delay).await;
-    }
-    NAMES.lock().unwrap().get(host).cloned()
-}
-
 fn publish(host: &str, relays: &[&Relay]) {
     publish_addresses(host, relays.iter().map(|relay| relay.address()).collect());
-}
-
-pub(super) fn publish_addresses(host: &str, addresses: Vec<SocketAddr>) {
-    NAMES.lock().unwrap().insert(host.to_owned(), addresses);
 }
 
 async fn lock_and_unlock(keeper: &Keeper) {
@@ -73,12 +51,13 @@ async fn assert_any_address_will_do(url: &str, host: &str, server: SocketAddr) {
 }
 
 /// The certificate has only the name `host`, so it is valid for no other name of the same addresses.
+#[cfg(feature = "__full-tests")]
 async fn assert_any_address_will_do_with_tls(scheme: &str, host: &str, server: SocketAddr, authority: &Authority) {
     let url = |host| {
         let ca = authority.file().display();
         format!(
             "{scheme}://{host}?connect-timeout=20s&tls-ca={ca}&{}",
-            identity(authority)
+            authority.issue(&["client"]).parameters()
         )
     };
     assert_any_address_will_do(&url(host), host, server).await;
@@ -101,14 +80,6 @@ async fn assert_any_address_will_do_with_tls(scheme: &str, host: &str, server: S
 
     // The library has not installed a crypto provider for the whole process.
     assert!(rustls::crypto::CryptoProvider::get_default().is_none());
-}
-
-/// The URL parameters for a client certificate. Its files last as long as the authority.
-pub(super) fn identity(authority: &Authority) -> String {
-    let client = authority.issue(&["client"]);
-    let certificate = client.certificate().display();
-    let key = client.key().display();
-    format!("tls-cert={certificate}&tls-key={key}")
 }
 
 #[test(stores)]

@@ -250,7 +250,7 @@ pub(crate) enum NewTtl {
 
 impl NewTtl {
     /// The least time that the hold has left after the renewal.
-    #[cfg(any(feature = "__sessions", feature = "kubernetes"))]
+    #[cfg(any(feature = "__sessions", feature = "__leases"))]
     pub(crate) const fn minimum(self) -> Duration {
         match self {
             Self::AtLeast(lease_ms) => Duration::from_millis(lease_ms),

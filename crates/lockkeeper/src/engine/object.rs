@@ -148,7 +148,7 @@ pub(crate) enum LocalCallers {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ServerQueue {
     #[cfg_attr(
-        not(feature = "kubernetes"),
+        not(feature = "__leases"),
         allow(dead_code, reason = "all other engines store their waiters")
     )]
     None,

@@ -10,7 +10,8 @@ use crate::*;
 /// A chapter ends with link definitions that work on a code host. Markdown uses the first definition of a label, so
 /// `rustdoc-links.txt` overrides them here.
 macro_rules! chapters {
-    ($($chapter:ident)*) => {$(
+    ($($(#[$attribute:meta])* $chapter:ident)*) => {$(
+        $(#[$attribute])*
         #[doc = include_str!("rustdoc-links.txt")]
         #[doc = include_str!(concat!(stringify!($chapter), ".md"))]
         pub mod $chapter {}
@@ -18,9 +19,14 @@ macro_rules! chapters {
 }
 
 chapters! {
-    tutorial connecting testing redisson switching mutexes leases cancellation fencing detached_holds
-    read_write_locks semaphores latches_and_barriers leaders jobs recipes failover managed postgres
-    etcd_and_zookeeper kubernetes shutdown monitoring security maintenance migration timeouts limitations
+    tutorial connecting testing redisson mutexes leases cancellation fencing detached_holds read_write_locks
+    semaphores latches_and_barriers leaders recipes failover managed etcd_and_zookeeper kubernetes shutdown
+    monitoring security maintenance migration timeouts limitations
+
+    // Their examples use PostgreSQL's driver.
+    #[cfg(any(not(doctest), feature = "postgres"))] jobs
+    #[cfg(any(not(doctest), feature = "postgres"))] postgres
+    #[cfg(any(not(doctest), feature = "postgres"))] switching
 }
 
 #[cfg(test)]

@@ -276,3 +276,26 @@ fn no_example_has_lines_that_rustdoc_hides() {
         }
     }
 }
+
+/// Only the full build has these crates, and `.ci/run` runs the doctests of no other.
+#[test]
+fn a_chapter_whose_examples_need_another_driver_is_marked() {
+    let drivers = [
+        "kube::",
+        "rustls::",
+        "tokio_postgres::",
+        "tonic::",
+        "zookeeper_client::",
+    ];
+    for entry in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("src/guide")).unwrap() {
+        let file = entry.unwrap().path();
+        let text = fs::read_to_string(&file).unwrap();
+        let mut examples = text.split("```").skip(1).step_by(2);
+        let needs_driver = examples.any(|code| drivers.iter().any(|driver| code.contains(driver)));
+
+        if needs_driver && file.extension().is_some_and(|extension| extension == "md") {
+            let marked = format!(")] {}\n", file.file_stem().unwrap().display());
+            assert!(include_str!("mod.rs").contains(&marked), "{}", file.display());
+        }
+    }
+}

@@ -33,7 +33,7 @@ impl KeeperBuilder {
         self.assemble(engine, Executor::shared(runtime.clone()), response_timeout)
     }
 
-    #[cfg(any(feature = "etcd", feature = "kubernetes"))]
+    #[cfg(any(feature = "__sessions", feature = "__leases"))]
     pub(crate) const fn writes_process_record(&self) -> bool {
         self.settings.writes_process_record
     }

@@ -102,7 +102,8 @@ impl fmt::Debug for StoreUrl {
     }
 }
 
-#[cfg(test)]
+// They try the URLs of every store.
+#[cfg(all(test, feature = "__full-tests"))]
 mod tests {
     use super::*;
 

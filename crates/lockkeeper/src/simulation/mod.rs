@@ -18,19 +18,19 @@
 #[cfg(test)]
 mod bursts;
 mod holds;
-#[cfg(feature = "kubernetes")]
+#[cfg(feature = "__leases")]
 mod kubernetes;
 mod network;
 mod redis;
-#[cfg(feature = "etcd")]
+#[cfg(feature = "__sessions")]
 mod session;
 
 pub use self::holds::{ValidHold, valid_holds};
-#[cfg(feature = "kubernetes")]
+#[cfg(feature = "__leases")]
 pub use self::kubernetes::{KubernetesBackup, KubernetesModel};
 pub use self::network::{Call, CallKind, Fault, Faults, Link, Matcher, Network, Rule};
 pub use self::redis::{ModelOptions, ModelServer, RedisDefect, RedisModel};
-#[cfg(feature = "etcd")]
+#[cfg(feature = "__sessions")]
 pub use self::session::{Flavour, SessionBackup, SessionDefect, SessionModel, SessionOptions};
 pub use crate::base::random::seeded::{Seeded, seed};
 pub use crate::connect::simulated::{ByteNetwork, ByteStream, use_network};

@@ -1,5 +1,7 @@
 //! The attribute `#[test]` of the test kit. The kit's module `lanes` documents it.
 
+use std::env;
+
 use proc_macro2::{Span, TokenStream};
 use quote::quote;
 use syn::punctuated::Punctuated;
@@ -16,7 +18,35 @@ pub fn test(arguments: proc_macro::TokenStream, function: proc_macro::TokenStrea
     let registration = register(&arguments, &function).unwrap_or_else(Error::into_compile_error);
 
     // rust-analyzer offers to run a function only if it has the standard attribute.
-    quote!(#[cfg_attr(rust_analyzer, ::core::prelude::v1::test)] #function #registration).into()
+    let case = quote!(#[cfg_attr(rust_analyzer, ::core::prelude::v1::test)] #function);
+    if !has_basic_build() || !is_only_in_later_lanes(&arguments) {
+        return quote!(#case #registration).into();
+    }
+
+    let lanes = quote!(::lockkeeper_testkit::lanes);
+    let name = &function.sig.ident;
+    let in_full_build = quote! {
+        #[cfg(any(feature = "__full-tests", rust_analyzer))]
+        #case
+
+        #[cfg(feature = "__full-tests")]
+        #registration
+
+        #[cfg(not(feature = "__full-tests"))]
+        #lanes::submit!(#lanes::UnbuiltCase { path: concat!(module_path!(), "::", stringify!(#name)) });
+    };
+    in_full_build.into()
+}
+
+/// Whether the library's unit tests or its `suite` are being compiled. Every other program is always built whole.
+fn has_basic_build() -> bool {
+    let variable = |name| env::var(name).unwrap_or_default();
+    variable("CARGO_PKG_NAME") == "lockkeeper" && matches!(&*variable("CARGO_CRATE_NAME"), "lockkeeper" | "suite")
+}
+
+fn is_only_in_later_lanes(arguments: &Punctuated<Meta, Token![,]>) -> bool {
+    let has = |word: &str| arguments.iter().any(|argument| argument.path().is_ident(word));
+    ["stores", "timed", "long", "packets"].into_iter().any(has) && !["model", "wire", "on"].into_iter().any(has)
 }
 
 fn register(arguments: &Punctuated<Meta, Token![,]>, function: &ItemFn) -> syn::Result<TokenStream> {

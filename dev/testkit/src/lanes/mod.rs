@@ -16,6 +16,14 @@
 //! it two worker threads. Do not use `#[tokio::test]` in such a program, because the compiler would silently drop the
 //! test. One of the repository's checks rejects it.
 //!
+//! # Builds
+//!
+//! The library's unit tests and its `suite` have every case only in the *full build*, with the `__full-tests` feature.
+//! In their *basic build*, the attribute leaves out the cases that have no row in [`Lane::Model`] or [`Lane::Wire`].
+//! The runner then refuses another lane, and a filter that names another store than Redis.
+//!
+//! # Settings
+//!
 //! | variable | meaning | default |
 //! |---|---|---|
 //! | `LOCKKEEPER_LANES` | the lanes to run, separated by commas, or `all` for all but `packets` | `model` |
@@ -57,6 +65,13 @@ pub struct Case {
     pub add_rows: fn(&mut Vec<Row>),
 }
 
+/// A case that the basic build has left out.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct UnbuiltCase {
+    pub path: &'static str,
+}
+
 /// A function with the attribute `#[test(worker)]`.
 #[doc(hidden)]
 #[derive(Debug)]
@@ -66,6 +81,7 @@ pub struct Worker {
 }
 
 inventory::collect!(Case);
+inventory::collect!(UnbuiltCase);
 inventory::collect!(Worker);
 
 /// A command that runs this program's `#[test(worker)]` function. `path` starts below the crate's root.

@@ -13,7 +13,7 @@ use super::attempt::{Outcome, attempt, record_panics};
 use super::gate::GATE;
 use super::selection::{Selection, below_root, table};
 use super::stalls::Stalls;
-use super::{Lane, Row, WORKER_FLAG, Worker, notes};
+use super::{Lane, Row, UnbuiltCase, WORKER_FLAG, Worker, notes};
 use crate::environment::isolate_this_process;
 
 /// Runs the tests of this program. It takes the arguments of Rust's own runner, and `--list` prints the table.
@@ -45,6 +45,10 @@ fn run_tests() -> Result<ExitCode, String> {
     let table = table();
     let mut selection = Selection::read()?;
     selection.follow_exact_name(&table);
+    let is_basic_build = inventory::iter::<UnbuiltCase>().next().is_some();
+    if is_basic_build {
+        selection.check_basic_build(&table)?;
+    }
 
     if !selection.arguments.nocapture {
         notes::capture();
@@ -75,7 +79,8 @@ fn run_tests() -> Result<ExitCode, String> {
     }
 
     selection.check(trials.len(), left_out.keys().next())?;
-    if !left_out.is_empty() && !selection.arguments.list {
+    // The basic build cannot count the rows that it lacks.
+    if !is_basic_build && !left_out.is_empty() && !selection.arguments.list {
         let counts: Vec<_> = left_out
             .iter()
             .map(|(lane, count)| format!("{count} in {lane}"))

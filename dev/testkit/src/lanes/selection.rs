@@ -4,10 +4,15 @@ use std::env;
 
 use libtest_mimic::Arguments;
 
-use super::{Case, Lane, Row};
+use super::{Case, Lane, Row, UnbuiltCase};
 
 /// The options of `libtest-mimic` whose value may be the next word.
 const OPTIONS_WITH_VALUES: [&str; 6] = ["--test-threads", "--logfile", "--skip", "--color", "--format", "-Z"];
+
+/// The words in tests' names that stand for what the basic build lacks.
+const UNBUILT_WORDS: [&str; 6] = ["etcd", "zookeeper", "postgres", "pgbouncer", "kube", "tls"];
+
+const FULL_BUILD_ADVICE: &str = "add --full to ./test, or --features lockkeeper/__full-tests to cargo test";
 
 /// A path without the name of its crate.
 pub(super) fn below_root(path: &str) -> &str {
@@ -30,6 +35,12 @@ pub(super) fn table() -> Vec<(String, Row)> {
             };
             table.push((name, row));
         }
+    }
+
+    // These rows never run. They lead a run that names such a case to the refusal of their lane.
+    for case in inventory::iter::<UnbuiltCase> {
+        let row = Row::only(Lane::Stores, || unreachable!("the basic build refuses this lane"));
+        table.push((below_root(case.path).to_owned(), row));
     }
 
     table.sort_by(|one, other| one.0.cmp(&other.0));
@@ -101,6 +112,23 @@ impl Selection {
         }
     }
 
+    /// Rejects a run that asks for tests which the basic build has left out, and that would pass without them.
+    pub(super) fn check_basic_build(&self, table: &[(String, Row)]) -> Result<(), String> {
+        if self.lanes.iter().any(|lane| *lane > Lane::Wire) {
+            return Err(format!("only the lanes model and wire are built: {FULL_BUILD_ADVICE}"));
+        }
+
+        // The models of the other stores are built, and a run without servers may mean those.
+        let is_of_model = |(name, row): &(String, Row)| row.lane == Lane::Model && self.matches(name, row);
+        let means_models = self.lanes == [Lane::Model] && table.iter().any(is_of_model);
+        match self.filters.iter().find(|filter| names_unbuilt_store(filter)) {
+            Some(filter) if !means_models => Err(format!(
+                "{filter:?} selects tests of a driver that is not built: {FULL_BUILD_ADVICE}"
+            )),
+            _ => Ok(()),
+        }
+    }
+
     /// Rejects a run that would pass without running the test that it names, or that nextest cannot run.
     ///
     /// Cargo gives a filter to every test program, so a name that this program lacks is an error only under nextest.
@@ -122,6 +150,10 @@ impl Selection {
     }
 }
 
+fn names_unbuilt_store(filter: &str) -> bool {
+    UNBUILT_WORDS.iter().any(|word| filter.contains(word)) && !filter.ends_with("_model")
+}
+
 fn lanes(list: &str) -> Result<Vec<Lane>, String> {
     if list == "all" {
         return Ok(Lane::ALL.to_vec());
@@ -139,5 +171,51 @@ fn slice(text: &str) -> Result<(usize, usize), String> {
     match numbers {
         Some((Ok(one), Ok(all))) if (1..=all).contains(&one) => Ok((one - 1, all)),
         _ => Err(format!("LOCKKEEPER_SLICE is {text:?}: use 2/6 for the second of six")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check_basic_build(lanes: &[Lane], filters: &[&str]) -> Result<(), String> {
+        let row = |name: &str, lane| (name.to_owned(), Row::only(lane, || ()));
+        let table = [
+            row("mutex::excludes::etcd_model", Lane::Model),
+            row("mutex::excludes::redis", Lane::Wire),
+            row("mutex::excludes::etcd", Lane::Stores),
+        ];
+        let selection = Selection {
+            arguments: Arguments::default(),
+            filters: filters.iter().map(|filter| (*filter).to_owned()).collect(),
+            lanes: lanes.to_vec(),
+            slice: (0, 1),
+        };
+        selection.check_basic_build(&table)
+    }
+
+    #[test]
+    fn the_basic_build_refuses_other_lanes() {
+        for lane in [Lane::Stores, Lane::Timed, Lane::Long, Lane::Packets] {
+            let advice = check_basic_build(&[Lane::Model, lane], &[]).unwrap_err();
+            assert!(advice.contains("add --full"), "{advice}");
+        }
+    }
+
+    #[test]
+    fn the_basic_build_refuses_a_filter_for_another_store() {
+        for filters in [&["etcd"][..], &["mutex", "::postgres"], &["security::tls"]] {
+            let advice = check_basic_build(&[Lane::Model, Lane::Wire], filters).unwrap_err();
+            assert!(advice.contains("add --full"), "{advice}");
+        }
+        assert!(check_basic_build(&[Lane::Model], &["backend::zookeeper"]).is_err());
+    }
+
+    #[test]
+    fn the_basic_build_runs_redis_and_the_models() {
+        for filters in [&[][..], &["mutex"], &["etcd_model"]] {
+            assert_eq!(check_basic_build(&[Lane::Model, Lane::Wire], filters), Ok(()));
+        }
+        assert_eq!(check_basic_build(&[Lane::Model], &["etcd"]), Ok(()));
     }
 }

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use super::{MASTER_NAME, ReplicatedGroup};
 use crate::server::ServerBuilder;
-use crate::{Authority, Identity, Proxy, RedisServer, delayed};
+#[cfg(feature = "full")]
+use crate::{Authority, Identity};
+use crate::{Proxy, RedisServer, delayed};
 
 /// Options of a group that is about to start. Made by [`ReplicatedGroup::builder`].
 #[derive(Debug, Clone)]
@@ -103,6 +105,7 @@ impl GroupBuilder {
     }
 
     /// Enables TLS as in [`ServerBuilder::tls`], also between the servers. Sentinels announce the TLS ports.
+    #[cfg(feature = "full")]
     pub fn tls(mut self, identity: &Identity, authority: &Authority) -> Self {
         self.all = self.all.tls(identity, authority).config("tls-replication", "yes");
         self

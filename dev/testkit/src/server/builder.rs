@@ -6,7 +6,9 @@ use std::path::PathBuf;
 
 #[cfg(doc)]
 use super::RedisServer;
-use crate::certificates::{Authority, Identity};
+#[cfg(feature = "full")]
+use crate::Authority;
+use crate::Identity;
 
 /// Options of a server that is about to start. Made by [`RedisServer::builder`].
 #[derive(Debug, Clone)]
@@ -66,6 +68,7 @@ impl ServerBuilder {
     /// Opens a TLS port that presents `identity` and trusts `authority`.
     ///
     /// Client certificates are required, unless disabled by `config("tls-auth-clients", "no")`.
+    #[cfg(feature = "full")]
     pub fn tls(mut self, identity: &Identity, authority: &Authority) -> Self {
         self.tls = Some((identity.clone(), authority.file().to_owned()));
         self
@@ -78,6 +81,7 @@ impl ServerBuilder {
     }
 
     /// Like [`tls`](Self::tls), for a cluster node. Nodes use TLS between them and announce their TLS ports.
+    #[cfg(feature = "full")]
     pub fn tls_cluster(self, identity: &Identity, authority: &Authority) -> Self {
         self.tls(identity, authority)
             .config("tls-cluster", "yes")

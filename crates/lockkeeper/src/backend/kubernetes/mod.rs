@@ -19,6 +19,7 @@
 
 pub(crate) mod api;
 pub(crate) mod config;
+#[cfg(feature = "kubernetes")]
 pub(crate) mod http;
 #[cfg(feature = "kubeconfig")]
 mod kubeconfig;

@@ -23,7 +23,7 @@ pub(crate) struct SessionConfig {
     /// The host and port of each member; never empty.
     pub(crate) members: Vec<(String, u16)>,
     /// The path of the URL, with a leading slash and without a trailing one. It may be empty.
-    #[cfg(any(feature = "etcd", feature = "zookeeper"))]
+    #[cfg(any(feature = "etcd", feature = "zookeeper", feature = "__simulation"))]
     pub(crate) root: String,
     pub(crate) options: ConnectOptions,
     #[cfg(feature = "zookeeper")]
@@ -38,7 +38,7 @@ impl SessionConfig {
     pub(in crate::backend) const fn new(members: Vec<(String, u16)>, options: ConnectOptions) -> Self {
         Self {
             members,
-            #[cfg(any(feature = "etcd", feature = "zookeeper"))]
+            #[cfg(any(feature = "etcd", feature = "zookeeper", feature = "__simulation"))]
             root: String::new(),
             options,
             #[cfg(feature = "zookeeper")]

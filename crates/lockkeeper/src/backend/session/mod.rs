@@ -27,7 +27,7 @@ mod latch;
 mod lock;
 mod mark;
 mod operation;
-#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+#[cfg(any(feature = "etcd", feature = "zookeeper", feature = "__simulation"))]
 pub(crate) mod path;
 mod permit_group;
 mod pool;
@@ -38,10 +38,10 @@ mod semaphore;
 pub(crate) mod snapshot;
 pub(crate) mod store;
 mod sweep;
-#[cfg(test)]
+#[cfg(all(test, feature = "__full-tests"))]
 mod tests;
 mod timeouts;
-#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+#[cfg(any(feature = "etcd", feature = "zookeeper", feature = "__simulation"))]
 pub(crate) mod url;
 
 use std::sync::{Arc, Mutex, Weak};

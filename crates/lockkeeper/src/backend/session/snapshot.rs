@@ -100,7 +100,7 @@ impl TokenBlock {
     ///
     /// Each transaction has 64 tokens, so transaction 10 has those from 640 to 703. That size must never shrink. With
     /// 32, transaction 11 would start at 352, below the tokens of an earlier holder.
-    #[cfg(any(feature = "etcd", feature = "zookeeper"))]
+    #[cfg(any(feature = "etcd", feature = "zookeeper", feature = "__simulation"))]
     pub(crate) const fn of_transaction(number: u64) -> Self {
         const SIZE: u32 = 64;
         Self {
@@ -293,7 +293,7 @@ pub(super) fn malformed() -> StepError {
 /// A reader does not wait for other readers. So those others are picked twice: among the readers, and among the rest.
 ///
 /// For a semaphore the excerpt has all entries, because the caller must count them.
-#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+#[cfg(any(feature = "etcd", feature = "zookeeper", feature = "__simulation"))]
 pub(crate) fn excerpt<'a>(entries: &(impl Iterator<Item = &'a Entry> + Clone), owner: &Owner) -> Vec<&'a Entry> {
     if entries.clone().any(|entry| entry.role.kind() == ObjectKind::Semaphore) {
         return entries.clone().collect();

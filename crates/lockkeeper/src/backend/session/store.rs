@@ -299,7 +299,7 @@ impl NameChange {
     }
 
     /// For each name, a change that only reads it.
-    #[cfg(any(feature = "etcd", feature = "zookeeper"))]
+    #[cfg(any(feature = "etcd", feature = "zookeeper", feature = "__simulation"))]
     pub(crate) fn reads(names: &[Name], freshness: Freshness) -> Vec<Self> {
         names
             .iter()

@@ -212,7 +212,7 @@ async fn remove_ended(session: &dyn Session, name: &Name) -> Result<bool, StepEr
     Ok(session.delete_empty_parents(name).await? || has_removed)
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "__full-tests"))]
 mod tests {
     use std::sync::Arc;
 

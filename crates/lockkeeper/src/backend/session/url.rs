@@ -20,7 +20,7 @@ pub(crate) struct UrlSyntax {
 }
 
 impl UrlSyntax {
-    #[cfg(feature = "etcd")]
+    #[cfg(any(feature = "etcd", feature = "__simulation"))]
     pub(crate) const ETCD: Self = Self {
         scheme: "etcd",
         alpn: Some("h2"),

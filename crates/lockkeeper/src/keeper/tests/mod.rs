@@ -15,7 +15,7 @@ mod upgrade;
 use std::thread;
 
 use lockkeeper_testkit::lanes::Runtime;
-use lockkeeper_testkit::{PostgresServer, RedisServer, with_parameters};
+use lockkeeper_testkit::{RedisServer, with_parameters};
 
 use self::action::Action::{self, *};
 use self::lock_under_test::Store;
@@ -104,6 +104,8 @@ fn threads_may_run_in_any_order_on_redis(pair: Pair) {
 
 #[test(long = pairs())]
 fn threads_may_run_in_any_order_on_postgres(pair: Pair) {
+    use lockkeeper_testkit::PostgresServer;
+
     let schema = PostgresServer::fresh_schema();
     let url = Runtime::CurrentThread.build().block_on(async {
         let server = PostgresServer::shared().await;

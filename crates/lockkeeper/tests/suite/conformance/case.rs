@@ -70,6 +70,7 @@ pub(crate) fn run(topology: Option<Topology>, layout: Layout, needs: &[&[Capabil
         if let Some(lacked) = needs.iter().find(|need| topology.lacks().contains(need)) {
             return lanes::skip(format!("not offered by {}: {lacked:?}", topology.name()));
         }
+        #[cfg(feature = "__full-tests")]
         lockkeeper_testkit::needs!(topology);
     }
 

@@ -152,7 +152,9 @@ impl StoreSet {
         let mut places = vec![(None, Lane::Model)];
         for topology in models.chain(Topology::ALL) {
             if let Some(lane) = self.lane(topology, layout) {
-                places.push((Some(topology), lane));
+                // The basic build refuses the later lanes, so it never starts a server for which it has no driver.
+                let earliest = if topology.is_built() { Lane::Model } else { Lane::Stores };
+                places.push((Some(topology), lane.max(earliest)));
             }
         }
 

@@ -4,8 +4,11 @@ use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, stream};
 use lockkeeper::{Keeper, Lease, MutexGuard};
-use lockkeeper_testkit::{RedisServer, Relay, Store, wait_until};
+#[cfg(feature = "__full-tests")]
+use lockkeeper_testkit::Store;
+use lockkeeper_testkit::{RedisServer, Relay, wait_until};
 
+#[cfg(feature = "__full-tests")]
 use crate::fixture::{RelayedNamespace, SessionStore};
 
 const LONG_TIMEOUT: Duration = Duration::from_mins(2);

@@ -68,6 +68,7 @@ fn a_socket_has_a_login_a_path_and_a_database() {
     }
 }
 
+#[cfg(feature = "__full-tests")]
 #[test]
 fn parameters_are_read() {
     let url = "rediss://host?tls-ca=/etc/my%20ca.pem&tls-cert=/c&tls-key=/k&tls-server-name=redis.internal\
@@ -88,6 +89,7 @@ fn parameters_are_read() {
     assert_eq!(tls.server_name.as_deref(), Some("redis.internal"));
 }
 
+#[cfg(feature = "__full-tests")]
 #[test]
 fn invalid_urls_are_rejected_without_being_quoted() {
     for (url, advice) in [
@@ -298,6 +300,7 @@ fn the_hosts_of_a_quorum_share_the_parameters_and_keep_their_ports() {
     assert!(!format!("{config:?}").contains("hunter2"));
 }
 
+#[cfg(feature = "__full-tests")]
 #[test]
 fn the_nodes_of_a_quorum_may_have_urls_of_their_own() {
     let nodes = nodes("quorum:redis://one?durable=true rediss://two?quarantine=1m\n unix:///r.sock?quarantine=2m");
@@ -349,6 +352,7 @@ fn users_are_removed_from_messages() {
     );
 }
 
+#[cfg(feature = "__full-tests")]
 #[test]
 fn a_remote_server_without_credentials_is_rejected_only_on_request() {
     for url in [
@@ -395,6 +399,7 @@ fn a_local_server_needs_no_credentials() {
 }
 
 /// The guide lists the parameters of all stores in one table.
+#[cfg(feature = "__full-tests")]
 #[test]
 fn every_parameter_is_documented() {
     let guide = include_str!("../../../guide/connecting.md");

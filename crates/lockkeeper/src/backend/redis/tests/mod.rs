@@ -5,6 +5,8 @@ mod connecting;
 mod connection_kinds;
 mod late;
 mod layout;
+#[cfg(feature = "__full-tests")]
+mod masters;
 mod permissions;
 mod planted;
 mod refusals;

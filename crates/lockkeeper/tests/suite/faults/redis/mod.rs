@@ -8,6 +8,7 @@ mod eviction;
 mod handles;
 mod holds;
 mod listing;
+#[cfg(feature = "__full-tests")]
 mod maintenance;
 mod managed;
 mod objects;
@@ -15,6 +16,7 @@ mod optimistic;
 mod prefix;
 mod processes;
 mod quorum;
+#[cfg(feature = "__full-tests")]
 mod remedies;
 pub(crate) mod replicas;
 mod restart_pause;

@@ -16,18 +16,9 @@ use redis::cmd;
 use super::doctor::LONG_CONNECT;
 use crate::fixture::maintenance::Procedure;
 use crate::fixture::remedies::{
-    assert_cured, assert_locks, assert_no_warning, command, diagnose, expect_remedy, finding, remote,
+    assert_cured, assert_locks, assert_no_warning, command, diagnose, expect_remedy, finding, remote, run,
 };
 use crate::fixture::{HOUR, SOON};
-
-/// Runs commands that are given as a user would type them.
-pub(super) async fn run(url: &str, commands: &[&str]) {
-    let client = redis::Client::open(url).unwrap();
-    let mut connection = client.get_multiplexed_async_connection().await.unwrap();
-    for line in commands {
-        command(line).exec_async(&mut connection).await.unwrap();
-    }
-}
 
 /// Applies settings such as `appendonly yes` for good, and waits for any rewrite of the append-only file.
 async fn configure(nodes: &[&RedisServer], settings: &[&str]) {

@@ -23,6 +23,7 @@ async fn an_open_server_elsewhere_works_and_is_a_finding() {
     assert_eq!(finding.map(|finding| finding.severity), Some(Severity::Warning));
 }
 
+#[cfg(feature = "__full-tests")]
 #[test]
 async fn missing_credentials_are_rejected_on_request() {
     for url in [

@@ -7,11 +7,16 @@ mod cluster_user;
 mod confirming_user;
 mod passwords;
 mod preloaded;
+#[cfg(feature = "__full-tests")]
 mod provider;
 mod tenants;
+#[cfg(feature = "__full-tests")]
 mod tls;
+#[cfg(feature = "__full-tests")]
 mod tls_cluster;
+#[cfg(feature = "__full-tests")]
 mod tls_quorum;
+#[cfg(feature = "__full-tests")]
 mod tls_sentinel;
 
 use lockkeeper_testkit::server::ConnectedClient;

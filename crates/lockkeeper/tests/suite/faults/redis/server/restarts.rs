@@ -5,10 +5,9 @@ use lockkeeper::{Keeper, MutexGuard};
 use lockkeeper_testkit::{Need, RedisFeature, RedisServer, ReplicatedGroup, needs, wait_until};
 use redis::cmd;
 
-use crate::faults::redis::remedies::run;
 use crate::fixture::SOON;
 use crate::fixture::maintenance::Procedure;
-use crate::fixture::remedies::diagnose;
+use crate::fixture::remedies::{diagnose, run};
 
 fn finding<'a>(diagnosis: &'a Diagnosis, id: &str) -> Option<&'a Finding> {
     diagnosis.findings.iter().find(|finding| finding.id == id)

@@ -1,4 +1,4 @@
-//! The host name of a `redis://` URL moves while the old master stays up. The names are in the table of `tests.rs`.
+//! The host name of a `redis://` URL moves while the old master stays up, or lists two masters.
 //!
 //! The rules for moving are tested in `tests/redis_simulation/server/`.
 
@@ -10,8 +10,7 @@ use lockkeeper_testkit::{Authority, ManagedRedis, RedisServer, Relay, Replicated
 use redis::{Cmd, cmd};
 use tokio::time::{sleep, timeout};
 
-use super::lookup_tests::{NEVER, delay_lookups};
-use super::tests::{lookups_of, publish_addresses};
+use crate::connect::names_for_tests::{NEVER, delay_lookups, lookups_of, publish_addresses};
 use crate::{Error, HoldState, Keeper, Lease, LossReason, MutexGuard};
 
 /// Enough for three lookups, the move and its pause.
@@ -93,7 +92,7 @@ async fn a_keeper_with_tls_follows_the_name() {
     let url = format!(
         "rediss://{HOST}?tls-ca={}&{}",
         authority.file().display(),
-        super::tests::identity(&authority)
+        authority.issue(&["client"]).parameters()
     );
     let keeper = Keeper::connect(&url).await.unwrap();
     assert!(locks_on(&keeper, &old).await);
@@ -224,11 +223,8 @@ async fn of_two_listed_masters_the_promoted_one_is_used() {
 
     split.wait_for_loss().await;
     assert!(locks_on(&split.keeper, split.new_master()).await);
-    #[cfg(feature = "doctor")]
-    {
-        let reports = Keeper::builder().diagnose(&format!("redis://{HOST}"), None).await;
-        assert!(format!("{reports:?}").contains("several-servers"), "{reports:?}");
-    }
+    let reports = Keeper::builder().diagnose(&format!("redis://{HOST}"), None).await;
+    assert!(format!("{reports:?}").contains("several-servers"), "{reports:?}");
 }
 
 /// Its snapshot has the master's replication id, so it reports that as a promoted replica does.
