@@ -26,7 +26,7 @@ use std::time::Instant;
 use std::{env, thread};
 
 use lockkeeper_testkit::lanes::run_length;
-use lockkeeper_testkit::{first_seed, setting};
+use lockkeeper_testkit::{first_seed, repetitions, setting};
 
 use self::run::{draw, run};
 use self::tally::Tally;
@@ -80,7 +80,7 @@ fn report(seed: u64) -> String {
 
 #[test]
 fn every_deployment_keeps_the_promises_of_the_guide() {
-    let runs = run_length("LOCKKEEPER_REDIS_RUNS", DEFAULT_RUNS);
+    let runs = run_length("LOCKKEEPER_REDIS_RUNS", repetitions(DEFAULT_RUNS));
     let tally = search(first_seed()..first_seed() + runs);
     if let Some(seed) = tally.first_violation().or((runs == 1).then(first_seed)) {
         note!("{}", report(seed));
@@ -91,7 +91,7 @@ fn every_deployment_keeps_the_promises_of_the_guide() {
 
 #[test]
 fn a_seed_replays_its_run_exactly() {
-    for seed in (first_seed()..).take(12) {
+    for seed in first_seed()..first_seed() + repetitions(12) {
         let [first, again] = [seed; 2].map(|seed| run(seed, Some(Detail::EveryRequest)).story);
         let difference = first.lines().zip(again.lines()).find(|(first, again)| first != again);
         assert_eq!(difference, None, "seed {seed}");

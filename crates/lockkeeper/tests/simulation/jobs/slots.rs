@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use futures_util::FutureExt;
 use lockkeeper::{InvalidInput, JobRun};
+use lockkeeper_testkit::is_thorough;
 
 use super::*;
 use crate::fixture::{WallClock, Warnings, duration_of};
@@ -71,7 +72,11 @@ fn sorted(mut tenants: Vec<usize>) -> Vec<usize> {
 
 #[test(paused, model = STORES)]
 async fn three_replicas_share_the_jobs(store: Store) {
-    let tenants = if store == Store::Redis { 2_000 } else { 240 };
+    let tenants = if store == Store::Redis && is_thorough() {
+        2_000
+    } else {
+        240
+    };
     let platform = Platform::on(store);
     platform.fleet.network.set_latency(ms(1));
     let _keepers = [(); 3].map(|()| platform.deploy(8, 0..tenants, secs(1), |job| job));
