@@ -43,7 +43,7 @@ pub(super) struct HolderLookup {
     result: Arc<OnceLock<LookupResult>>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct LookupResult {
     /// The description of the holders, unless the object was free.
     held_by: Option<String>,
@@ -116,11 +116,20 @@ impl Core {
     /// The holders that the latest finished lookup found. `None` if the object was free, or no recent lookup has
     /// finished.
     pub(super) fn last_seen_holder(&self, target: &Target) -> Option<String> {
+        self.latest_lookup(&target.name)?.held_by
+    }
+
+    /// Whether a recent lookup of this name has finished.
+    pub(super) fn has_looked_up(&self, name: &Name) -> bool {
+        self.latest_lookup(name).is_some()
+    }
+
+    fn latest_lookup(&self, name: &Name) -> Option<LookupResult> {
         let now = self.clock_now();
         let lookups = lock(&self.holder_lookups);
         let relevant = lookups
             .iter()
-            .filter(|lookup| lookup.name == target.name && lookup.is_recent(now));
-        relevant.rev().find_map(|lookup| lookup.result.get())?.held_by.clone()
+            .filter(|lookup| lookup.name == *name && lookup.is_recent(now));
+        relevant.rev().find_map(|lookup| lookup.result.get()).cloned()
     }
 }

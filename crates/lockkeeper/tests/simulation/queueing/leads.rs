@@ -1,11 +1,12 @@
 //! Only one caller asks for the keeper's entry in the server's queue, and the others cannot cost it that place.
 
 use std::pin::pin;
+use std::time::Duration;
 
 use futures_util::future::{join_all, poll_immediate};
 use lockkeeper::simulation::{CallKind, Matcher};
-use lockkeeper::{HoldState, Keeper};
-use tokio::time::sleep;
+use lockkeeper::{Error, HoldState, Keeper};
+use tokio::time::{Instant, sleep};
 
 use crate::fixture::fleet::{Fleet, SESSION_STORES, STORES, Store};
 use crate::fixture::{RESPONSE_TIMEOUT, acquires, duration_of, ms, secs, soon, spawn, within_an_hour};
@@ -140,4 +141,106 @@ async fn a_second_candidate_sends_no_request(store: Store) {
     };
 
     assert_eq!(requests_of(20).await, requests_of(1).await);
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Object {
+    Mutex,
+    FairMutex,
+    WriteLock,
+    Election,
+}
+
+fn objects_on_stores() -> impl Iterator<Item = (Store, Object)> {
+    let objects = [Object::Mutex, Object::FairMutex, Object::WriteLock, Object::Election];
+    STORES
+        .into_iter()
+        .flat_map(move |store| objects.map(|object| (store, object)))
+}
+
+/// Makes a call that must fail. Returns its error, and how long it took.
+async fn failure_of(keeper: &Keeper, object: Object, max_wait: Option<Duration>) -> (Error, Duration) {
+    macro_rules! call {
+        ($handle:ident, $method:ident) => {
+            match max_wait {
+                Some(time) => keeper.$handle("a").max_wait(time).$method().await.map(drop),
+                None => keeper.$handle("a").$method().await.map(drop),
+            }
+        };
+    }
+
+    let began = Instant::now();
+    let result = match object {
+        Object::Mutex => call!(mutex, lock),
+        Object::FairMutex => call!(fair_mutex, lock),
+        Object::WriteLock => call!(rwlock, write),
+        Object::Election => call!(election, campaign),
+    };
+    (result.unwrap_err(), began.elapsed())
+}
+
+/// A keeper that has locked once, on a server that is now frozen.
+async fn on_a_frozen_server(store: Store) -> (Fleet, Keeper) {
+    let fleet = Fleet::on(store);
+    let keeper = fleet.keeper();
+    keeper.mutex("session").lock().await.unwrap().unlock().await.unwrap();
+    sleep(secs(1)).await;
+    fleet.network.freeze(0);
+    (fleet, keeper)
+}
+
+#[test(paused, model = objects_on_stores())]
+async fn two_callers_give_up_on_a_frozen_server_after_ten_seconds_each((store, object): (Store, Object)) {
+    for delay in [ms(0), ms(10), secs(2), secs(5)] {
+        let (_fleet, keeper) = on_a_frozen_server(store).await;
+        let second = async {
+            sleep(delay).await;
+            failure_of(&keeper, object, None).await
+        };
+
+        let (first, second) = tokio::join!(failure_of(&keeper, object, None), second);
+
+        for (error, took) in [first, second] {
+            assert!(error.is_unreachable(), "{delay:?}: {error}");
+            assert!((secs(10)..ms(10_600)).contains(&took), "{delay:?}: {took:?}");
+        }
+    }
+}
+
+#[test(paused, model = objects_on_stores())]
+async fn a_short_wait_behind_a_silent_lead_ends_as_it_would_alone((store, object): (Store, Object)) {
+    for max_wait in [ms(100), ms(500), ms(2_900), ms(3_100), secs(6)] {
+        let (_fleet, keeper) = on_a_frozen_server(store).await;
+        let (alone, _) = failure_of(&keeper, object, Some(max_wait)).await;
+
+        let (_fleet, keeper) = on_a_frozen_server(store).await;
+        let lead = keeper.clone();
+        let _lead = spawn(async move { failure_of(&lead, object, None).await });
+        sleep(ms(10)).await;
+        let (behind, _) = failure_of(&keeper, object, Some(max_wait)).await;
+
+        assert_eq!(
+            behind.is_unreachable(),
+            alone.is_unreachable(),
+            "{behind}, and alone {alone}"
+        );
+        assert_eq!(behind.is_unreachable(), max_wait > ms(100), "{behind}");
+    }
+}
+
+#[test(paused, model = STORES)]
+async fn a_lead_that_is_not_polled_is_no_outage(store: Store) {
+    for (age, max_wait) in [(ms(10), ms(500)), (ms(10), secs(2)), (secs(20), ms(1))] {
+        let fleet = Fleet::on(store);
+        let _held = fleet.keeper().rwlock("a").write().await.unwrap();
+        let keeper = fleet.keeper();
+        let lock = keeper.rwlock("a");
+        let mut lead = pin!(lock.write());
+        assert!(poll_immediate(&mut lead).await.is_none());
+        sleep(age).await;
+
+        let (error, _) = failure_of(&keeper, Object::WriteLock, Some(max_wait)).await;
+
+        assert!(!error.is_unreachable(), "{age:?}, {max_wait:?}: {error}");
+    }
 }

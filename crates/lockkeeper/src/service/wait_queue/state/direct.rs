@@ -113,8 +113,18 @@ impl QueueState {
             return Some(until);
         }
 
-        self.commands.revoke = self.lead.take()?.entry;
+        let lead = self.lead.take()?;
+        // A lead that was being polled would have given up by then, unless the server replies to other requests.
+        let may_be_polled = now.since(lead.since) < settings.unreachable_after;
+        self.dispatcher.overdue_lead_since = may_be_polled.then_some(lead.since);
+        self.commands.revoke = lead.entry;
         None
+    }
+
+    /// Since when the lead, or the dispatcher in its place, has got no reply.
+    pub(super) fn lead_silent_since(&self) -> Option<Moment> {
+        let in_flight = self.lead.as_ref().map(|lead| lead.since);
+        in_flight.or(self.dispatcher.overdue_lead_since)
     }
 
     /// Handles the outcome of a direct attempt.
@@ -163,7 +173,7 @@ impl QueueState {
             Some(Ok(busy)) if speaks_for_queue => self.found_busy(&waiter, busy, None, settings, now),
             Some(Ok(_)) => self.probe_found_busy(now),
             Some(Err(failures)) if speaks_for_queue => self.failed(&waiter, failures, settings, now),
-            Some(Err(failures)) => self.probe_failed(&waiter, failures),
+            Some(Err(failures)) => self.probe_failed(&waiter, failures, settings, now),
             None => {}
         }
         AfterDirect::Waits(waiter)

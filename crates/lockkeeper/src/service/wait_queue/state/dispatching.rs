@@ -27,6 +27,9 @@ pub(super) struct DispatcherState {
     /// When the attempt in flight began. A waiter that times out uses this to tell an unreachable server from a busy
     /// object.
     pub(super) asks_since: Option<Moment>,
+    /// When a lead began that the dispatcher has stopped waiting for, until the dispatcher's first attempt has ended. If
+    /// that fails too, the outage counts from then.
+    pub(super) overdue_lead_since: Option<Moment>,
     pub(super) last_busy_reply: Option<LastBusyReply>,
     /// The attempt whose owner id waits in the server's queue. The dispatcher runs this same attempt again, so that the
     /// process keeps its position there.

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use super::QueueState;
 use super::dispatching::DispatcherPause;
+use super::timed_out::silence_since;
 use crate::base::clock::Moment;
 use crate::base::timeouts::{NO_REPLY_AFTER, RetryDeadline};
 use crate::error::Error;
@@ -29,17 +30,31 @@ impl QueueState {
     ) {
         self.mode.failed(waiter, &failures);
         self.dispatcher.asks_since = None;
+        let lead_since = self.dispatcher.overdue_lead_since.take();
 
         if failures.error.is_transient() {
-            self.back_off(failures, settings, now);
+            let earlier = lead_since.map(|since| silence_since(since, settings));
+            self.back_off(failures.after(earlier), settings, now);
         } else {
             self.fail_for_good(waiter, failures);
         }
     }
 
     /// Adds the transient failures of a probe to the outage so far, from which its caller gets its error.
-    pub(super) fn probe_failed(&mut self, waiter: &Arc<LocalWaiter>, failures: FailureStreak) {
+    pub(super) fn probe_failed(
+        &mut self,
+        waiter: &Arc<LocalWaiter>,
+        failures: FailureStreak,
+        settings: &Settings,
+        now: Moment,
+    ) {
         self.mode.failed(waiter, &failures);
+
+        if has_given_up(waiter, failures.since(), settings, now) {
+            self.leave(waiter);
+            let error = failures.error_at(now).into_error("waiting", &self.target);
+            self.commands.fail.push((Arc::clone(waiter), error));
+        }
 
         // Only the dispatcher can find out that the outage has ended, so it must not sleep on after a busy reply.
         if self.failures.is_none() {
@@ -72,13 +87,8 @@ impl QueueState {
     }
 
     /// Fails each waiter that has no wait timeout, once an outage has lasted for the setting `unreachable_after`.
-    ///
-    /// A waiter that arrived during the outage counts from its own arrival.
     pub(super) fn fail_unlimited(&mut self, error: &Error, outage_since: Moment, settings: &Settings, now: Moment) {
-        self.fail_waiters(error, &|waiter| {
-            let waited = now.since(outage_since.max(waiter.since));
-            waiter.request.wait_timeout == WaitTimeout::Unlimited && waited >= settings.unreachable_after
-        });
+        self.fail_waiters(error, &|waiter| has_given_up(waiter, outage_since, settings, now));
     }
 
     /// Fails the waiters for which the mode allows no further attempt (`mode/counted_permits.rs`).
@@ -101,17 +111,24 @@ impl QueueState {
     ///
     /// An attempt normally gives up once the server has been silent for the setting `unreachable_after`. But a waiter
     /// without a wait timeout must fail that long after the outage *began*. If earlier attempts have already failed,
-    /// the attempt therefore gets only the rest of that time. For example, 7 seconds into an outage, it gets 3 of the
-    /// default 10 seconds.
+    /// or the lead has got no reply, the attempt therefore gets only the rest of that time. For example, 7 seconds into
+    /// an outage, it gets 3 of the default 10 seconds.
     pub(crate) fn retry_deadline(&self, settings: &Settings, now: Moment) -> RetryDeadline {
         let is_unlimited = |waiter: &&Arc<LocalWaiter>| waiter.request.wait_timeout == WaitTimeout::Unlimited;
         let counts_from = self.failures.as_ref().and_then(|outage| {
             let first = self.waiters.iter().find(is_unlimited)?;
             Some(outage.since().max(first.since))
         });
+        let counts_from = counts_from.or(self.dispatcher.overdue_lead_since);
         let silence = counts_from.map_or(settings.unreachable_after, |since| silence_left(since, settings, now));
         RetryDeadline::for_silence(silence, now)
     }
+}
+
+/// Whether an outage has ended a wait without a timeout. A waiter that arrived during it counts from its own arrival.
+fn has_given_up(waiter: &LocalWaiter, outage_since: Moment, settings: &Settings, now: Moment) -> bool {
+    let waited = now.since(outage_since.max(waiter.since));
+    waiter.request.wait_timeout == WaitTimeout::Unlimited && waited >= settings.unreachable_after
 }
 
 /// How much longer an outage may last until it fails a waiter without a wait timeout, for which it counts `since`.

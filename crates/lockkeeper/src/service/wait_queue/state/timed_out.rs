@@ -18,7 +18,15 @@ impl QueueState {
     ///
     /// A request that is still in flight is reported as a silence since its start. `Core::deadline_error` then decides
     /// whether that silence is long enough to count as an outage.
-    pub(crate) fn failed_requests(&self, settings: &Settings, now: Moment) -> Option<FailureStreak> {
+    ///
+    /// The lead's silence counts from `lead_counts_from` at the earliest, and not at all without it. Its reply may have
+    /// arrived long ago, unread because its future is not being polled.
+    pub(crate) fn failed_requests(
+        &self,
+        lead_counts_from: Option<Moment>,
+        settings: &Settings,
+        now: Moment,
+    ) -> Option<FailureStreak> {
         // A waiter behind a local holder sends no requests, so only the holder's renewals can show an outage. The hold
         // is `Doubtful` if they are overdue. But renewals start only once the holder's future has picked up its guard.
         // Before that, a doubtful hold says nothing about the server.
@@ -35,13 +43,14 @@ impl QueueState {
         if let Some(failures) = &self.failures {
             return Some(failures.clone());
         }
-        Some(silence_since(self.unanswered_since()?, settings))
+
+        let of_lead = self.lead_silent_since().zip(lead_counts_from);
+        let of_lead = of_lead.map(|(since, earliest)| since.max(earliest));
+        let since = of_lead.into_iter().chain(self.unanswered_since()).min()?;
+        Some(silence_since(since, settings))
     }
 
     /// Since when a release, or else the dispatcher's attempt, has been in flight.
-    ///
-    /// Another caller's direct attempt does not count. Its reply may have arrived long ago, unread because that
-    /// caller's future is not being polled.
     const fn unanswered_since(&self) -> Option<Moment> {
         if self.is_releasing() {
             Some(self.releasing_since)
@@ -67,7 +76,7 @@ impl QueueState {
     }
 }
 
-fn silence_since(since: Moment, settings: &Settings) -> FailureStreak {
+pub(super) fn silence_since(since: Moment, settings: &Settings) -> FailureStreak {
     // `FailureStreak::error_at` fills in the length of the silence.
     let error = StepError::no_answer(&settings.servers, Duration::ZERO);
     FailureStreak::of(error, since)

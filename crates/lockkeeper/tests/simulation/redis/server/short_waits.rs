@@ -7,7 +7,7 @@ use std::assert_matches;
 use std::time::Duration;
 
 use lockkeeper::simulation::Matcher;
-use lockkeeper::{Error, Keeper, Layout, Polling, TimeoutCause};
+use lockkeeper::{Error, Keeper, Layout, Polling};
 use tokio::time::sleep;
 
 use super::{time_until_timeout, time_until_unreachable};
@@ -95,15 +95,9 @@ async fn a_waiter_behind_another_caller_reports_what_that_meets() {
     let error = error_of_second_caller("refused").await;
     assert_matches!(error, Error::Refused { .. });
 
-    // The server is frozen. The first caller's request has not failed yet, so the second reports only a slow server.
+    // The server is frozen. The first caller's request has not failed yet, but its silence counts.
     refusing.remove();
     redis.network.freeze(0);
     let error = error_of_second_caller("frozen").await;
-    assert_matches!(
-        error,
-        Error::TimedOut {
-            cause: TimeoutCause::SlowServer,
-            ..
-        }
-    );
+    assert_matches!(error, Error::Unreachable { .. });
 }
