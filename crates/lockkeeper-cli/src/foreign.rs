@@ -1,7 +1,8 @@
-//! The option `--foreign`, for keys on Redis that may be either locks of another library or the application's data.
+//! The option `--foreign`, for keys that may be either locks of another library or the application's data.
 //!
-//! A lock that was set with `SET NX` is a string with an expiry, and so is a cache entry. The CLI cannot tell them
-//! apart. Without the option it treats such a key as data, so it neither lists nor unlocks it.
+//! A lock that was set with `SET NX` is a string with an expiry, and so is a cache entry. On etcd, a lock is a key with
+//! a lease, and so is the registration of a service. The CLI cannot tell them apart. Without the option it treats such a
+//! key as data, so it neither lists nor unlocks it.
 
 use clap::Args;
 use lockkeeper::{Inspection, Layout, ObjectKind};
@@ -9,7 +10,7 @@ use lockkeeper::{Inspection, Layout, ObjectKind};
 /// Whether [foreign](Inspection::is_foreign) keys count as locks.
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub(crate) struct Foreign {
-    /// Treat other programs' Redis strings as locks; they may be rslock or SET NX locks, or just cache entries
+    /// Treat other programs' keys on Redis or etcd as locks; they may be rslock or SET NX locks, or just data
     #[arg(long = "foreign", id = "foreign")]
     pub(crate) is_lock: bool,
 }
@@ -26,9 +27,11 @@ impl Foreign {
             return found;
         }
 
+        let is_on_etcd = found.holders.iter().any(|holder| holder.session.is_some());
         let mut data = Inspection::of_kind(match (found.kind, found.layout) {
             (Some(ObjectKind::Number), _) => ObjectKind::Number,
             (_, Some(Layout::Plain)) => ObjectKind::Other("string"),
+            _ if is_on_etcd => ObjectKind::Other("string"),
             _ => ObjectKind::Other("hash"),
         });
         data.name = found.name;

@@ -126,6 +126,30 @@ async fn etcdctl_is_shown_with_its_lease() {
 }
 
 #[test(stores)]
+async fn a_registration_on_etcd_is_deleted_only_with_foreign() {
+    let ensemble = Ensemble::shared(Store::Etcd).await;
+    let root = ensemble.fresh_root();
+    let url = ensemble.url() + &root;
+    let granted = etcdctl(ensemble, "lease grant 3600");
+    let lease = granted.split(' ').nth(1).unwrap();
+    etcdctl(ensemble, &format!("put --lease={lease} {root}/web/10.0.0.7:80 secret"));
+    let stored = || etcdctl(ensemble, &format!("get --prefix {root}/web/"));
+
+    for line in [
+        "unlock --force web",
+        "unlock --force --all web",
+        "unlock --force --holder 10.0.0.7:80 web",
+    ] {
+        assert_contains(&assert_exit(1, &url, line), "add --foreign");
+        assert_contains(&stored(), "secret");
+    }
+    assert!(!assert_exit(0, &url, "show web").contains("secret"));
+
+    assert_contains(&assert_exit(0, &url, "unlock --force --foreign web"), "freed");
+    assert_eq!(stored(), "");
+}
+
+#[test(stores)]
 async fn etcdctl_and_the_cli_share_the_lock_of_the_guides_example() {
     let guide = include_str!("../../../../lockkeeper/src/guide/etcd_and_zookeeper.md");
     let word_after = |start| guide.split_once(start).unwrap().1.split(' ').next().unwrap();

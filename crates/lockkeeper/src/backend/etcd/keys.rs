@@ -283,6 +283,8 @@ pub(super) fn parse(prefix: &str, stored: KeyValue) -> ParsedKey {
         held_for: None,
         owner: Owner::from_text(owner),
         is_foreign: own.is_none(),
+        // Go's client and etcd's own lock service end a key with its lease, in hexadecimal.
+        may_be_data: own.is_none() && i64::from_str_radix(last, 16) != Ok(stored.lease),
         role,
         position: position.unwrap_or(stored.create_revision),
         // A candidate's fencing tokens follow from the revision that created its key. Other entries have none yet:

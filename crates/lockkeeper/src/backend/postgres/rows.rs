@@ -129,6 +129,7 @@ impl EntryRow {
             key: format!("{}\n{}\n{}\n{escaped_name}", self.session, self.id, self.owner),
             owner: Owner::from_text(&self.owner),
             is_foreign: false,
+            may_be_data: false,
             // A newer client may store a role that this one does not know. Such an entry must not be ignored, because
             // it may be a holder. So it gets the role `Process`, as a stand-in that belongs to no kind of lock. This
             // client's callers then wait behind the entry, or fail because the name is of the wrong kind.

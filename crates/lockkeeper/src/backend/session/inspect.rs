@@ -14,7 +14,7 @@ use futures_util::future::try_join;
 use super::deed::Deed;
 use super::mark::mark_in;
 use super::record::{self, RecordFields};
-use super::snapshot::{Entry, Role, Snapshot};
+use super::snapshot::{Entry, Role, Snapshot, malformed};
 use super::store::{NameAccess, NameChange, NewEntry, Session};
 use super::{SessionEngine, barrier, latch, semaphore};
 use crate::base::kind::ObjectKind;
@@ -53,7 +53,8 @@ impl SessionEngine {
     /// - With an `owner`, it removes the entries of that owner id. This is the release of a hold that no contender of
     ///   this keeper knows, for example because another process has acquired it.
     /// - Without one, it removes those of all holders. For a read-write lock, `target` describes either the read lock
-    ///   or the write lock, and only the holders of that side are removed.
+    ///   or the write lock, and only the holders of that side are removed. It fails if one may be another
+    ///   application's data.
     pub(super) async fn force_release(
         self: &Arc<Self>,
         target: &Target,
@@ -92,6 +93,9 @@ impl SessionEngine {
         });
         let is_holder = snapshot.holder_test();
         let holders: Vec<_> = meant.filter(|entry| is_holder(entry)).cloned().collect();
+        if owner.is_none() && holders.iter().any(|holder| holder.may_be_data) {
+            return Err(malformed());
+        }
         Ok(!holders.is_empty() && access.remove(&holders).await? > 0)
     }
 
@@ -163,6 +167,7 @@ fn inspect_entries(snapshot: &Snapshot) -> Inspection {
                 ..entry.to_holder()
             });
 
+            found.has_unknown_holder |= entry.may_be_data;
             if matches!(entry.role, Role::Mutex | Role::Candidate) {
                 found.token = entry.token.map(|block| Token::new(block.first));
             }

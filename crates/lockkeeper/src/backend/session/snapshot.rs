@@ -62,6 +62,10 @@ pub(crate) struct Entry {
     pub(crate) owner: Owner,
     /// Whether another library wrote the entry.
     pub(crate) is_foreign: bool,
+    /// Whether it is a foreign key on etcd that does not look like a lock's, such as the registration of a service.
+    ///
+    /// It keeps its place in the queue, because Go's client waits for it too.
+    pub(crate) may_be_data: bool,
     pub(crate) role: Role,
     /// The position in the queue. The entry of an upgrade or a downgrade has the same position as the entry that it
     /// replaces.
@@ -354,6 +358,7 @@ mod tests {
                 key: position.to_string(),
                 owner: Owner::from_text(&position.to_string()),
                 is_foreign: false,
+                may_be_data: false,
                 role: [Role::Writer, Role::Reader][usize::from(readers & (1 << position) != 0)],
                 position,
                 token: None,

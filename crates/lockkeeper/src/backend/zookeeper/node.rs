@@ -123,6 +123,7 @@ pub(super) fn parse(parent: &str, folder: Option<&str>, child: &str, election: C
         key: [parent, child].join("/"),
         owner,
         is_foreign,
+        may_be_data: false,
         role,
         position,
         token: None,

@@ -135,6 +135,7 @@ impl ServerState {
             key: format!("{}/{}/{name}", session.unwrap_or(0), self.last_id),
             owner: new.owner.clone(),
             is_foreign: false,
+            may_be_data: false,
             role: new.role,
             position: new.position.unwrap_or(last),
             token: (self.freedoms.tokens_at_entry)(new.role).then_some(tokens),

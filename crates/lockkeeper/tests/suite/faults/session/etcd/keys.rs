@@ -203,6 +203,48 @@ async fn unrelated_data_is_neither_waited_for_nor_removed() {
 }
 
 /// A term is fixed when its candidate enters the queue, so it would be below the token of the mutex ahead.
+/// A service registry's keys have a lease, like those of a lock.
+#[test(stores = ["10.0.0.7:80", "1", "DECIMAL", "read/replica", "write/primary"])]
+async fn a_forced_unlock_spares_a_key_that_does_not_look_like_a_lock(last: &'static str) {
+    let (server, root, [keeper]) = shared().await;
+    let granted = etcdctl(server, "lease grant 3600");
+    let lease = granted.split(' ').nth(1).unwrap();
+    let last = last.replace("DECIMAL", &i64::from_str_radix(lease, 16).unwrap().to_string());
+    let key = format!("{root}/web/{last}");
+
+    for value in ["", "up"] {
+        etcdctl(server, &format!("put --lease={lease} {key} {value}"));
+
+        assert_matches!(keeper.force_unlock("web").await, Err(Error::WrongKind { .. }));
+        assert!(keeper.inspect("web").await.unwrap().is_foreign());
+        assert!(scanned(&keeper, "*").await.is_empty());
+        assert_eq!(stored_keys(server, &format!("{root}/web/")), [&*key]);
+    }
+
+    // It may be an unknown library's lock, so it excludes, and an operator can remove it by its name.
+    assert!(keeper.mutex("web").try_lock().await.is_err());
+    let owner = &keeper.inspect("web").await.unwrap().holders[0].owner;
+    assert!(keeper.force_unlock_holder("web", owner).await.unwrap());
+    assert_eq!(stored_keys(server, &format!("{root}/web/")), [""; 0]);
+}
+
+#[test(stores)]
+async fn a_forced_unlock_frees_a_lock_and_spares_the_data_behind_it() {
+    let (server, root, [holder, operator]) = shared().await;
+    let _stuck = holder.mutex("web").max_wait(LONG_TIMEOUT).lock().await.unwrap();
+    let granted = etcdctl(server, "lease grant 3600");
+    let lease = granted.split(' ').nth(1).unwrap();
+    etcdctl(server, &format!("put --lease={lease} {root}/web/10.0.0.7:80 up"));
+
+    assert!(operator.force_unlock("web").await.unwrap());
+
+    assert_matches!(operator.force_unlock("web").await, Err(Error::WrongKind { .. }));
+    assert_eq!(
+        stored_keys(server, &format!("{root}/web/")),
+        [format!("{root}/web/10.0.0.7:80")]
+    );
+}
+
 #[test(stores)]
 async fn a_candidate_does_not_queue_behind_a_mutex_that_waits_for_a_peer() {
     let (server, root, [keeper]) = shared().await;
