@@ -1,33 +1,31 @@
-//! The readiness check of the guide's chapter on connecting.
+//! The startup probe of the guide's chapter on connecting.
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use lockkeeper::Keeper;
 use lockkeeper_testkit::{RedisServer, free_address, wait_until};
 use redis::cmd;
 
-use crate::fixture::SOON;
+use crate::fixture::{LONG_TIMEOUT, SOON};
 
-async fn is_ready(keeper: &Keeper, replica: &str) -> bool {
-    let probe = keeper.mutex(format!("lock:ready:{replica}"));
-    match tokio::time::timeout(Duration::from_millis(750), probe.try_lock()).await {
-        Ok(Ok(_guard)) => true,
-        Ok(Err(error)) => error.is_busy(), // held by an earlier check
-        Err(_) => false,
-    }
+async fn has_started(keeper: &Keeper) -> bool {
+    // The wait lets replicas that start together take turns.
+    let probe = keeper.mutex("lock:started").max_wait(Duration::from_secs(5));
+    probe.lock().await.is_ok()
 }
 
-async fn wait_for_readiness(keeper: &Keeper) {
-    wait_until("readiness", SOON, async || is_ready(keeper, "web-1").await).await;
+async fn wait_for_start(keeper: &Keeper) {
+    wait_until("the probe", LONG_TIMEOUT, async || has_started(keeper).await).await;
 }
 
 #[test]
 fn the_guide_has_the_check_that_is_tested_here() {
     let chapter = include_str!("../../../../../src/guide/connecting.md");
-    let check = &chapter[chapter.find("async fn is_ready").unwrap()..];
+    let check = &chapter[chapter.find("async fn has_started").unwrap()..];
     let (check, _) = check.split_once("\n}\n").unwrap();
 
-    assert!(include_str!("readiness.rs").contains(check), "{check}");
+    assert!(include_str!("startup_probe.rs").contains(check), "{check}");
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -43,10 +41,10 @@ async fn the_check_fails_for_as_long_as_the_server_grants_no_lock(fault: Fault) 
     let server = RedisServer::start();
     let keeper = Keeper::connect(&server.url()).await.unwrap();
     let nowhere = ("127.0.0.1", free_address().port());
-    wait_for_readiness(&keeper).await;
+    wait_for_start(&keeper).await;
 
     // The fault would refuse the release of that check's lock, and later checks would find it busy for a whole lease.
-    let is_released = async || !server.query::<bool>(cmd("EXISTS").arg("lock:ready:web-1")).await;
+    let is_released = async || !server.query::<bool>(cmd("EXISTS").arg("lock:started")).await;
     wait_until("the release", SOON, is_released).await;
 
     match fault {
@@ -55,8 +53,7 @@ async fn the_check_fails_for_as_long_as_the_server_grants_no_lock(fault: Fault) 
         Fault::TooFewReplicas => server.set_config("min-replicas-to-write", "1").await,
         Fault::Frozen => server.freeze(),
     }
-    wait_until("a failed check", SOON, async || !is_ready(&keeper, "web-1").await).await;
-    assert!(!is_ready(&keeper, "web-1").await);
+    assert!(!has_started(&keeper).await);
 
     match fault {
         Fault::Full => server.set_config("maxmemory", "0").await,
@@ -64,14 +61,15 @@ async fn the_check_fails_for_as_long_as_the_server_grants_no_lock(fault: Fault) 
         Fault::TooFewReplicas => server.set_config("min-replicas-to-write", "0").await,
         Fault::Frozen => server.thaw(),
     }
-    wait_for_readiness(&keeper).await;
+    wait_for_start(&keeper).await;
 }
 
 #[test(timed, multi_thread)]
-async fn a_lock_that_a_crash_has_left_does_not_fail_the_check() {
+async fn replicas_that_start_together_all_pass() {
     let server = RedisServer::start();
-    let crashed = Keeper::connect(&server.url()).await.unwrap();
-    let _left = crashed.mutex("lock:ready:web-1").lock().await.unwrap();
+    let start = async |_| has_started(&Keeper::connect_lazy(&server.url()).unwrap()).await;
 
-    wait_for_readiness(&Keeper::connect(&server.url()).await.unwrap()).await;
+    let probes = join_all((0..10).map(start)).await;
+
+    assert_in_time!(probes == [true; 10], "{probes:?}");
 }
