@@ -16,7 +16,7 @@ use redis::cmd;
 use super::doctor::LONG_CONNECT;
 use crate::fixture::maintenance::Procedure;
 use crate::fixture::remedies::{
-    assert_cured, assert_locks, assert_no_warning, command, diagnose, expect_remedy, finding, remote, run,
+    assert_cured, assert_locks, assert_no_warning, diagnose, expect_remedy, finding, remote, run,
 };
 use crate::fixture::{HOUR, SOON};
 
