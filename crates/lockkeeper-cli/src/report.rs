@@ -185,8 +185,9 @@ fn process_of(holder: &Holder) -> Option<ProcessReport> {
     })
 }
 
-fn in_utc(time: SystemTime) -> String {
-    humantime::format_rfc3339_seconds(time).to_string()
+/// Formats a time in whole seconds, as in `2027-01-10T02:00:00Z`.
+pub(crate) fn in_utc(time: SystemTime) -> String {
+    jiff::Timestamp::try_from(time).map_or_else(|_| format!("{time:?}"), |time| format!("{time:.0}"))
 }
 
 fn milliseconds(span: Duration) -> u64 {

@@ -12,7 +12,8 @@ const SCHEDULE: &str = "* * * * * *";
 async fn machine(keeper: &Keeper, host: &str) -> Result<(), Error> {
     let job = keeper.job("lock:report").cron(SCHEDULE, "Europe/Berlin");
     job.repeat(async |run| {
-        println!("{host} writes the report of {}", humantime::format_rfc3339(run.due()));
+        let due = jiff::Timestamp::try_from(run.due()).expect("a time before the year 9999");
+        println!("{host} writes the report of {due}");
         Ok(())
     })
     .await

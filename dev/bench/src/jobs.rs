@@ -6,6 +6,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
+use jiff::Timestamp;
 use lockkeeper::Keeper;
 use tokio::time::sleep;
 
@@ -27,7 +28,7 @@ const MAX_POLLS: u32 = 1_200;
 /// Runs `size` jobs once. Panics if any runs twice or not at all.
 pub(crate) async fn measure(server: &Server, size: u32) -> Figures {
     let due = SystemTime::now() + LEAD_TIME + LEAD_TIME_EACH * size;
-    let due = humantime::format_rfc3339_seconds(due);
+    let due = format!("{:.0}", Timestamp::try_from(due).expect("a time of this age"));
     let mut workers = [(); PROCESSES].map(|()| Worker::start(Contender::Lockkeeper));
     for worker in &mut workers {
         worker.connect(&server.url(None), 2).await;
@@ -102,7 +103,7 @@ pub(crate) struct JobLoops {
 impl JobLoops {
     /// Starts `size` daily jobs that are next due at `due`, and the probes.
     pub(crate) async fn start(keeper: Keeper, second: Keeper, size: u32, due: SystemTime) -> Self {
-        let due = humantime::format_rfc3339_seconds(due).to_string();
+        let due = format!("{:.0}", Timestamp::try_from(due).expect("a time of this age"));
         let time_of_day: Vec<_> = due.trim_end_matches('Z').rsplit([':', 'T']).take(3).collect();
         let expression = format!("{} * * *", time_of_day.join(" "));
 

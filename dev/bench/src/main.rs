@@ -82,11 +82,11 @@ struct Arguments {
     rounds: u16,
 
     /// Length of one contender's turn in a round.
-    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = lockkeeper::parse_duration)]
     turn: Duration,
 
     /// A JVM warms up on each workload until its rate has not risen for this long.
-    #[arg(long, value_name = "DURATION", default_value = "12s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "12s", value_parser = lockkeeper::parse_duration)]
     jvm_plateau: Duration,
 
     /// Also write `docs/benchmark-results.md`, with the date and commit. A full run also draws `chart.svg`.

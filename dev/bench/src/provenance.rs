@@ -12,7 +12,7 @@ pub(crate) fn paragraph() -> String {
 }
 
 fn describe(time: SystemTime, commit: Option<&str>, changed_files: &str) -> String {
-    let time = humantime::format_rfc3339(time).to_string();
+    let time = jiff::Timestamp::try_from(time).expect("a time of this age").to_string();
     let (date, _) = time.split_once('T').expect("a date and a time");
     let code = match commit {
         Some(commit) if changed_files.is_empty() => format!("commit `{commit}`"),

@@ -56,7 +56,7 @@ enum Request {
     Disperse,
     Repeat {
         size: u32,
-        due: humantime::Timestamp,
+        due: jiff::Timestamp,
     },
     Progress,
 }
@@ -124,7 +124,12 @@ pub(crate) fn serve(contender: Contender) {
             Request::Repeat { size, due } => {
                 let Connected { clients, runtime, .. } = connected.as_ref().expect("`connect` comes first");
                 let [keeper, second] = [0, 1].map(|index| clients[index].keeper().expect("jobs need a keeper").clone());
-                jobs = Some(runtime.block_on(JobLoops::start(keeper, second, size, due.into())));
+                jobs = Some(runtime.block_on(JobLoops::start(
+                    keeper,
+                    second,
+                    size,
+                    due.try_into().expect("a time of this age"),
+                )));
                 println!("ok");
             }
             Request::Progress => println!("ok {}", jobs.as_ref().expect("`repeat` comes first").progress()),

@@ -17,6 +17,7 @@ use super::warnings::print_setup_warnings;
 use super::{print_error, print_verbose};
 use crate::arguments::{AcquireArguments, ExtendArguments, HoldArguments, MutexArguments, ReleaseArguments, Server};
 use crate::exit::Exit;
+use crate::report::in_utc;
 
 pub(super) fn acquire(arguments: &AcquireArguments) -> Exit {
     let server = match resolve(&arguments.mutex.server) {
@@ -141,7 +142,7 @@ async fn print_and_extend(mutex: &Mutex, hold: &DetachedHold, arguments: &Acquir
     match mutex.extend(hold, arguments.time).await {
         Ok(hold) => {
             let (name, token) = (&arguments.mutex.name, hold.token());
-            let until = humantime::format_rfc3339_seconds(hold.valid_until());
+            let until = in_utc(hold.valid_until());
             let message = format_args!("acquired \"{name}\" with token {token} until {until}");
             print_verbose(arguments.verbosity, message);
             Exit::Success

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::SocketAddr;
 use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 /// Maximum length of the reason.
 const MAX_REASON_CHARS: usize = 500;
@@ -128,7 +128,7 @@ impl Unlocker {
         };
         let holders = outcome.iter().flat_map(|unlocked| &unlocked.lock.holders);
         let record = AuditRecord {
-            at: humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
+            at: format!("{:.3}", jiff::Timestamp::now()),
             event: "force-unlock",
             outcome: &summary,
             name: &request.name,

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
 
-use humantime::format_rfc3339;
+use jiff::Timestamp;
 use lockkeeper::Keeper;
 use lockkeeper_testkit::{Process, RedisServer, Relay, wait_until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -125,7 +125,7 @@ impl Deployment {
             format!(
                 "process {} writes page 1 of the report {}",
                 replica.process.pid(),
-                format_rfc3339(due)
+                Timestamp::try_from(due).unwrap()
             )
         };
 
@@ -147,7 +147,7 @@ impl Deployment {
         };
         let mark = wait_until(&format!("a mark on {}", self.url), TIMEOUT, read).await;
 
-        let line = format!("marked {}\n", format_rfc3339(mark));
+        let line = format!("marked {}\n", Timestamp::try_from(mark).unwrap());
         self.log.writer().write_all(line.as_bytes()).unwrap();
 
         assert_in_time!(
@@ -173,7 +173,7 @@ impl Deployment {
         }
 
         mark = self.wait_for_next_mark(Some(mark)).await;
-        let page_of_report = format!("of the report {}", format_rfc3339(mark));
+        let page_of_report = format!("of the report {}", Timestamp::try_from(mark).unwrap());
         let pages = self.log.read().matches(&page_of_report).count();
         assert_in_time!(
             pages == REPORT_PAGES,

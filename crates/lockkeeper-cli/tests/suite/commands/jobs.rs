@@ -5,7 +5,7 @@
 //! the command, and exit with 0.
 
 use std::process::{Command, Output, Stdio};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use lockkeeper_testkit::{Matcher, Proxy, RedisCluster, RedisFeature, RedisServer};
 use nix::sys::signal::Signal;
@@ -239,7 +239,7 @@ async fn a_stop_signal_ends_the_wait_for_the_record() {
 
 /// The options of a daily job that was due this many seconds ago, and that time as the CLI prints it.
 fn daily_job(seconds_ago: u64) -> ([String; 2], String) {
-    let due = humantime::format_rfc3339_seconds(SystemTime::now() - Duration::from_secs(seconds_ago)).to_string();
+    let due = format!("{:.0}", jiff::Timestamp::now() - Duration::from_secs(seconds_ago));
     let fields: Vec<_> = due.trim_end_matches('Z').rsplit([':', 'T']).take(3).collect();
     let schedule = format!("--once-per={} * * *", fields.join(" "));
     ([schedule, "--time-zone=UTC".to_owned()], due)

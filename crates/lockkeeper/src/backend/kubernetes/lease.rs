@@ -9,8 +9,9 @@
 //! A write replaces the whole object. So each change here starts from a copy of the JSON that was read, which keeps the
 //! labels, annotations and owner references that others have set.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
+use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
 use crate::base::name::Name;
@@ -33,9 +34,6 @@ const PROCESS: &str = "lockkeeper/process";
 const REVOKED_VERSION: &str = "lockkeeper/revoked-version";
 
 const MAX_NAME_BYTES: usize = 253;
-
-/// The last Unix time that a Lease can store, which is the end of the year 9999.
-const MAX_TIME: Duration = Duration::from_secs(253_402_300_799);
 
 /// Checks that a name is valid for a Lease. A valid name needs no escaping in a URL.
 pub(crate) fn check_name(name: &Name) -> Result<(), InputError> {
@@ -197,7 +195,7 @@ impl LeaseObject {
     /// 3. The candidate takes over one duration after 10.1 s, which is before the holder's deadline.
     pub(super) fn renewed(&self, duration: Duration, now: Duration) -> LeaseWrite {
         let previous = self.json["spec"]["renewTime"].as_str();
-        let previous = previous.and_then(|text| humantime::parse_rfc3339(text).ok()?.duration_since(UNIX_EPOCH).ok());
+        let previous = previous.and_then(|text| Duration::try_from(text.parse::<Timestamp>().ok()?.as_duration()).ok());
         let next_second = Duration::from_secs(previous.unwrap_or_default().as_secs() + 1);
 
         let mut write = LeaseWrite(self.json.clone());
@@ -301,6 +299,6 @@ fn whole_seconds(duration: Duration) -> Value {
 
 /// Formats a Unix time with exactly six decimals, as the server requires.
 fn timestamp(unix_time: Duration) -> Value {
-    let time = UNIX_EPOCH + unix_time.min(MAX_TIME);
-    humantime::format_rfc3339_micros(time).to_string().into()
+    let time = Timestamp::UNIX_EPOCH.checked_add(unix_time).unwrap_or(Timestamp::MAX);
+    format!("{time:.6}").into()
 }

@@ -3,7 +3,11 @@
 use super::*;
 
 fn utc(text: &str) -> SystemTime {
-    humantime::parse_rfc3339_weak(text).unwrap()
+    format!("{}Z", text.trim_end_matches('Z'))
+        .parse::<jiff::Timestamp>()
+        .unwrap()
+        .try_into()
+        .unwrap()
 }
 
 /// A call counts for the next time if it is early by at most a second, and by at most a tenth of the gap between times.

@@ -43,7 +43,7 @@ impl Service {
     fn repeat(&self, job: Job, length: Duration, result: Result<(), &'static str>) -> Loop {
         let starts = Arc::clone(&self.starts);
         spawn(job.repeat(async move |run| {
-            let due = humantime::format_rfc3339(run.due()).to_string();
+            let due = jiff::Timestamp::try_from(run.due()).unwrap().to_string();
             let hours_and_minutes = &due[11..16];
             starts.lock().unwrap().push(hours_and_minutes.to_owned());
             sleep(length).await;
