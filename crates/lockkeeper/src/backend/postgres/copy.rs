@@ -142,16 +142,17 @@ async fn begin_copy(connection: &PostgresConnection) -> Result<SystemTime, StepE
 
     connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
 
-    // The settings guard against three things:
+    // The settings guard against two things:
     //
     // - A row policy could hide a holder's row, and its lock would look free. `row_security = off` makes the copy fail
     //   in that case. It does not bypass the policy.
     // - A frozen client could leave the transaction open. The idle timeout ends it.
-    // - A locked table could block the copy. `lock_timeout` ends that wait.
+    //
+    // The `lock_timeout` that `query` sets lasts for the whole transaction.
     //
     // The query returns the server's time in microseconds, from which the remaining times and ages are computed.
     let start = "SET LOCAL row_security = off; SET LOCAL idle_in_transaction_session_timeout = '10s'; \
-        SET LOCAL lock_timeout = '1500ms'; SELECT (date_part('epoch', now()) * 1000000)::int8";
+        SELECT (date_part('epoch', now()) * 1000000)::int8";
     Ok(UNIX_EPOCH + Duration::from_micros(connection.query(start).await?))
 }
 

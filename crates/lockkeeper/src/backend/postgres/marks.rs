@@ -2,10 +2,13 @@
 //!
 //! The procedure of schema version 1 takes only one mark, and many roles may not upgrade the schema. So this is a plain
 //! `INSERT`. It needs no procedure, because it reads nothing, locks no slot, and works at any isolation level.
+//!
+//! The server locks the table as soon as it parses the `INSERT`, so an earlier statement of the same transaction must
+//! set `lock_timeout`. Behind a pooler, only statements without parameters can be sent together.
 
 use std::time::Duration;
 
-use tokio_postgres::types::Type;
+use postgres_protocol::escape::escape_literal;
 
 use super::pool::random_id;
 use super::procedure::ProcedureCall;
@@ -30,26 +33,24 @@ impl MarkRow {
 }
 
 pub(super) fn add_marks(marks: Vec<MarkRow>) -> ProcedureCall {
-    let ids: Vec<_> = marks.iter().map(|_| random_id()).collect();
-    let starts: Vec<_> = marks.iter().map(|mark| mark.start).collect();
-    let seconds: Vec<_> = marks.iter().map(|mark| mark.ttl.as_secs_f64()).collect();
-    let names: Vec<_> = marks.into_iter().map(|mark| mark.name).collect();
+    let row = |MarkRow { name, start, ttl }| {
+        format!(
+            "({}, {}, {start}, {})",
+            random_id(),
+            escape_literal(&name),
+            ttl.as_secs_f64()
+        )
+    };
+    let rows: Vec<_> = marks.into_iter().map(row).collect();
 
-    ProcedureCall::of_statement(statement)
-        .with(ids, Type::INT8_ARRAY)
-        .with(names, Type::TEXT_ARRAY)
-        .with(starts, Type::INT8_ARRAY)
-        .with(seconds, Type::FLOAT8_ARRAY)
+    ProcedureCall::after_enter(statement, rows.join(", "))
 }
 
-fn statement(schema: &str) -> String {
+fn statement(schema: &str, rows: &str) -> String {
     format!(
         "INSERT INTO {schema}.entry (session, id, owner, name, role, is_shared, position, expires_at) \
          SELECT {schema}.no_session(), id, name, name, 'mark', false, start, \
-             pg_catalog.clock_timestamp() OPERATOR(pg_catalog.+) pg_catalog.make_interval(secs => seconds) \
-         FROM pg_catalog.concat({schema}.enter($1), {schema}.flush_at_commit()) AS settings, \
-             ROWS FROM (pg_catalog.unnest($2), pg_catalog.unnest($3), pg_catalog.unnest($4), pg_catalog.unnest($5)) \
-             AS mark (id, name, start, seconds) \
-         RETURNING NULL::pg_catalog.text"
+             clock_timestamp() + make_interval(secs => seconds) \
+         FROM {schema}.flush_at_commit(), (VALUES {rows}) AS mark (id, name, start, seconds)"
     )
 }

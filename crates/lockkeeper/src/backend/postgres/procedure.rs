@@ -4,8 +4,7 @@
 //! as `heartbeat` or `list`, and a JSON request. `add_v1` and `remove_v1` are faster special cases (see
 //! `transaction/typed.rs`). All reply with JSON.
 //!
-//! A few requests are plain statements, because version 1 of the schema has no step for them. Each is parsed before
-//! `enter` sets the search path, so it must qualify every name and operator.
+//! A few requests are plain statements, because version 1 of the schema has no step for them.
 
 use tokio_postgres::types::{ToSql, Type};
 
@@ -22,7 +21,13 @@ enum Statement {
     /// The procedure with this name. Its last parameter is `INOUT`, and returns the reply.
     Call(&'static str),
     /// The function makes the text from the quoted name of the schema.
+    ///
+    /// It is parsed before `enter` sets the search path and `lock_timeout`. So it must qualify every name and operator,
+    /// and must name no table.
     Plain(fn(&str) -> String),
+    /// The function makes the text from the quoted name of the schema, and these literals. It follows `enter` as a
+    /// statement of its own, so it can take no parameters.
+    AfterEnter(fn(&str, &str) -> String, String),
 }
 
 #[derive(Debug)]
@@ -43,6 +48,11 @@ impl ProcedureCall {
     /// A statement that takes the place of a procedure. `text` gets the quoted name of the schema.
     pub(super) fn of_statement(text: fn(&str) -> String) -> Self {
         Self::of(Statement::Plain(text))
+    }
+
+    /// A statement on a table. `text` gets the quoted name of the schema, and the `literals`.
+    pub(super) fn after_enter(text: fn(&str, &str) -> String, literals: String) -> Self {
+        Self::of(Statement::AfterEnter(text, literals))
     }
 
     fn of(statement: Statement) -> Self {
@@ -87,12 +97,20 @@ impl ProcedureCall {
                 .map(|(value, its_type)| (&**value as _, its_type.clone())),
         );
         let schema = &connection.config.quoted_schema;
-        let statement = match self.statement {
+        let statement = match &self.statement {
             Statement::Call(procedure) => {
                 let places: String = (1..=values.len()).map(|number| format!("${number}, ")).collect();
                 format!("CALL {schema}.{procedure}({places}NULL)")
             }
             Statement::Plain(text) => format!("{ON_PRIMARY} {}", text(schema)),
+            Statement::AfterEnter(text, literals) => {
+                let route = flush_lock.map_or_else(|| "NULL".to_owned(), |key| format!("'{key}'"));
+                let enter = format!("{ON_PRIMARY} SELECT {schema}.enter({route}::pg_catalog.int8)");
+                connection
+                    .commit(&format!("{enter}; {}", text(schema, literals)))
+                    .await?;
+                return Ok("null".to_owned());
+            }
         };
 
         let reply = connection.call(&statement, &values).await?;

@@ -13,6 +13,7 @@ mod failover;
 mod fence;
 mod installing;
 mod jobs;
+mod locked_tables;
 mod logical_replication;
 mod looking;
 mod pgpool;
