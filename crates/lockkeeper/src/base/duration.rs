@@ -9,6 +9,9 @@ use crate::error::{Error, InvalidInput};
 /// The units that have no fixed length.
 const CALENDAR_UNITS: [&str; 8] = ["M", "month", "months", "y", "yr", "yrs", "year", "years"];
 
+/// The most that `jiff` reads. A script may print more.
+const MAX_DECIMALS: usize = 9;
+
 const EXAMPLES: &str = "durations look like 250ms, 10s, 5m, 1h30m or 0";
 
 /// Reads a duration such as `250ms`, `10s`, `5m`, `1h30m`, `7d` or `0`, for a lease or a wait in your configuration.
@@ -60,9 +63,13 @@ fn term(number: &str, unit: &str) -> Result<Duration, String> {
         return Err("months (M) and years vary in length; write minutes as in 5m, and days as in 30d".to_owned());
     }
 
-    let number: String = number.split_whitespace().collect();
-    if number.is_empty() || !number.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
+    let mut number: String = number.split_whitespace().collect();
+    if !number.replacen('.', "", 1).bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(format!("expected a number and a unit ({EXAMPLES})"));
+    }
+
+    if let Some(point) = number.find('.') {
+        number.truncate(point + 1 + MAX_DECIMALS);
     }
 
     // For `jiff`, days and weeks depend on a calendar.
@@ -107,6 +114,7 @@ mod tests {
             ("30s 1m", 90_000),
             ("1m1m", 120_000),
             ("1.5h30m", 7_200_000),
+            ("1.500000000000s", 1_500),
             ("0.5d", 43_200_000),
             ("1.5 weeks", 907_200_000),
             (" 1 000 msec ", 1_000),
