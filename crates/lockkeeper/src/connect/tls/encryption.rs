@@ -11,13 +11,14 @@ use std::time::Duration;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{AlertDescription, CertificateError, ClientConfig, NamedGroup, RootCertStore};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
 use super::resumption::TlsMaterial;
-use super::verifier::ServerVerifier;
+use super::verifier::{ServerVerifier, public_key_of};
 use super::{CertificateCheck, ClientIdentity, PemSource, TlsSettings};
 use crate::base::file::{read_small_file, tidy_pem};
 use crate::connect::ServerStream;
@@ -122,7 +123,7 @@ impl TlsSettings {
             roots,
             algorithms: provider.signature_verification_algorithms,
         };
-        let builder = ClientConfig::builder_with_provider(provider)
+        let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(|_| invalid("the process's rustls provider supports neither TLS 1.2 nor TLS 1.3"))?
             // rustls requires `dangerous` for any custom verifier. `verifier.rs` says how ours differs.
@@ -130,12 +131,10 @@ impl TlsSettings {
             .with_custom_certificate_verifier(Arc::new(verifier));
 
         let mut config = match self.identity.as_ref().zip(material.identity.as_ref()) {
-            Some((ClientIdentity { certificate, .. }, (chain, key))) => {
-                let config = builder.with_client_auth_cert(chain.clone(), key.clone_key());
-                config.map_err(|error| {
-                    let advice = version_advice(&error, "extendedKeyUsage=clientAuth");
-                    unusable(certificate, &advice.unwrap_or_else(|| error.to_string()))
-                })?
+            // `with_client_auth_cert` would reject X.509 version 1, which MicroK8s issues.
+            Some((files, (chain, key))) => {
+                let identity = certified_key(files, chain, key, &provider)?;
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))
             }
             None => builder.with_no_client_auth(),
         };
@@ -148,7 +147,10 @@ impl TlsSettings {
     pub(crate) fn cause(&self, server: &str, error: &io::Error) -> Option<Cause> {
         let error = error.get_ref()?.downcast_ref()?;
         let fault = classify(error);
-        if let Some(advice) = version_advice(error, "subjectAltName=DNS:HOST") {
+        // rustls has no variant for this error. OpenSSL may write version 1 if a certificate has no extensions.
+        if error.to_string().contains("UnsupportedCertVersion") {
+            let advice = "the certificate has X.509 version 1; to sign it again as version 3, add `-extfile FILE` to \
+                          `openssl x509 -req`, where FILE has the line subjectAltName=DNS:HOST";
             return Some(Cause::Tls(fault, format!("{server}: {advice}")));
         }
 
@@ -234,26 +236,42 @@ fn damaged(source: &PemSource, index: usize) -> Error {
 }
 
 fn private_key(source: &PemSource) -> Result<PrivateKeyDer<'static>, Error> {
+    let text = read(source)?;
     // The parser's error is dropped, because its message may quote the private key.
-    PrivateKeyDer::from_pem_slice(&read(source)?).map_err(|_| unusable(source, "no private key in PEM format"))
+    PrivateKeyDer::from_pem_slice(&text).map_err(|_| {
+        if String::from_utf8_lossy(&text).contains("ENCRYPTED") {
+            unusable(source, "its private key is encrypted; save it without a passphrase")
+        } else {
+            unusable(source, "no private key in PEM format")
+        }
+    })
+}
+
+/// Pairs the client's certificates with its key, and checks that they belong together.
+fn certified_key(
+    files: &ClientIdentity,
+    chain: &[CertificateDer<'static>],
+    key: &PrivateKeyDer<'static>,
+    provider: &CryptoProvider,
+) -> Result<CertifiedKey, Error> {
+    let own = chain.first();
+    let own = own.ok_or_else(|| unusable(&files.certificate, "no certificate in PEM format"))?;
+    let certified = public_key_of(own).ok_or_else(|| damaged(&files.certificate, 0))?;
+
+    let key = provider.key_provider.load_private_key(key.clone_key());
+    let key = key.map_err(|_| unusable(&files.key, "its private key is damaged or of an unsupported type"))?;
+    if key.public_key().is_some_and(|public| public != certified) {
+        let problem = format!(
+            "its key does not belong to the first certificate in {:?}",
+            files.certificate
+        );
+        return Err(unusable(&files.key, &problem));
+    }
+    Ok(CertifiedKey::new(chain.to_vec(), key))
 }
 
 fn unusable(source: &PemSource, problem: &str) -> Error {
     invalid(format!("{source:?} cannot be used: {problem}"))
-}
-
-/// Returns advice if the error is about a certificate of X.509 version 1, which rustls does not accept.
-///
-/// OpenSSL may write version 1 if a certificate has no extensions. So the advice is to sign it again with `extension`,
-/// a line of OpenSSL's configuration that suits this certificate. Any extension makes OpenSSL write version 3.
-fn version_advice(error: &rustls::Error, extension: &str) -> Option<String> {
-    // rustls has no variant for this error.
-    error.to_string().contains("UnsupportedCertVersion").then(|| {
-        format!(
-            "the certificate has X.509 version 1; to sign it again as version 3, add `-extfile FILE` to \
-             `openssl x509 -req`, where FILE has the line {extension}"
-        )
-    })
 }
 
 fn classify(error: &rustls::Error) -> TlsFault {

@@ -11,7 +11,7 @@ use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_na
 use rustls::crypto::{
     WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature, verify_tls13_signature_with_raw_key,
 };
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use x509_cert::Certificate;
@@ -97,8 +97,7 @@ impl ServerVerifier {
     /// Verifies a handshake signature with just the certificate's public key, as a fallback.
     ///
     /// The commands in PostgreSQL's manual create certificates of X.509 version 1. Rustls cannot parse such a
-    /// certificate from a server, so its usual check of the signature fails. This function extracts the key with
-    /// another parser.
+    /// certificate from a server, so its usual check of the signature fails.
     ///
     /// Rustls can check a signature with a bare key only by the rules of TLS 1.3, so those serve for TLS 1.2 too.
     fn verify_by_key(
@@ -107,10 +106,18 @@ impl ServerVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Option<HandshakeSignatureValid> {
-        let contents = Certificate::from_der(certificate).ok()?.tbs_certificate;
-        let key = contents.subject_public_key_info.to_der().ok()?;
-        verify_tls13_signature_with_raw_key(message, &key.into(), signature, &self.algorithms).ok()
+        let key = public_key_of(certificate)?;
+        verify_tls13_signature_with_raw_key(message, &key, signature, &self.algorithms).ok()
     }
+}
+
+/// Extracts a certificate's public key. X.509 version 1 needs another parser than that of rustls.
+pub(super) fn public_key_of(certificate: &CertificateDer<'_>) -> Option<SubjectPublicKeyInfoDer<'static>> {
+    if let Ok(parsed) = ParsedCertificate::try_from(certificate) {
+        return Some(parsed.subject_public_key_info());
+    }
+    let contents = Certificate::from_der(certificate).ok()?.tbs_certificate;
+    Some(contents.subject_public_key_info.to_der().ok()?.into())
 }
 
 fn check_dates(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), CertificateError> {

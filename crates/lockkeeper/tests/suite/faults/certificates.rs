@@ -2,13 +2,16 @@
 
 use std::any::Any;
 use std::assert_matches;
-use std::fs::read_to_string;
+use std::fs::{self, read_to_string};
 use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
 use lockkeeper::{Error, Keeper};
-use lockkeeper_testkit::{Authority, Ensemble, Identity, Need, PostgresServer, RedisServer, Store, needs};
+use lockkeeper_testkit::{
+    Authority, Ensemble, Identity, Need, PostgresServer, RedisServer, Store, free_address, needs, shell_quoted,
+};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -127,46 +130,81 @@ async fn a_certificate_with_only_a_common_name_gets_advice() {
     }
 }
 
-/// Before version 3.2, OpenSSL signs certificates of X.509 version 1 by default.
-#[test(stores, multi_thread)]
-async fn the_advice_for_a_client_certificate_of_version_1_works() {
+/// A client with a new key of the type `key`, and a certificate of X.509 version 1 that `issuer` has signed.
+fn client_of_version_1(issuer: &Identity, key: &str) -> Identity {
+    let client = Identity::self_signed(&[]);
+    let (ca, ca_key) = (shell_quoted(issuer.certificate()), shell_quoted(issuer.key()));
+    let sign = format!(r#"-in request -CA {ca} -CAkey {ca_key} -text -out "$CERT""#);
+
+    // OpenSSL 3.2 has added `-x509v1`. Before that, version 1 was the default.
+    let script = format!(
+        r#"openssl req -new -nodes -newkey {key} -keyout "$KEY" -subj /CN=shop -out request
+        openssl req -x509v1 -config /dev/null {sign} || openssl x509 -req -CAcreateserial {sign}"#
+    );
+    run_script(&client, &script);
+    assert!(read_to_string(client.certificate()).unwrap().contains("Version: 1"));
+    client
+}
+
+/// MicroK8s issues such certificates.
+#[test(stores = ["TLSv1.2", "TLSv1.3"], multi_thread)]
+async fn a_client_certificate_of_version_1_logs_in(protocol: &'static str) {
     needs!(Need::OpenSsl);
     needs!(Need::Tls);
     let issuer = self_signed(WITH_ALT_NAME);
     let authority = Authority::new();
-    let client = Identity::self_signed(&[]);
-
-    // The issuer signs the client's certificate, without any extension.
-    let ca = issuer.certificate().display();
-    let ca_key = issuer.key().display();
-    let sign = format!("openssl x509 -req -in request -CA {ca} -CAkey {ca_key} -set_serial 1 -text -out $CERT");
-    let request = "openssl req -new -key $KEY -subj /CN=shop -out request";
-    run_script(&client, &format!("{request}; {sign}"));
-
-    // The server accepts the client certificates of the issuer.
-    std::fs::copy(issuer.certificate(), authority.file()).unwrap();
-    let server = RedisServer::builder().tls(&issuer, &authority).start();
-    let url = format!(
-        "rediss://{}?connect-timeout=20s&{}",
-        server.tls_address(),
-        client.parameters()
-    );
+    fs::copy(issuer.certificate(), authority.file()).unwrap();
+    let builder = RedisServer::builder().config("tls-protocols", protocol);
+    let server = builder.tls(&issuer, &authority).start();
+    let url = format!("rediss://{}?connect-timeout=20s", server.tls_address());
     let url = trusting(&url, &issuer, "store.test");
 
-    // Only an older OpenSSL has made version 1. The test then follows the error's advice, and signs again.
-    if read_to_string(client.certificate()).unwrap().contains("Version: 1") {
-        let message = Keeper::connect(&url).await.unwrap_err().to_string();
-        assert!(
-            message.contains("version 1") && message.contains("-extfile"),
-            "{message}"
-        );
-
-        // The message ends with the line that the extension file needs.
-        let line = message.split(' ').next_back().unwrap();
-        run_script(&client, &format!("echo {line} >FILE; {sign} -extfile FILE"));
+    for key in ["rsa:2048", "ec -pkeyopt ec_paramgen_curve:P-256", "ed25519"] {
+        let client = client_of_version_1(&issuer, key);
+        lock_at(&format!("{url}&{}", client.parameters())).await.expect(key);
     }
 
-    lock_at(&url).await.unwrap();
+    // The server does check the certificate.
+    let stranger = client_of_version_1(&self_signed(""), "ed25519");
+    lock_at(&format!("{url}&{}", stranger.parameters())).await.unwrap_err();
+}
+
+#[test(wire = [1, 3])]
+async fn an_unusable_client_certificate_or_key_is_named_with_its_cause(version: u8) {
+    needs!(Need::OpenSsl);
+    let issuer = self_signed("");
+    let encrypt = r#"-in "$KEY" -aes128 -passout pass:hunter2 -out new; mv new "$KEY""#;
+    let garbage = |label| format!("printf '%s\\n' '-----BEGIN {label}-----' AAAA '-----END {label}-----'");
+    let new_key = |options| format!(r#"openssl genpkey -algorithm {options} -out "$KEY""#);
+    let [certificate, key]: [fn(&Identity) -> &Path; 2] = [Identity::certificate, Identity::key];
+
+    for (damage, file, cause) in [
+        (r#": >"$CERT""#.to_owned(), certificate, "no certificate"),
+        (r#"cp "$KEY" "$CERT""#.to_owned(), certificate, "no certificate"),
+        (garbage("CERTIFICATE") + r#" >"$CERT""#, certificate, "damaged"),
+        (r#": >"$KEY""#.to_owned(), key, "no private key"),
+        (garbage("PRIVATE KEY") + r#" >"$KEY""#, key, "damaged"),
+        (format!("openssl pkey {encrypt}"), key, "encrypted"),
+        (format!("openssl ec {encrypt}"), key, "encrypted"),
+        (new_key("ec -pkeyopt ec_paramgen_curve:P-256"), key, "does not belong"),
+        (new_key("ed25519"), key, "does not belong"),
+        (new_key("ed448"), key, "unsupported"),
+    ] {
+        let client = match version {
+            1 => client_of_version_1(&issuer, "ec -pkeyopt ec_paramgen_curve:P-256"),
+            _ => Authority::new().issue(&["shop"]),
+        };
+        run_script(&client, &damage);
+
+        let error = Keeper::connect_lazy(&format!("rediss://{}?{}", free_address(), client.parameters()));
+
+        let message = error.expect_err(&damage).to_string();
+        let named = format!("{} cannot be used", file(&client).display());
+        assert!(
+            message.contains(&named) && message.contains(cause),
+            "{damage}: {message}"
+        );
+    }
 }
 
 /// Starts a server that presents the certificate of `victim`, but signs its handshakes with another key.
