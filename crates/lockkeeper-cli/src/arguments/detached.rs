@@ -1,4 +1,4 @@
-//! The options of `acquire`, `extend` and `release`, which keep a mutex between the steps of a script.
+//! The options of `acquire`, `extend` and `release`, which keep a mutex between the jobs of a pipeline.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,6 +17,9 @@ pub(super) const HOLD_VARIABLE: &str = "LOCKKEEPER_HOLD";
 
 /// The notes on `acquire` in its help and in the manual.
 pub const ACQUIRE_NOTES: &str = "\
+acquire is for steps that are separate jobs. In one script, put all steps under one run, which keeps the lock until a \
+stopped step has exited.
+
 The lock stays held for its time after lockkeeper has exited, and nothing renews it. extend, release and run --resume \
 take the printed text in LOCKKEEPER_HOLD or from --hold-file, on any machine. They exit with 79 if the hold has ended. \
 The text is a secret, because whoever has it can release the lock. acquire prints it before the lock gets its whole \

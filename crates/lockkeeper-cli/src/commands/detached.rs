@@ -1,4 +1,4 @@
-//! `lockkeeper acquire`, `extend` and `release`, which keep a mutex between the steps of a script.
+//! `lockkeeper acquire`, `extend` and `release`, which keep a mutex between the jobs of a pipeline.
 
 use std::io::{self, IsTerminal, Write};
 use std::pin::pin;

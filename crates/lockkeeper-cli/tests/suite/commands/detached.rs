@@ -1,9 +1,7 @@
-//! `acquire`, `extend`, `release` and `run --resume`, with which the steps of a script share a lock.
+//! `acquire`, `extend`, `release` and `run --resume`, with which the jobs of a pipeline share a lock.
 
 use std::fs::{self, File};
-use std::io::Write;
-use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 
 use lockkeeper_testkit::{RedisServer, Relay};
 use nix::sys::signal::{Signal, kill};
@@ -24,60 +22,6 @@ fn acquire(server: &RedisServer, options: &[&str]) -> String {
 fn with_hold(server: &RedisServer, text: &str, words: &[&str]) -> Output {
     let mut command = lockkeeper(server);
     command.env("LOCKKEEPER_HOLD", text).args(words).output().unwrap()
-}
-
-/// Runs the README's pipeline in the server's folder, with other commands for its two steps.
-fn pipeline(server: &RedisServer, migrate: &str, deploy: &str) -> Command {
-    let readme = include_str!("../../../README.md");
-    let (_, section) = readme.split_once("## A lock for several steps").unwrap();
-    let script = section.split("```").nth(1).unwrap().trim_start_matches("bash\n");
-
-    let folder = Path::new(env!("CARGO_BIN_EXE_lockkeeper")).parent().unwrap();
-    let mut command = Command::new("bash");
-    command
-        .args(["-c", &script.replace("./migrate", migrate).replace("./deploy", deploy)])
-        .current_dir(server.folder())
-        .env(
-            "PATH",
-            format!("{}:{}", folder.display(), std::env::var("PATH").unwrap()),
-        )
-        .env("LOCKKEEPER_URL", server.url())
-        .env("PIPELINE_URL", "https://ci.example/42");
-    command
-}
-
-#[test(wire)]
-fn the_readmes_pipeline_keeps_its_lock_between_its_steps() {
-    let server = RedisServer::start();
-
-    // Each step shows that a second pipeline would be blocked.
-    let rival = "lockkeeper run --wait 0 lock:deploy -- false || [ $? = 75 ]";
-    let output = pipeline(&server, rival, rival).output().unwrap();
-
-    assert_ran(&output);
-    assert_eq!(
-        stderr(&output).matches("https://ci.example/42").count(),
-        2,
-        "{output:?}"
-    );
-    assert_eq!(show(&server, "lock:deploy")["state"], "free");
-}
-
-#[test(wire)]
-fn the_readmes_pipeline_can_be_retried_and_run_twice_in_one_folder() {
-    let server = RedisServer::start();
-    assert_eq!(code(&pipeline(&server, "exit 3", "true").output().unwrap()), 3);
-
-    // The first goes on only once the second waits for the lock.
-    let mut first = pipeline(&server, "mkdir busy; read -r", "rmdir busy");
-    let mut first = Program(first.stdin(Stdio::piped()).spawn().unwrap());
-    wait_for("the first step", || server.folder().join("busy").exists());
-    let mut second = Program(pipeline(&server, "mkdir busy", "rmdir busy").spawn().unwrap());
-    wait_for_subscriber(&server);
-    first.0.stdin.take().unwrap().write_all(b"\n").unwrap();
-
-    assert!(first.0.wait().unwrap().success() && second.0.wait().unwrap().success());
-    assert_eq!(show(&server, "lock:deploy")["state"], "free");
 }
 
 /// The reply to the first or the second transfer is lost, and the process is killed.
