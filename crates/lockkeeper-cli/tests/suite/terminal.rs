@@ -17,6 +17,7 @@ use crate::commands::fixture::Program;
 pub(crate) struct Terminal {
     /// Kept open, so that the thread that reads the output ends only when this is dropped.
     device: File,
+    keyboard: File,
     output: Arc<Mutex<Vec<u8>>>,
 }
 
@@ -42,23 +43,35 @@ impl Terminal {
         let output = Arc::new(Mutex::new(Vec::new()));
         let printed = Arc::clone(&output);
         let mut screen = File::from(master);
+        let keyboard = screen.try_clone().expect("the terminal");
         std::thread::spawn(move || {
             let mut part = [0; 4_096];
             while let Ok(count @ 1..) = screen.read(&mut part) {
                 printed.lock().expect("no panic").extend(&part[..count]);
             }
         });
-        Self { device, output }
+        Self {
+            device,
+            keyboard,
+            output,
+        }
+    }
+
+    /// The terminal as a process's input or output.
+    pub(crate) fn device(&self) -> File {
+        self.device.try_clone().expect("the terminal")
+    }
+
+    /// What is written to this counts as typed.
+    pub(crate) fn keyboard(&self) -> &File {
+        &self.keyboard
     }
 
     /// Starts the CLI on this terminal, without colours.
     pub(crate) fn start(&self, url: &str, words: &[&str]) -> Program {
         let mut command = lockkeeper(url);
         command.args(words).envs([("TERM", "xterm"), ("NO_COLOR", "1")]);
-        command
-            .stdin(Stdio::null())
-            .stdout(self.device.try_clone().expect("the terminal"))
-            .stderr(self.device.try_clone().expect("the terminal"));
+        command.stdin(Stdio::null()).stdout(self.device()).stderr(self.device());
         Program(command.spawn().expect("the CLI"))
     }
 

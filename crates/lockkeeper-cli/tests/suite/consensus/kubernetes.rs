@@ -1,9 +1,7 @@
 //! The CLI on a real Kubernetes API server.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::time::Instant;
-use std::{env, fs, io};
+use std::{env, fs};
 
 use lockkeeper_testkit::{KubernetesCluster, Process, free_address};
 use serde_json::{Value, json};
@@ -200,7 +198,7 @@ async fn a_killed_or_frozen_leader_is_replaced_after_its_command_has_ended() {
 }
 
 /// Writes a kubeconfig with the context `a`, whose server does not exist.
-fn write_kubeconfig(folder: &TempDir, user: &Value) -> PathBuf {
+pub(super) fn write_kubeconfig(folder: &TempDir, user: &Value) -> PathBuf {
     let kubeconfig = json!({
         "contexts": [{ "name": "a", "context": { "cluster": "a", "user": "a" } }],
         "clusters": [{ "name": "a", "cluster": { "server": format!("https://{}", free_address()) } }],
@@ -224,27 +222,4 @@ fn an_unreachable_server_behind_a_proxy_points_to_kubectl_proxy() {
 
     assert_eq!(output.status.code(), Some(exit::UNREACHABLE));
     assert_contains(&text(&output.stderr), "`kubectl proxy`");
-}
-
-#[test(timed = [false, true])]
-async fn a_login_program_does_not_outlive_elect(is_killed: bool) {
-    let folder = TempDir::new().unwrap();
-    let pipe = folder.path().join("pipe");
-    assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
-    let exec = json!({ "command": "sh", "args": ["-c", r#"sleep 1; sleep 100 >"$0"; true"#, pipe] });
-    let mut command = lockkeeper("kubernetes://?context=a");
-    command.env("KUBECONFIG", write_kubeconfig(&folder, &json!({ "exec": exec })));
-    command.args(["elect", "janitor", "--", "true"]);
-    let mut elect = Process::from_command(command).unwrap();
-    let mut of_program = fs::File::open(pipe).unwrap();
-    let began = Instant::now();
-
-    if is_killed {
-        elect.kill().unwrap();
-    } else {
-        elect.terminate();
-    }
-
-    io::copy(&mut of_program, &mut io::sink()).unwrap();
-    assert!(began.elapsed() < TIMEOUT);
 }

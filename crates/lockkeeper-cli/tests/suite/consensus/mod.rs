@@ -10,6 +10,7 @@ mod doctor;
 mod inspecting;
 mod jobs;
 mod kubernetes;
+mod login;
 mod manifests;
 mod postgres;
 mod running;

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::program::LoginFailure::{self, Failed, Unusable};
-use super::program::{not_started, run};
+use super::program::{LoginGroup, not_started, run};
 use crate::base::lock;
 use crate::engine::{Cause, StepError};
 use crate::error::{InputError, InvalidInput};
@@ -91,7 +91,8 @@ impl fmt::Debug for LoginProgram {
 fn start(exec: ExecConfig) -> LoginRun {
     let (sender, result) = oneshot::channel();
     let thread = thread::Builder::new().name("lockkeeper-login".to_owned());
-    let started = thread.spawn(move || drop(sender.send(run(&exec, LOGIN_TIMEOUT))));
+    let group = LoginGroup::for_this_process();
+    let started = thread.spawn(move || drop(sender.send(run(&exec, group, LOGIN_TIMEOUT))));
 
     let login = async move {
         started.map_err(|error| not_started(&error))?;

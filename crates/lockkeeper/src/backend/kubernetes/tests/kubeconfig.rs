@@ -1,5 +1,6 @@
 //! The contexts of a kubeconfig. The CLI's tests cover how its files are found.
 
+use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -16,7 +17,7 @@ use tempfile::TempDir;
 use crate::backend::kubernetes::config::KubernetesConfig;
 use crate::backend::kubernetes::http::HttpTransport;
 use crate::backend::kubernetes::kubeconfig::context_in;
-use crate::backend::kubernetes::program;
+use crate::backend::kubernetes::program::{self, LoginGroup};
 use crate::backend::kubernetes::transport::{ApiRequest, ApiTraffic, ApiTransport};
 use crate::connect::TlsSettings;
 use crate::connect::url::ServerUrl;
@@ -96,7 +97,7 @@ impl TokenPrinter {
 
     /// The user whose program runs `first` before it prints.
     fn user(&self, first: &str) -> Value {
-        let script = format!(r#"cd "$0" || exit; echo >>runs; {first}; cat credential"#);
+        let script = format!(r#"exec 2>/dev/null; cd "$0" || exit; echo >>runs; {first}; cat credential"#);
         user_with_script(&script, self.0.path())
     }
 
@@ -232,6 +233,68 @@ async fn a_login_program_gets_its_variables_and_the_request() {
     assert_eq!(parse_user(&user).current_token().await.unwrap().unwrap(), "staging");
 }
 
+#[test]
+async fn a_login_program_may_print_json_or_yaml() {
+    for printed in [
+        "kind: ExecCredential\nspec: {}\nstatus:\n  expirationTimestamp: '2999-01-01T00:00:00Z'\n  token: k8s.a/b\n",
+        "---\r\n# a comment\r\nstatus: {token: 'k8s.a/b'}\r\n",
+        "{\n\t\"status\": {\n\t\t\"token\":\t\"k8s.a/b\"\n\t}\n}\n",
+        r#"{"spec":{"name":"\ud83d\ude00"},"status":{"token":"k8s.a\/\u0062"}}"#,
+    ] {
+        let user = user_with_script(r#"printf %s "$0""#, Path::new(printed));
+
+        let token = parse_user(&user).current_token().await;
+
+        assert_eq!(token.expect(printed).unwrap(), "k8s.a/b");
+    }
+}
+
+#[test]
+async fn the_path_in_a_kubeconfig_is_only_passed_on() {
+    let folder = TempDir::new().unwrap();
+    for impostor in ["sh", "lockkeeper-absent"] {
+        symlink("/usr/bin/false", folder.path().join(impostor)).unwrap();
+    }
+
+    for path in [folder.path().to_str().unwrap(), "/nonexistent", ""] {
+        let mut user = user_with_script(r#"echo "{\"status\": {\"token\": \"in $PATH\"}}""#, Path::new("login"));
+        user["exec"]["env"] = json!([{ "name": "PATH", "value": path }]);
+        let token = parse_user(&user).current_token().await;
+        assert_eq!(token.unwrap().unwrap(), format!("in {path}"));
+
+        user["exec"]["command"] = "lockkeeper-absent".into();
+        let error = parse_user(&user).current_token().await.unwrap_err();
+        assert!(format!("{error:?}").contains("is it installed"), "{error:?}");
+    }
+}
+
+#[test]
+async fn a_missing_login_program_shows_its_install_hint() {
+    for command in ["lockkeeper-absent", "/nonexistent/login", "/etc/passwd", ""] {
+        let user = json!({ "exec": { "command": command, "installHint": "Run:\nbrew install login\n" } });
+
+        let error = parse_user(&user).current_token().await.unwrap_err();
+
+        assert!(format!("{error:?}").contains("Run: brew install login"), "{error:?}");
+        assert!(!error.is_transient(), "{error:?}");
+    }
+}
+
+/// The browser keeps the program's standard error, and waits for the test on a named pipe.
+#[test(model = [LoginGroup::Own, LoginGroup::Shared])]
+fn a_browser_that_a_login_program_has_started_is_neither_awaited_nor_ended(group: LoginGroup) {
+    let folder = TempDir::new().unwrap();
+    let pipe = folder.path().join("pipe");
+    assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    let script = r#"(echo alive >"$0") >/dev/null & echo '{"status": {"token": "ours"}}'"#;
+    let exec = serde_json::from_value(user_with_script(script, &pipe)["exec"].clone()).unwrap();
+
+    let token = program::run(&exec, group, Duration::from_secs(20));
+
+    assert_eq!(token.unwrap(), "ours");
+    assert_eq!(fs::read(pipe).unwrap(), b"alive\n");
+}
+
 /// The program's child keeps a pipe open, so its end shows.
 #[test(timed)]
 fn a_login_program_that_hangs_is_ended_with_its_children() {
@@ -243,7 +306,7 @@ fn a_login_program_that_hangs_is_ended_with_its_children() {
     let reader = thread::spawn(move || fs::read(pipe).unwrap());
     let began = Instant::now();
 
-    let failure = program::run(&exec, Duration::from_secs(2)).unwrap_err();
+    let failure = program::run(&exec, LoginGroup::Own, Duration::from_secs(2)).unwrap_err();
 
     assert!(format!("{failure:?}").contains("run `kubectl` once"), "{failure:?}");
     reader.join().unwrap();
@@ -335,12 +398,10 @@ async fn a_failed_login_names_its_cause_without_the_programs_output() {
             "is it installed",
             false,
         ),
-        (
-            script("echo hunter2; echo log in first >&2; exit 3"),
-            "3: log in first",
-            true,
-        ),
+        (script("echo hunter2; exit 3"), "failed with exit status: 3", true),
         (script("echo hunter2"), "ExecCredential", true),
+        (script("echo 'status: {token: hunter2'"), "ExecCredential", true),
+        (script("true"), "ExecCredential", true),
         (script(certificate), "client certificate", false),
     ] {
         let error = parse_user(&user).current_token().await.unwrap_err();
