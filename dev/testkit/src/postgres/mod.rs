@@ -87,6 +87,12 @@ impl PostgresServer {
         SHARED.get_or_init(start).await
     }
 
+    /// One of the programs that come with the server, such as `psql`.
+    #[must_use]
+    pub fn program(name: &str) -> std::process::Command {
+        programs::program(name)
+    }
+
     async fn launch(builder: PostgresBuilder, upstream: Option<Relay>, create_data: impl FnOnce(&Path)) -> Self {
         let folder = programs::server_folder();
         let data = folder.path().join("data");

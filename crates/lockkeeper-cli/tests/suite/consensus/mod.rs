@@ -14,6 +14,7 @@ mod login;
 mod manifests;
 mod postgres;
 mod running;
+mod scripts;
 
 /// A URL on the shared server, whose names no other test uses.
 async fn fresh_url(store: SessionStore) -> String {
