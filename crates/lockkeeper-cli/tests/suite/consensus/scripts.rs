@@ -184,7 +184,7 @@ async fn a_restore_keeps_the_held_locks_however_it_ends() {
         }
 
         let code = script.wait_for_exit_code();
-        assert!(code == 0 || mishap_at.is_some());
+        assert_eq!(code == 0, mishap_at.is_none(), "{mishap_at:?}");
         assert!(!is_free(&url), "{mishap_at:?}");
     }
 
