@@ -1,7 +1,7 @@
 // The force-unlock dialog. It reads its lock by name, because the table may show other rows meanwhile.
 
 import { call } from "./api.js";
-import { at, keepingFocus, make, showError, update, withAttributes } from "./dom.js";
+import { at, keepingFocus, make, showError, withAttributes } from "./dom.js";
 import { alarmingFirst, connection, count, visibleName, who } from "./words.js";
 
 const POLL_PAUSE_MS = 1000;
@@ -10,65 +10,95 @@ const MAX_CHOICES = 200;
 // A forced unlock takes the console at most 15 seconds.
 const UNLOCK_TIMEOUT_MS = 20_000;
 
-// The latest dialog's lock, and whether its request is on its way. Replies for an earlier dialog must not change it.
+// The value of the choice that frees all holders. Every other choice has its holder's short id.
+const ALL = "";
+
+// The latest dialog: its `lock` and `holders` as they were when it opened, the `current` lock, the choices that are
+// `gone`, and whether its request is on its way. Replies for an earlier dialog must not change it.
 let dialog = null;
 const isShown = (own) => own === dialog && at("dialog").open;
 
-// Keeps the dialog up to date, because a holder may reconnect or change while the operator types the reason.
+// A holder may reconnect or leave while the operator types the reason.
 async function follow(own) {
   while (isShown(own)) {
     if (!document.hidden) {
       const found = await call(`/api/lock?${new URLSearchParams({ name: own.lock.name })}`).catch(() => null);
-      if (isShown(own) && !own.isSending) keepingFocus(() => showHolders(found ?? own.lock, found !== null), inPlaceOf);
+      if (isShown(own) && !own.isSending) refresh(found);
     }
     await new Promise((resume) => setTimeout(resume, POLL_PAUSE_MS));
   }
 }
 
-// A holder's radio button is replaced when an earlier holder leaves the list.
-const inPlaceOf = (focused) => [...at("unlock-choice").elements].find((radio) => radio.value === focused.value) ?? firstField();
-const firstField = () => at("unlock-choice").elements[0] ?? at("reason");
+// A choice that is gone stays so, because a Java thread takes the lock again under the same id.
+function refresh(found) {
+  const isLive = found !== null && found.state !== "unknown";
+  if (isLive) {
+    dialog.current = found;
+    for (const one of dialog.holders) {
+      const now = currentOf(one);
+      if (!now || (now.expired && !one.expired)) dialog.gone.add(one.owner_hash).add(ALL);
+    }
+    if (found.holders_hash !== dialog.lock.holders_hash) dialog.gone.add(ALL);
+  }
 
-function showHolders(current, isLive) {
-  const chosen = chosenHolder();
-  const hasChanged = chosen ? !current.holders.some((one) => one.owner_hash === chosen) : current.holders_hash !== dialog.lock.holders_hash;
-  dialog.lock = current;
+  keepingFocus(() => showHolders(isLive), firstField);
+  checkChoice();
+}
 
-  const holders = current.holders.toSorted((a, b) => alarmingFirst(a, b) || a.owner_hash.localeCompare(b.owner_hash));
-  const listed = holders.slice(0, MAX_CHOICES);
-  const unlisted = current.holder_count - listed.length;
-  const describe = (one) => `${who(one, true).textContent}: ${connection(isLive || one.detached ? one : { connected: null })}`;
-  const isChoice = holders.length > 1;
-  at("unlock-holders").textContent = isChoice ? `${count(current.holder_count)} holders${unlisted > 0 ? `, of whom ${count(unlisted)} are not listed here` : ""}` : listed.map(describe)[0] ?? "nobody that is listed now";
-  showChoice(isChoice ? [...listed.map((one) => [one.owner_hash, `${describe(one)} [${one.owner_hash}]`]), ["", `All ${count(current.holder_count)}, even the healthy ones`]] : []);
-  at("unlock-go").disabled = !current.can_unlock;
+const currentOf = (one) => dialog.current.holders.find((now) => now.owner_hash === one.owner_hash);
+const firstField = () => at("unlock-choice").querySelector(":enabled") ?? at("reason");
 
-  if (hasChanged && (!isChoice || chosen !== null)) {
-    at("confirmed").checked = false;
-    showError("unlock-error", "The holder has changed. Check the current one before you confirm.");
+// Only the holders of the opening are shown, so that a successor can never be chosen. None is chosen at first.
+function showHolders(isLive) {
+  const { lock, holders, gone } = dialog;
+  const state = (one) => (gone.has(one.owner_hash) ? "gone" : connection(isLive || one.detached ? currentOf(one) : { connected: null }));
+  const describe = (one) => `${who(one, true).textContent}: ${state(one)}`;
+  const unlisted = lock.holder_count - holders.length;
+  const several = `${count(lock.holder_count)} holders${unlisted > 0 ? `, of whom ${count(unlisted)} are not listed here` : ""}`;
+  at("unlock-holders").textContent = holders.length === 1 ? describe(holders[0]) : several;
+
+  const all = `All ${count(lock.holder_count)}${gone.has(ALL) ? ": they have changed" : ", even the healthy ones"}`;
+  for (const [index, radio] of [...at("unlock-choice").elements].entries()) {
+    radio.nextSibling.textContent = radio.value === ALL ? all : `${describe(holders[index])} [${radio.value}]`;
+    radio.disabled = gone.has(radio.value);
   }
 }
 
-// The short id of the chosen holder, an empty string for all, or `null` if nothing is chosen.
-const chosenHolder = () => at("unlock-choice").querySelector(":checked")?.value ?? null;
+// The operator's choice, or `null` if there is none yet.
+const chosen = () => (dialog.holders.length === 1 ? dialog.holders[0].owner_hash : at("unlock-choice").querySelector(":checked")?.value ?? null);
 
-// Shows one radio button for each value and label. None is chosen at first, and a choice stays with its value.
-function showChoice(options) {
-  const chosen = chosenHolder();
-  const wanted = at("unlock-choice").cloneNode();
-  wanted.append(...options.map(([value, label]) => make("label", "confirm", withAttributes(make("input"), { type: "radio", name: "holder", value, required: "" }), make("span", "", label))));
-  update(at("unlock-choice"), wanted);
-  for (const radio of at("unlock-choice").elements) radio.checked = radio.value === chosen;
+// Ends the operator's attempt if the choice is gone, or if none is left.
+function checkChoice() {
+  const isGone = dialog.gone.has(chosen()) || dialog.holders.every((one) => dialog.gone.has(one.owner_hash));
+  if (isGone === at("unlock-go").disabled) return;
+
+  at("unlock-go").disabled = isGone;
+  at("confirmed").checked = false;
+  const cause = chosen() ? "The chosen holder is gone, so there is nothing to free." : "The holders have changed, so they cannot all be freed.";
+  showProblem(isGone ? `${cause} Cancel to see who holds the lock now.` : "");
+}
+
+// On a small screen, the message would be below the fold or behind the buttons.
+function showProblem(words) {
+  showError("unlock-error", words);
+  if (!words) return;
+  at("unlock-error").focus();
+  at("unlock-error").scrollIntoView({ block: "center" });
 }
 
 export function openUnlockDialog(lock) {
-  dialog = { lock };
+  const holders = lock.holders.toSorted((a, b) => alarmingFirst(a, b) || a.owner_hash.localeCompare(b.owner_hash)).slice(0, MAX_CHOICES);
+  dialog = { lock, holders, current: lock, gone: new Set() };
+  const choices = holders.length > 1 ? [...holders.map((one) => one.owner_hash), ALL] : [];
+  const radio = (value) => withAttributes(make("input"), { type: "radio", name: "holder", value, required: "" });
+  at("unlock-choice").replaceChildren(...choices.map((value) => make("label", "confirm", radio(value), make("span"))));
+
   at("unlock-name").textContent = visibleName(lock.name);
   at("unlock").reset();
   setSending(false);
-  showError("unlock-error", "");
+  showProblem("");
   showError("notice", "");
-  showHolders(lock, document.body.dataset.stale === "no");
+  showHolders(document.body.dataset.stale === "no");
   at("dialog").showModal();
   firstField().focus();
   follow(dialog);
@@ -87,14 +117,15 @@ async function forceUnlock(event) {
   const name = visibleName(own.lock.name);
   const body = JSON.stringify({
     name: own.lock.name,
-    kind: own.lock.kind,
+    // A fair mutex looks like a plain one while nobody waits.
+    kind: own.current.kind,
     holders_hash: own.lock.holders_hash,
-    holder: chosenHolder() || null,
+    holder: chosen() || null,
     reason: at("reason").value,
     token: at("token").value,
     confirmed: at("confirmed").checked,
   });
-  showError("unlock-error", "");
+  showProblem("");
   setSending(true);
 
   try {
@@ -112,12 +143,12 @@ async function forceUnlock(event) {
     const message = error.cause ? `${error.message} The lock may still be freed.` : error.message;
     if (!isShown(own)) return showError("notice", `${name}: ${message}`);
     setSending(false);
-    showError("unlock-error", message);
-    at("unlock-error").focus();
+    showProblem(message);
   }
 }
 
 at("unlock").addEventListener("submit", forceUnlock);
+at("unlock-choice").addEventListener("change", () => dialog.isSending || checkChoice());
 at("unlock-cancel").addEventListener("click", () => at("dialog").close());
 at("dialog").addEventListener("cancel", (event) => dialog.isSending && event.preventDefault());
 // The browser returns the focus to the button that opened the dialog, unless its row has gone.

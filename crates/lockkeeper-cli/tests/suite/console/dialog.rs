@@ -8,10 +8,14 @@ use lockkeeper_testkit::browser::Browser;
 use lockkeeper_testkit::{Matcher, PostgresServer, Proxy, RedisServer, wait_until};
 use std::time::Duration;
 
-async fn fill_in(browser: &Browser, name: &str, reason: &str, token: &str) {
+pub(super) async fn fill_in(browser: &Browser, name: &str, reason: &str, token: &str) {
     browser.click(&format!("{} .unlock", row(name))).await;
     browser.fill("#reason", reason).await;
     browser.fill("#token", token).await;
+    // On a phone, the box may be behind the buttons.
+    browser
+        .run("document.querySelector('#confirmed').scrollIntoView()")
+        .await;
     browser.click("#confirmed").await;
 }
 
@@ -21,7 +25,7 @@ async fn fill_first_page(server: &RedisServer) {
     execute(server, &["EVAL", fill, "0", JAVA]).await;
 }
 
-async fn assert_ready_to_send(browser: &Browser) {
+pub(super) async fn assert_ready_to_send(browser: &Browser) {
     assert_eq!(browser.text("#unlock-error").await, "");
     assert_eq!(property(browser, "#confirmed", "checked").await, true);
     assert_eq!(property(browser, "#unlock-go", "disabled").await, false);
@@ -42,9 +46,7 @@ async fn it_follows_its_lock_to_another_page() {
     assert_ready_to_send(&browser).await;
 
     execute(&server, &["DEL", "report"]).await;
-    let next = holder(&server, &[], "report").await;
-    wait_for_text(&browser, "#unlock-holders", &format!("(pid {})", next.pid())).await;
-    wait_for_text(&browser, "#unlock-error", "has changed").await;
+    wait_for_text(&browser, "#unlock-error", "is gone").await;
 }
 
 #[test(long, multi_thread)]

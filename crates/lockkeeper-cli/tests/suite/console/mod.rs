@@ -22,6 +22,8 @@ mod restarts;
 mod screenshots;
 #[cfg(feature = "__browser-tests")]
 mod search;
+#[cfg(feature = "__browser-tests")]
+mod successors;
 mod takeover;
 mod undecided;
 pub(crate) mod unlock;

@@ -1,7 +1,7 @@
 //! What an operator sees and can do in the browser when things go wrong.
 
-use super::fixture::{Console, JAVA, MARKUP, TIMEOUT, execute, exists, holder, lockkeeper};
-use super::page::{DESK, is_dialog_open, open_browser, row, wait_for_text, wait_until_gone};
+use super::fixture::{Console, JAVA, MARKUP, TIMEOUT, execute, holder, lockkeeper};
+use super::page::{DESK, open_browser, property, row, wait_for_text, wait_until_gone};
 use lockkeeper::Keeper;
 use lockkeeper_testkit::browser::Browser;
 use lockkeeper_testkit::{PostgresServer, Process, RedisServer, wait_until};
@@ -177,16 +177,19 @@ async fn the_dialog_keeps_the_focus_when_holders_leave() {
         return;
     };
     browser.click(&format!("{} .unlock", row("exports"))).await;
-    browser.click("#unlock-choice label:last-child input").await;
 
-    permits.pop();
-    wait_for_text(&browser, "#unlock-holders", "2 holders").await;
-    let is_on_all = "return document.activeElement.matches('#unlock-choice label:last-child input')";
-    assert_eq!(browser.run(is_on_all).await, true);
+    // The focus begins on the first holder, without choosing it.
+    let first = property(&browser, "#unlock-choice :focus", "value").await;
+    let holders = keeper.inspect("exports").await.unwrap().holders;
+    let first = holders.iter().find(|holder| first == holder.owner_hash()).unwrap();
+    keeper.force_unlock_holder("exports", &first.owner).await.unwrap();
+    wait_for_text(&browser, "#unlock-choice label", ": gone").await;
+    let is_on_second = "return document.activeElement.matches('#unlock-choice label:nth-child(2) input')";
+    assert_eq!(browser.run(is_on_second).await, true);
 
-    permits.pop();
-    wait_until_gone(&browser, "#unlock-choice input").await;
-    assert_eq!(focused(&browser).await, "reason");
+    permits.clear();
+    wait_for_text(&browser, "#unlock-error", "have changed").await;
+    assert_eq!(focused(&browser).await, "unlock-error");
 }
 
 #[test(long, multi_thread)]
@@ -203,29 +206,6 @@ async fn a_detached_hold_is_shown_by_its_note_as_text() {
 
     wait_for_text(&browser, &row("draft"), &format!("{MARKUP} (detached)")).await;
     assert!(!browser.text(&row("draft")).await.contains("connect"));
-}
-
-#[test(long, multi_thread)]
-async fn the_dialog_follows_a_change_of_the_holder() {
-    let server = RedisServer::start();
-    execute(&server, &["HSET", "job", JAVA, "1"]).await;
-    let console = Console::start(&server, &[]).await;
-    let Some(browser) = open_browser(DESK, &console.url).await else {
-        return;
-    };
-
-    browser.click(&format!("{} .unlock", row("job"))).await;
-    browser.click("#confirmed").await;
-    execute(&server, &["DEL", "job"]).await;
-    let next = holder(&server, &[], "job").await;
-
-    wait_for_text(&browser, "#unlock-holders", &format!("(pid {})", next.pid())).await;
-    wait_for_text(&browser, "#unlock-error", "has changed").await;
-    assert_eq!(
-        browser.run("return document.querySelector('#confirmed').checked").await,
-        false
-    );
-    assert!(is_dialog_open(&browser).await && exists(&server, "job").await);
 }
 
 #[test(long, multi_thread)]

@@ -15,6 +15,12 @@ pub(super) const DESK: Window = Window {
     dark: false,
 };
 
+pub(super) const SMALL_PHONE: Window = Window {
+    width: 320,
+    height: 568,
+    dark: false,
+};
+
 pub(super) async fn open_browser(window: Window, url: &str) -> Option<Browser> {
     let browser = Browser::open(window).await?;
     visit(&browser, url).await;
