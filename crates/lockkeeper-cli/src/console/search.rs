@@ -1,4 +1,4 @@
-//! What the page's search boxes match: any part of a name or of a holder, in any case.
+//! What the page's search boxes match: any part of a name or of a holder, in upper or lower case.
 
 use crate::output::abbreviation_for;
 use crate::report::LockReport;
@@ -49,6 +49,14 @@ fn in_any_case(character: char) -> String {
 /// They have only the abbreviated owner id, which is no secret.
 pub(super) fn has_holder(lock: &LockReport, part: &str) -> bool {
     let part = part.to_uppercase();
+    // An alarm's words find only the locks that it counts, although a program's name or a note may contain them.
+    match part.as_str() {
+        "FAILED" => return lock.failed_tries.is_some(),
+        "NOT CONNECTED" => return lock.holders.iter().any(|holder| holder.connected == Some(false)),
+        "NOT RENEWED" => return lock.holders.iter().any(|holder| holder.overdue),
+        _ => {}
+    }
+
     let abbreviated = abbreviation_for(lock);
     let mut holders = lock.holders.iter().map(|holder| {
         let alarm = if holder.overdue { ", not renewed" } else { "" };

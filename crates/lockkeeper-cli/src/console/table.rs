@@ -109,7 +109,7 @@ impl TablePage {
         let mut totals = PatternTotals::default();
         let mut matching = Vec::new();
         for lock in snapshot.locks.values() {
-            let kind = lock.kind.map(|kind| kind.to_string()).unwrap_or_default();
+            let kind = kind_of(lock).map(|kind| kind.to_string()).unwrap_or_default();
             let has_kind = query.kind.is_empty() || query.kind == kind;
             if has_kind && (query.holder.is_empty() || has_holder(lock, &query.holder)) {
                 matching.push(lock);
@@ -152,6 +152,7 @@ impl TablePage {
 impl LockRow {
     pub(super) fn new(whole: &LockReport, read_only: bool) -> Self {
         let mut lock = whole.clone();
+        lock.kind = kind_of(whole);
         lock.waiters.truncate(MAX_WAITERS);
         Self {
             can_unlock: !read_only && lock.kind.is_some_and(ObjectKind::has_holders) && !lock.holders.is_empty(),
@@ -161,5 +162,13 @@ impl LockRow {
             waiters_ordered: lock.kind == Some(ObjectKind::FairMutex),
             lock: with_abbreviated_owners(lock),
         }
+    }
+}
+
+/// The kind that the page shows. A job that runs is stored as a mutex, and only its records tell it apart.
+pub(super) fn kind_of(lock: &LockReport) -> Option<ObjectKind> {
+    match lock.kind {
+        Some(ObjectKind::Mutex) if lock.mark.is_some() || lock.failed_tries.is_some() => Some(ObjectKind::Job),
+        kind => kind,
     }
 }

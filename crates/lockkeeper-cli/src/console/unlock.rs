@@ -6,6 +6,7 @@
 
 use super::ConsoleState;
 use super::problem::Problem;
+use super::table::kind_of;
 use super::throttle::Throttle;
 use crate::choice::with_only_holder;
 use crate::output::{with_abbreviated_owners, write_json};
@@ -176,7 +177,7 @@ impl Unlocker {
         };
 
         let lock = report(&found);
-        let kind = lock.kind.map(|kind| kind.to_string()).unwrap_or_default();
+        let kind = kind_of(&lock).map(|kind| kind.to_string()).unwrap_or_default();
         if kind != request.kind {
             return Err(holder_changed());
         }

@@ -1,10 +1,13 @@
-//! The page's search boxes.
+//! The page's search boxes and filters.
 
+use super::dialog::fill_in;
 use super::fixture::{Console, JAVA, JAVA_SHOWN, TIMEOUT, execute, holder};
-use super::page::{DESK, ESCAPE, open_browser, property, visit};
-use lockkeeper_testkit::browser::Browser;
+use super::page::{DESK, ESCAPE, SMALL_PHONE, open_browser, property, row, visit, wait_for_text};
+use lockkeeper::{Error, Keeper};
+use lockkeeper_testkit::browser::{Browser, Window};
 use lockkeeper_testkit::{RedisServer, wait_until};
 use serde_json::json;
+use std::time::Duration;
 
 async fn search(browser: &Browser, selector: &str, text: &str) {
     browser.fill(selector, text).await;
@@ -103,5 +106,88 @@ async fn the_boxes_agree_with_the_list_after_a_reload_and_after_escape() {
         browser.click(selector).await;
         browser.press(ESCAPE).await;
         wait_for_names(&browser, names).await;
+    }
+}
+
+/// Runs a job that is due every 400 days.
+async fn run_job(keeper: &Keeper, name: &str, result: Result<(), Error>) {
+    let job = keeper.job(name).once_per(Duration::from_hours(400 * 24));
+    let should_succeed = result.is_ok();
+    assert_eq!(job.run(async |_| result).await.is_ok(), should_succeed);
+}
+
+#[test(long, multi_thread)]
+async fn an_alarm_lists_only_the_locks_that_it_counts() {
+    let server = RedisServer::start();
+    let keeper = Keeper::connect(&server.url()).await.unwrap();
+    run_job(&keeper, "report", Err(Error::Closed)).await;
+    drop(holder(&server, &["--lease", "10m"], "crashed").await);
+    let guard = keeper.mutex("draft").lock().await.unwrap();
+    let note = "failed, not connected, not renewed";
+    guard.detach_with_note(Duration::from_mins(10), note).await.unwrap();
+
+    let console = Console::start(&server, &[]).await;
+    let Some(browser) = open_browser(DESK, &console.url).await else {
+        return;
+    };
+
+    for (alarm, name) in [("#failed", "report"), ("#disconnected", "crashed")] {
+        wait_for_text(&browser, alarm, "1 ").await;
+        browser.click(alarm).await;
+        wait_for_names(&browser, &[name]).await;
+    }
+    for (text, names) in [
+        ("Not renewed", &[][..]),
+        ("failed,", &["draft"]),
+        ("1 failed", &["report"]),
+    ] {
+        search(&browser, "#holder", text).await;
+        wait_for_names(&browser, names).await;
+    }
+}
+
+#[test(long, multi_thread)]
+async fn a_job_stays_among_the_jobs_while_it_runs_and_can_be_freed() {
+    let server = RedisServer::start();
+    let keeper = Keeper::connect(&server.url()).await.unwrap();
+    run_job(&keeper, "idle", Ok(())).await;
+    run_job(&keeper, "marked", Ok(())).await;
+    run_job(&keeper, "retried", Err(Error::Closed)).await;
+    let _next_run = keeper.mutex("marked").lock().await.unwrap();
+    let _retry = holder(&server, &["--once-per", "400d"], "retried").await;
+    let _no_job = keeper.mutex("orders").lock().await.unwrap();
+
+    let console = Console::start(&server, &[]).await;
+    let Some(browser) = open_browser(DESK, &console.url).await else {
+        return;
+    };
+
+    browser.click("#kinds [value=job]").await;
+    wait_for_names(&browser, &["idle", "marked", "retried"]).await;
+    assert_eq!(browser.text("#kinds [value=job] + span small").await, "3");
+    assert_eq!(browser.text(&format!("{} .kind", row("marked"))).await, "job");
+
+    fill_in(&browser, "marked", "it hangs", &console.token).await;
+    browser.click("#unlock-go").await;
+    wait_for_text(&browser, "#notice", "Freed marked").await;
+}
+
+#[test(long, multi_thread)]
+async fn the_label_of_failed_tries_stays_in_its_cell() {
+    let server = RedisServer::start();
+    let keeper = Keeper::connect(&server.url()).await.unwrap();
+    run_job(&keeper, "report", Err(Error::Closed)).await;
+    let console = Console::start(&server, &[]).await;
+    let Some(browser) = open_browser(DESK, &console.url).await else {
+        return;
+    };
+    wait_for_text(&browser, ".holder .alarm", "1 failed try").await;
+
+    // The columns are narrowest just before the table turns into a list.
+    for width in [SMALL_PHONE.width, 1_000] {
+        browser.emulate(Window { width, ..SMALL_PHONE }).await;
+        let fits = "const right = (selector) => document.querySelector(selector).getBoundingClientRect().right;
+            return right('.holder .alarm') <= Math.min(right('td.holder'), right('#locks'))";
+        assert_eq!(browser.run(fits).await, true, "{width}");
     }
 }
