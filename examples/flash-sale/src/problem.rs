@@ -59,11 +59,7 @@ impl Kind {
                 "database-unavailable",
                 "The database request failed",
             ),
-            Self::DatabaseLocked => (
-                Is::SERVICE_UNAVAILABLE,
-                "database-locked",
-                "Another program has locked the database",
-            ),
+            Self::DatabaseLocked => (Is::SERVICE_UNAVAILABLE, "database-locked", "The database is locked"),
             Self::FencedOff => (
                 Is::SERVICE_UNAVAILABLE,
                 "fenced-off",

@@ -92,10 +92,7 @@ impl Runs {
         });
 
         let probing = Arc::clone(&inner);
-        tokio::spawn(stop.run_until_cancelled_owned(async move {
-            let is_running = || probing.running().is_some();
-            probing.outages.probe(&probing.shop, is_running).await;
-        }));
+        tokio::spawn(stop.run_until_cancelled_owned(async move { probing.outages.probe(&probing.shop).await }));
         Self(inner)
     }
 

@@ -20,14 +20,10 @@ impl Outages {
         *self.latest.borrow()
     }
 
-    pub(super) async fn probe(&self, shop: &Shop, is_running: impl Fn() -> bool) {
+    pub(super) async fn probe(&self, shop: &Shop) {
         loop {
             self.asked.notified().await;
-            let mut outage = shop.outage().await;
-            if outage.is_none() && is_running() && shop.is_database_locked().await {
-                outage = Some("another program seems to have locked the database");
-            }
-            self.latest.send_replace(outage);
+            self.latest.send_replace(shop.outage().await);
             tokio::time::sleep(PROBE_INTERVAL).await;
         }
     }

@@ -123,14 +123,6 @@ impl Shop {
         }
     }
 
-    /// Whether a write has to wait, although no sale is written meanwhile.
-    pub(crate) async fn is_database_locked(&self) -> bool {
-        let sold = async || self.stock.count(TICKET).await.ok().map(|(books, _)| books.sold);
-        let before = sold().await;
-        let write = tokio::time::timeout(PROBE_TIMEOUT, self.stock.wait_for_commits(TICKET));
-        write.await.is_err() && sold().await == before
-    }
-
     fn purchase(&self, strategy: Option<Strategy>, event: &str, buyer: &str) -> Result<Purchase, SaleError> {
         let place = self.room.enter(strategy, buyer).map_err(|_full| SaleError::Crowded)?;
         Ok(Purchase {

@@ -14,7 +14,7 @@ pub enum StockError {
     #[error("database error: {0}")]
     Database(sqlx::Error),
     /// SQLite has given up waiting for another writer.
-    #[error("another program has locked the database")]
+    #[error("the database is locked")]
     Locked,
     /// The event was never put up for sale.
     #[error("nothing is for sale under \"{0}\"")]

@@ -319,9 +319,10 @@ fn options(connections: u32) -> AnyPoolOptions {
 async fn sqlite_pool(url: &str, options: AnyPoolOptions) -> Result<AnyPool, StockError> {
     let pool = options.after_connect(|connection, _| {
         Box::pin(async move {
-            // Set the timeout first, because the other two pragmas may have to wait for a lock.
+            // Set the timeout first, because the other two pragmas may have to wait for a lock. It is shorter than
+            // `ACQUIRE_TIMEOUT` and the default `--max-hold`, whose errors would otherwise hide SQLite's.
             for pragma in [
-                "pragma busy_timeout = 10000",
+                "pragma busy_timeout = 5000",
                 "pragma journal_mode = wal",
                 "pragma synchronous = normal",
             ] {

@@ -279,8 +279,46 @@ async fn a_database_that_is_locked_before_a_run_is_named_as_the_cause() {
 
     browser.click("#start").await;
 
-    wait_for_text(&browser, "#state", "locked the database").await;
-    wait_for_text(&browser, "#error", "another program has locked the database").await;
+    wait_for_text(&browser, "#error", "the database is locked").await;
     drop(writer);
+    service.stop().await;
+}
+
+#[test(long)]
+async fn a_database_that_is_locked_during_a_sale_is_named_in_its_result() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let database = sqlite_url(&folder.path().join("stock.db")).expect("text");
+    let service = start(|arguments| arguments.stores.database = Some(database.clone())).await;
+    let Some(browser) = opened(DESK, &service).await else {
+        return;
+    };
+    assert_eq!(start_run(service.address(), &endless_run()).await.status, 202);
+    wait_for_text(&browser, "#legend", "mutex").await;
+
+    let writer = block_writes(&database).await;
+    wait_for_text(&browser, "#failures", "The database").await;
+    drop(writer);
+    browser.click("#stop").await;
+    wait_for_text(&browser, "#state", "Stopped").await;
+
+    let failures = browser.text("#failures").await;
+    assert!(failures.contains("The database is locked"), "{failures}");
+    service.stop().await;
+}
+
+#[test(long)]
+async fn buyers_that_wait_for_a_connection_do_not_make_the_database_look_locked() {
+    let service = start(|_| {}).await;
+    let Some(browser) = opened(DESK, &service).await else {
+        return;
+    };
+    record_link(&browser).await;
+
+    let order = json!({"stock": 400, "requests": 1_000, "concurrency": 1_000, "strategies": ["optimistic"]});
+    assert_eq!(start_run(service.address(), &order).await.status, 202);
+    wait_for_end_of_run(&browser).await;
+
+    let said = browser.run("return [...said]").await.to_string() + &browser.text("#failures").await;
+    assert!(said.contains("live") && !said.contains("locked"), "{said}");
     service.stop().await;
 }
