@@ -186,38 +186,28 @@ function table(view) {
   }));
 }
 
+// The panel keeps all its lines throughout a run, even between two sales, so that the page below it stays still.
 function counter(view) {
-  const here = view.counter;
-  at("counter").hidden = !here;
-  at("counter").className = `panel counter ${here ? `colour-${here.strategy}` : ""}`;
-  at("waiting").textContent = count(here?.waiting ?? 0);
-  if (!here) {
-    for (const id of ["lock", "served", "queue", "hold"]) at(id).replaceChildren();
-    return;
-  }
-  at("lock").textContent = here.lock ?? `${here.strategy}: no lock`;
-  const more = here.serving - here.served.length;
-  at("served").replaceChildren(
-    ...here.served.map((one) => make("li", one.buyer)),
-    ...(more > 0 ? [make("li", `+ ${count(more)}`)] : []),
-  );
-  const pairs = [];
-  const token = here.served[0]?.token || here.engine?.token;
-  if (token) pairs.push(["token", String(token)]);
-  if (here.engine?.kind) pairs.push(["kind", here.engine.kind]);
-  if (here.engine?.time_left_ms !== undefined) pairs.push(["lease left", seconds(here.engine.time_left_ms)]);
-  if (here.engine?.waiting) pairs.push(["queued on the server", count(here.engine.waiting)]);
-  if (here.engine?.holders && here.serving === 0) pairs.push(["held", "by another process, or being handed off"]);
-  at("hold").replaceChildren(...pairs.map(([name, value]) => {
+  const { strategy, lock, engine, serving = 0, served = [], waiting = 0, next = [] } = view.counter ?? {};
+  at("counter").hidden = view.state !== "running";
+  at("counter").className = `panel counter ${strategy ? `colour-${strategy}` : ""}`;
+  at("lock").textContent = lock ?? (strategy ? `${strategy}: no lock` : "–");
+  at("serving").textContent = count(serving);
+  at("served").replaceChildren(...served.map((one) => make("li", one.buyer)));
+  if (engine?.holders && serving === 0) at("served").append(make("li", "held by another process, or being handed off", "elsewhere"));
+  const pairs = {
+    token: served[0]?.token || engine?.token,
+    kind: engine?.kind,
+    "lease left": engine?.time_left_ms && seconds(engine.time_left_ms),
+    "queued on the server": engine && count(engine.waiting),
+  };
+  at("hold").replaceChildren(...Object.entries(pairs).map(([name, value]) => {
     const pair = make("div");
-    pair.append(make("dt", name), make("dd", value));
+    pair.append(make("dt", name), make("dd", value ?? "–"));
     return pair;
   }));
-  const rest = here.waiting - here.next.length;
-  at("queue").replaceChildren(
-    ...here.next.map((buyer) => make("li", buyer)),
-    ...(rest > 0 ? [make("li", `and ${count(rest)} more`, "more")] : []),
-  );
+  at("waiting").textContent = count(waiting);
+  at("queue").replaceChildren(...next.map((buyer) => make("li", buyer)));
 }
 
 // Fills the form with the order of a run that this page has not started, as after a reload or in a second tab.
@@ -227,12 +217,11 @@ function form({ order }) {
   for (const box of document.querySelectorAll("input[name=strategy]")) box.checked = order.strategies.includes(box.value);
 }
 
-// Only one of the two buttons can be used, so the keyboard's focus passes between them.
+// Only one of the two buttons can be used. The other passes the focus to the status, where a second Enter undoes nothing.
 function buttons(isRunning) {
-  const hadFocus = [at("start"), at("stop")].includes(document.activeElement);
+  if (document.activeElement === at(isRunning ? "start" : "stop")) at("state").focus({ preventScroll: true });
   at("start").disabled = isRunning;
   at("stop").hidden = !isRunning;
-  if (hadFocus) at(isRunning ? "stop" : "start").focus({ preventScroll: true });
 }
 
 function state(view) {

@@ -11,6 +11,7 @@ use flash_sale::service::Service;
 use lockkeeper_testkit::browser::{Browser, Window};
 use lockkeeper_testkit::{independent_masters, wait_until};
 use serde_json::{Value, json};
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -129,7 +130,7 @@ async fn the_page_starts_a_run_and_matches_the_api() {
         let script = "return { \
         lock: document.querySelector('#lock').textContent, \
         queued: document.querySelectorAll('#queue li').length, \
-        served: document.querySelectorAll('#served li').length }";
+        served: document.querySelectorAll('#served li:not(.elsewhere)').length }";
         let seen = browser.run(script).await;
 
         // One sale alone is so short that a slow browser can miss it.
@@ -464,17 +465,53 @@ async fn an_open_page_does_not_keep_the_service_from_stopping() {
 }
 
 #[test(long)]
-async fn the_focus_passes_between_start_and_stop() {
+async fn a_second_enter_does_not_undo_the_first() {
+    const ENTER: &str = "\u{e007}";
     let service = start(|arguments| arguments.think = Duration::from_millis(200)).await;
     let Some(browser) = opened(DESK, &service).await else {
         return;
     };
-    browser.run("document.querySelector('#start').focus()").await;
+    let count_clicks = "window.clicks = 0; document.addEventListener('click', () => clicks++)";
+    browser.run(count_clicks).await;
 
-    for (state, focused) in [("Sale 1 of", "Stop"), ("Stopped", "Start the sale")] {
-        browser.press(" ").await;
+    for (button, state, clicks) in [("start", "Sale 1 of", 1), ("stop", "Stopped", 2)] {
+        browser
+            .run(&format!("document.getElementById('{button}').focus()"))
+            .await;
+        browser.press(ENTER).await;
         wait_for_text(&browser, "#state", state).await;
-        assert_eq!(browser.text("button:focus").await, focused);
+
+        browser.press(ENTER).await;
+        assert_eq!(browser.run("return clicks").await, clicks, "{button}");
+        wait_for_text(&browser, "#state:focus", state).await;
     }
+    service.stop().await;
+}
+
+#[test(long = [320_u32, 720, 1280])]
+async fn the_counter_keeps_its_height_during_a_run(width: u32) {
+    let service = start(|arguments| arguments.think = Duration::from_millis(20)).await;
+    let window = Window {
+        width,
+        height: 568,
+        dark: false,
+    };
+    let Some(browser) = opened(window, &service).await else {
+        return;
+    };
+    let record = "const counter = document.querySelector('#counter');
+        window.heights = new Set();
+        new MutationObserver(() => {
+            if (document.querySelector('#state').textContent.startsWith('Sale')) heights.add(counter.offsetHeight);
+        }).observe(counter, { attributes: true, childList: true, subtree: true });";
+    browser.run(record).await;
+
+    let strategies = ["none", "mutex", "read-write", "semaphore", "fair"];
+    let order = json!({"stock": 40, "requests": 60, "concurrency": 30, "strategies": strategies});
+    assert_eq!(start_run(service.address(), &order).await.status, 202);
+    wait_for_end_of_run(&browser).await;
+
+    let heights: Vec<u32> = serde_json::from_value(browser.run("return [...heights]").await).expect("numbers");
+    assert_matches!(heights[..], [height] if height > 0);
     service.stop().await;
 }
