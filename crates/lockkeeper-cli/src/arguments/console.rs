@@ -20,9 +20,10 @@ Serves a live table of all locks and synchronizers that match a pattern, with ki
 and the waiters that the server has on record. Owner ids are abbreviated, because a full id is enough to release its \
 lock.
 
-A search finds any part of a name, in any case. A pattern with * must match the whole name. To list the holders that \
-may have crashed, search \"Held by\" for \"not connected\" on Redis, or for \"not renewed\" on PostgreSQL. There, that \
-mark appears after a third of the lease. \"In session\" means that a lock has no expiry of its own on the server.
+A search finds any part of a name. It ignores the case of single letters, so SS does not find ß. A pattern with * must \
+match the whole name. To list the holders that may have crashed, search \"Held by\" for \"not connected\" on Redis, or \
+for \"not renewed\" on PostgreSQL. There, that mark appears after a third of the lease. \"In session\" \
+means that a lock has no expiry of its own on the server.
 
 An operator can force-unlock a lock from the page. This requires a reason and the token that is printed at startup. \
 Each attempt with that token is logged to standard error as a line of JSON. Attempts with a wrong token are logged at \
