@@ -101,6 +101,25 @@ fn two_scripts_in_one_folder_run_one_after_the_other() {
     assert_free(&server);
 }
 
+/// A shell handles SIGINT only once its step has ended, so nothing shows when the signal has arrived.
+#[test(timed = ["sh", "bash"])]
+fn one_script_starts_no_step_after_sigint(shell: &'static str) {
+    let server = RedisServer::start();
+    let workspace = workspace(&server);
+    workspace.finish("deploy");
+    let script = workspace.start(&replaced(Block::OneScript.text(), " sh -c", &format!(" {shell} -c")));
+    workspace.wait_for_start("migrate");
+
+    script.interrupt();
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    assert_held(&server);
+    workspace.finish("migrate");
+
+    assert_eq!(script.wait_for_exit_code(), 130);
+    assert!(!workspace.has_started("deploy"));
+    assert_free(&server);
+}
+
 #[test(wire)]
 fn one_script_keeps_its_lock_until_a_stopped_or_failed_step_has_ended() {
     each_mishap_at(["migrate", "deploy"], |step, mishap| {

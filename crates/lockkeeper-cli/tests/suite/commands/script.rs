@@ -152,6 +152,11 @@ impl Script<'_> {
         }
     }
 
+    /// Sends SIGINT to the script alone, as some CI systems do to cancel a job.
+    pub(crate) fn interrupt(&self) {
+        kill(Pid::from_raw(self.shell.0.id().cast_signed()), Signal::SIGINT).unwrap();
+    }
+
     pub(crate) fn is_running(&mut self) -> bool {
         self.shell.0.try_wait().unwrap().is_none()
     }

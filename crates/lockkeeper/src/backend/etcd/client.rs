@@ -389,7 +389,7 @@ async fn check_member(connection: Option<Arc<MemberConnection>>) -> MemberSearch
     usable.ok_or_else(|| StepError::not_sent("no connection"))
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "__full-tests"))]
 mod tests {
     use lockkeeper_testkit::{Ensemble, Store, with_parameters};
 

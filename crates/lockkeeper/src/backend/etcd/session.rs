@@ -334,7 +334,7 @@ impl Session for EtcdSession {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "__full-tests"))]
 mod tests {
     use lockkeeper_testkit::{Ensemble, Relay, Store, wait_until};
 

@@ -127,7 +127,10 @@ fn in_own_group(command: &mut Command) -> &mut Command {
 /// No error quotes the standard output, which may have a token.
 fn token_in(output: &Output) -> Result<String, LoginFailure> {
     if !output.status.success() {
-        return Err(Failed(format!("failed with {}", output.status)));
+        let status = output.status;
+        return Err(Failed(format!(
+            "failed with {status}; its messages are on standard error"
+        )));
     }
 
     // `aws` can be set to print YAML, of which JSON is a subset.

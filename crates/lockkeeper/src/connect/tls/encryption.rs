@@ -307,11 +307,11 @@ fn classify(error: &rustls::Error) -> TlsFault {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "__full-tests"))]
 mod tests {
     use rustls::NamedGroup;
 
-    /// The tests always have `tls-ring`. Only aws-lc-rs has a post-quantum key exchange.
+    /// The full build always has `tls-ring`. Only aws-lc-rs has a post-quantum key exchange.
     #[test]
     fn aws_lc_is_preferred_to_ring() {
         let provider = super::provider().unwrap();
