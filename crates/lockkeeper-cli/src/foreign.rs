@@ -27,14 +27,19 @@ impl Foreign {
             return found;
         }
 
-        let is_on_etcd = found.holders.iter().any(|holder| holder.session.is_some());
         let mut data = Inspection::of_kind(match (found.kind, found.layout) {
             (Some(ObjectKind::Number), _) => ObjectKind::Number,
             (_, Some(Layout::Plain)) => ObjectKind::Other("string"),
-            _ if is_on_etcd => ObjectKind::Other("string"),
+            _ if key_on_etcd(&found).is_some() => ObjectKind::Other("string"),
             _ => ObjectKind::Other("hash"),
         });
         data.name = found.name;
         data
     }
+}
+
+/// The last part of a foreign key on etcd. On Redis, the owner id is a value, which may be secret.
+pub(crate) fn key_on_etcd(found: &Inspection) -> Option<&str> {
+    let holder = found.holders.iter().find(|holder| holder.session.is_some())?;
+    Some(&holder.owner)
 }

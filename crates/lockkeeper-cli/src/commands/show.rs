@@ -8,8 +8,8 @@ use super::server::{resolve, run_request, with_keeper};
 use super::{exit_for_output, print_error};
 use crate::arguments::{ShowArguments, slip_in_name};
 use crate::exit::Exit;
-use crate::foreign::Foreign;
-use crate::output::{Paint, write_lock};
+use crate::foreign::{Foreign, key_on_etcd};
+use crate::output::{Paint, sanitized, write_lock};
 use crate::report::report;
 
 pub(super) fn show(arguments: &ShowArguments) -> Exit {
@@ -50,9 +50,20 @@ pub(super) fn show(arguments: &ShowArguments) -> Exit {
 pub(super) async fn inspect(keeper: &Keeper, name: &str, foreign: Foreign) -> Result<Inspection, Error> {
     let found = keeper.inspect(name).await?;
     if foreign.is_data(&found) {
-        print_error("the key may be application data; if it is a lock, a semaphore or a latch, add --foreign");
+        print_error(advice_for_data(&found));
     }
     let mut found = foreign.classify(found);
     keeper.look_up_holder_connections([&mut found]).await;
     Ok(found)
+}
+
+/// The message for a key that [counts as data](Foreign::is_data).
+fn advice_for_data(found: &Inspection) -> String {
+    match key_on_etcd(found) {
+        Some(key) => format!(
+            "the key \"{}\" below this name may be application data; if it is a lock, add --foreign",
+            sanitized(key)
+        ),
+        None => "the key may be application data; if it is a lock, a semaphore or a latch, add --foreign".to_owned(),
+    }
 }

@@ -211,12 +211,28 @@ fn a_stopped_or_failed_extend_or_release_keeps_the_text_and_starts_no_work() {
 }
 
 #[test(wire)]
+fn a_job_starts_no_work_after_sigint_during_its_extend() {
+    let server = RedisServer::start();
+    let workspace = locked_workspace(&server);
+    workspace.finish("migrate");
+    let script = workspace.start(&replaced(Block::Migrate.text(), "lockkeeper ", "./pause lockkeeper "));
+    workspace.wait_for_start("pause");
+
+    script.interrupt();
+    workspace.finish("pause");
+
+    assert_eq!(script.wait_for_exit_code(), 130);
+    assert!(!workspace.has_started("migrate"));
+    assert_cleans_up(&server, &workspace);
+}
+
+#[test(wire)]
 fn the_last_job_keeps_the_text_while_the_server_is_down() {
     let server = RedisServer::builder().append_only().start();
     let workspace = locked_workspace(&server);
     server.stop();
 
-    assert_ne!(workspace.run(Block::CleanUp.text()), 0);
+    assert_eq!(workspace.run(Block::CleanUp.text()), exit::UNREACHABLE);
 
     server.restart();
     assert_eq!(show(&server, NAME)["holders"][0]["note"], NOTE);

@@ -140,7 +140,9 @@ async fn a_registration_on_etcd_is_deleted_only_with_foreign() {
         "unlock --force --all web",
         "unlock --force --holder 10.0.0.7:80 web",
     ] {
-        assert_contains(&assert_exit(1, &url, line), "add --foreign");
+        let printed = assert_exit(1, &url, line);
+        assert_contains(&printed, "the key \"10.0.0.7:80\" below this name");
+        assert_contains(&printed, "add --foreign");
         assert_contains(&stored(), "secret");
     }
     assert!(!assert_exit(0, &url, "show web").contains("secret"));
