@@ -2,13 +2,13 @@
 
 use super::pollers::PollResult;
 use super::search::has_holder;
-use super::unlock::holders_hash;
 use crate::output::with_abbreviated_owners;
 use crate::report::{LockReport, LockState};
 use lockkeeper::ObjectKind;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
 
 const ROWS_PER_PAGE: usize = 50;
 /// How many waiters of one lock are sent. The others are only counted.
@@ -171,4 +171,15 @@ pub(super) fn kind_of(lock: &LockReport) -> Option<ObjectKind> {
         Some(ObjectKind::Mutex) if lock.mark.is_some() || lock.failed_tries.is_some() => Some(ObjectKind::Job),
         kind => kind,
     }
+}
+
+/// Identifies the set of a lock's holders, in a text that does not grow with their number.
+///
+/// The owner ids must not be abbreviated, because those of other libraries can then look alike.
+pub(super) fn holders_hash(lock: &LockReport) -> String {
+    // The order of readers and permits changes as they renew or expire.
+    let holders: BTreeSet<_> = lock.holders.iter().map(|holder| &holder.owner).collect();
+    let mut hasher = DefaultHasher::new();
+    holders.hash(&mut hasher);
+    format!("{:016x}", hasher.finish())
 }

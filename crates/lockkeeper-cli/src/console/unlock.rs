@@ -6,7 +6,7 @@
 
 use super::ConsoleState;
 use super::problem::Problem;
-use super::table::kind_of;
+use super::table::{holders_hash, kind_of};
 use super::throttle::Throttle;
 use crate::choice::with_only_holder;
 use crate::output::{with_abbreviated_owners, write_json};
@@ -14,8 +14,6 @@ use crate::report::{LockReport, ProcessReport, report};
 use axum::http::StatusCode;
 use lockkeeper::ObjectKind;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::SocketAddr;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -209,17 +207,6 @@ impl Unlocker {
             "use the token that the console printed at startup; nothing was unlocked",
         ))
     }
-}
-
-/// Identifies the set of a lock's holders, in a text that does not grow with their number.
-///
-/// The owner ids must not be abbreviated, because those of other libraries can then look alike.
-pub(super) fn holders_hash(lock: &LockReport) -> String {
-    // The order of readers and permits changes as they renew or expire.
-    let holders: BTreeSet<_> = lock.holders.iter().map(|holder| &holder.owner).collect();
-    let mut hasher = DefaultHasher::new();
-    holders.hash(&mut hasher);
-    format!("{:016x}", hasher.finish())
 }
 
 /// Checks the reason and the confirmation.
