@@ -63,6 +63,10 @@ impl Terminal {
     }
 
     /// What is written to this counts as typed.
+    #[allow(
+        dead_code,
+        reason = "only the tests of login programs type, and they need every store"
+    )]
     pub(crate) fn keyboard(&self) -> &File {
         &self.keyboard
     }
