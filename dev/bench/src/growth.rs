@@ -76,7 +76,7 @@ pub(crate) const SERIES: &[Series] = &[
         title: "jobs in each of three processes",
         deployments: &[Redis, Postgres, Etcd, ZooKeeper],
         grows: Growing::Jobs,
-        figures: &[ExtraWait, LastRun, Requests],
+        figures: &[ExtraWait, LastRun, Requests, ServerTime],
     },
 ];
 

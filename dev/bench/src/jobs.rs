@@ -28,6 +28,7 @@ const MAX_POLLS: u32 = 1_200;
 /// Runs `size` jobs once. Panics if any runs twice or not at all.
 pub(crate) async fn measure(server: &Server, size: u32) -> Figures {
     let due = SystemTime::now() + LEAD_TIME + LEAD_TIME_EACH * size;
+    let shortly_before = due - 2 * POLL_PAUSE;
     let due = format!("{:.0}", Timestamp::try_from(due).expect("a time of this age"));
     let mut workers = [(); PROCESSES].map(|()| Worker::start(Contender::Lockkeeper));
     for worker in &mut workers {
@@ -36,6 +37,10 @@ pub(crate) async fn measure(server: &Server, size: u32) -> Figures {
     for worker in &mut workers {
         worker.ask(&format!("repeat {size} {due}")).await;
     }
+
+    sleep(shortly_before.duration_since(SystemTime::now()).unwrap_or_default()).await;
+    let server_time = async || server.totals().await.get(&Figure::ServerTime).copied();
+    let time_before = server_time().await;
 
     let mut total = Progress::default();
     for _ in 0..MAX_POLLS {
@@ -53,13 +58,16 @@ pub(crate) async fn measure(server: &Server, size: u32) -> Figures {
 
     total.runs.sort_unstable();
     assert!(total.runs.iter().copied().eq(0..size), "not every job has run once");
+    let server_time = server_time().await.zip(time_before).map(|(end, start)| end - start);
     server.flush().await;
-    [
+
+    let mut figures = Figures::from([
         (Figure::ExtraWait, total.extra_wait.as_secs_f64() * 1e3),
         (Figure::LastRun, total.last_run.as_secs_f64() * 1e3),
         (Figure::Requests, f64::from(total.requests) / f64::from(size)),
-    ]
-    .into()
+    ]);
+    figures.extend(server_time.map(|time| (Figure::ServerTime, time / f64::from(size))));
+    figures
 }
 
 /// What one process has seen so far, or all together.

@@ -14,7 +14,7 @@ use lockkeeper::{Error, HoldState, HoldView, Keeper, LossReason, Unlocked};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::Instant;
 
-use super::acquisition::{Acquired, Release, acquire};
+use super::acquisition::{Acquired, Release, TryEnd, acquire};
 use super::contention::AcquireError;
 use super::request::LockRequest;
 use super::server::REPLY_TIMEOUT;
@@ -75,6 +75,8 @@ enum Order {
     Release,
     /// Records the success of a job, and releases its lock. The promise is then dropped, which wakes the main thread.
     Record(Promise<()>),
+    /// Returns the try of a job, and releases its lock.
+    ReturnTry,
 }
 
 /// A lock to acquire, and where to report its grant and its release.
@@ -136,6 +138,11 @@ impl Holder {
         let (promise, recorded) = supervisor.promise();
         drop(self.orders.send(Order::Record(promise)));
         drop(supervisor.wait_for(&recorded));
+    }
+
+    /// Keeps the try of a job from counting as failed. [`finish`](Self::finish) waits for that.
+    pub(super) fn return_try(&self) {
+        drop(self.orders.send(Order::ReturnTry));
     }
 
     /// Releases the lock, and returns the result. That is `None` if the server did not reply in time.
@@ -267,6 +274,7 @@ async fn hold_until_told(
         environment: HoldEnvironment {
             names: acquired.names,
             try_number: acquired.try_number,
+            due: acquired.due,
             deadline: Moment::now().after(acquired.view.remaining()),
         },
         hold: SupervisedHold(acquired.view.clone()),
@@ -284,8 +292,15 @@ async fn hold_until_told(
 
     if let Some(Order::Record(_until_recorded)) = order {
         // This needs no timeout, because the library has one.
-        return ((acquired.release)(true).await, Instant::now() + RELEASE_TIMEOUT);
+        return (
+            (acquired.release)(TryEnd::Succeeded).await,
+            Instant::now() + RELEASE_TIMEOUT,
+        );
     }
+    let end = match order {
+        Some(Order::ReturnTry) => TryEnd::Stopped,
+        _ => TryEnd::Failed,
+    };
 
     // An expired lock needs no release, so do not wait much longer than the remaining lease.
     // If one of several locks is lost, the others may still have a whole lease.
@@ -295,15 +310,21 @@ async fn hold_until_told(
 
     // Resigning waits until all views of the term are dropped, so drop this one first.
     drop(acquired.view);
-    (release_by(until, keeper, &name, acquired.release).await, until)
+    (release_by(until, keeper, &name, acquired.release, end).await, until)
 }
 
 /// Releases the lock. If that is not confirmed by `until`, the error says why the latest request has failed.
-async fn release_by(until: Instant, keeper: &Keeper, name: &str, release: Release) -> Result<Unlocked, Error> {
+async fn release_by(
+    until: Instant,
+    keeper: &Keeper,
+    name: &str,
+    release: Release,
+    end: TryEnd,
+) -> Result<Unlocked, Error> {
     // An earlier failure says nothing about the release.
     drop(keeper.take_last_failure("releasing"));
 
-    if let Ok(released) = tokio::time::timeout_at(until, release(false)).await {
+    if let Ok(released) = tokio::time::timeout_at(until, release(end)).await {
         return released;
     }
 

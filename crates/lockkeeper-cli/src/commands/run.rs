@@ -49,7 +49,7 @@ pub(super) fn run(arguments: &RunArguments) -> Exit {
     let mut is_recording = false;
     let (exit, was_held) = match supervisor.wait_for(&outcome) {
         Ok(Waited::Done(Ok(held))) => {
-            let exit = under_the_lock(&mut supervisor, arguments, &held);
+            let exit = under_the_lock(&mut supervisor, arguments, &held, &holder);
             is_recording = arguments.records_success() && exit == Exit::Command(0);
             if is_recording {
                 holder.record_success(&supervisor);
@@ -61,7 +61,11 @@ pub(super) fn run(arguments: &RunArguments) -> Exit {
             (Exit::Success, false)
         }
         Ok(Waited::Done(Err(failure))) => (failure.report(arguments.work.verbosity, arguments.busy_code), false),
-        Ok(Waited::Interrupted(signal)) => (Exit::Signalled(signal), false),
+        Ok(Waited::Interrupted(signal)) => {
+            // The lock may just have been granted.
+            holder.return_try();
+            (Exit::Signalled(signal), false)
+        }
         Ok(Waited::Gone) => (failed("the thread that acquires the lock exited unexpectedly"), false),
         Err(problem) => (failed(problem), false),
     };
@@ -98,7 +102,7 @@ pub(super) fn run(arguments: &RunArguments) -> Exit {
 }
 
 /// Runs the command, and returns the exit code. For a job, that is 0 only if the run has succeeded.
-fn under_the_lock(supervisor: &mut Supervisor, arguments: &RunArguments, held: &Held) -> Exit {
+fn under_the_lock(supervisor: &mut Supervisor, arguments: &RunArguments, held: &Held, holder: &Holder) -> Exit {
     let variables = held.environment.variables();
     let ended = match supervisor.run(&arguments.work.words(), &variables, &held.hold) {
         Ok(ended) => ended,
@@ -118,6 +122,10 @@ fn under_the_lock(supervisor: &mut Supervisor, arguments: &RunArguments, held: &
             held.environment.quoted_names(),
             held.hold.loss()
         ));
+    }
+
+    if arguments.records_success() && ended.was_stopped && !ended.lost {
+        holder.return_try();
     }
 
     // A command that handles a stop signal often exits with 0, although it has not done its work.

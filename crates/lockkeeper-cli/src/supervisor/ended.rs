@@ -13,6 +13,8 @@ pub struct CommandEnd {
     pub lost: bool,
     /// Whether a signal asked the CLI to end, or the command died of SIGINT.
     pub asked_to_end: bool,
+    /// Whether such a signal came before the command had failed by itself.
+    pub was_stopped: bool,
     /// The signal that has cut short the wait for the background work of a successful command.
     pub work_stopped_by: Option<i32>,
     /// Names the daemons that still run, if there are any.

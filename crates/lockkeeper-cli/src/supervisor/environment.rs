@@ -12,6 +12,8 @@ pub struct HoldEnvironment {
     pub deadline: Moment,
     /// For a job, which try of its scheduled time this is.
     pub try_number: Option<u32>,
+    /// For a job, its scheduled time.
+    pub due: Option<String>,
 }
 
 /// One name that is held.
@@ -45,6 +47,7 @@ impl HoldEnvironment {
                 "LOCKKEEPER_TRY".to_owned(),
                 self.try_number.map(|number| number.to_string()),
             ),
+            ("LOCKKEEPER_DUE".to_owned(), self.due.clone()),
         ];
 
         for (index, held) in self.names.iter().enumerate() {

@@ -132,6 +132,11 @@ impl Name {
         self.with_mark_suffix().with_mark_suffix()
     }
 
+    /// The reserved name whose mark counts those of this job's tries that were returned.
+    pub(crate) fn of_returns(&self) -> Self {
+        self.of_tries().with_mark_suffix()
+    }
+
     /// The name as its user knows it, without the prefix.
     pub(crate) fn as_str(&self) -> &str {
         &self.stored[self.prefix_bytes..]

@@ -9,16 +9,43 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 pub struct FailedTries {
     /// Their scheduled time, rounded up to half a second.
     pub due: SystemTime,
-    /// How many have failed, were cut short or have crashed, on all replicas together. It is at least 1.
+    /// How many have failed, were cut short or have crashed, on all replicas together. It is at least 1, and leaves out
+    /// the tries that were [returned](crate::guide::jobs#deployments).
     pub count: u32,
+}
+
+/// The tries of one scheduled time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Tally {
+    pub(crate) begun: u32,
+    /// How many of those have ended through no fault of their work.
+    pub(crate) returned: u32,
+}
+
+impl Tally {
+    /// The two numbers come from separate reads, between which another try may have begun and been returned.
+    pub(crate) fn new(begun: u32, returned: u32) -> Self {
+        let returned = returned.min(begun);
+        Self { begun, returned }
+    }
+
+    /// A try that is still running counts too.
+    pub(crate) const fn failed(self) -> u32 {
+        self.begun - self.returned
+    }
+
+    /// Combines two views of the same tries. Neither number ever falls.
+    pub(crate) fn merged(self, other: Self) -> Self {
+        Self::new(self.begun.max(other.begun), self.returned.max(other.returned))
+    }
 }
 
 /// Scheduled times are at least a second apart, so each has one such span to itself.
 const SLOT_MS: u32 = 500;
 
-/// How many tries of one scheduled time have begun.
+/// How many tries of one scheduled time have begun, or how many were returned.
 ///
-/// Every store keeps that as the mark of a reserved name: the time in milliseconds, rounded up to a multiple of
+/// Every store keeps each number as the mark of a reserved name: the time in milliseconds, rounded up to a multiple of
 /// [`SLOT_MS`], plus the count. Such a number rises with each try and each time, as a mark must.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TryRecord {
@@ -60,6 +87,15 @@ impl TryRecord {
         let is_recorded = mark.is_some_and(|mark| Self::new(mark, 0).slot >= self.slot);
         let count = self.count.saturating_sub(is_held.into());
         (!is_recorded && count > 0).then_some(FailedTries { due: self.slot, count })
+    }
+}
+
+impl FailedTries {
+    /// Leaves out the tries that the record of `returns` has for this time.
+    pub(crate) fn without(self, returns: Option<TryRecord>) -> Option<Self> {
+        let returned = returns.and_then(|returns| returns.count_for(self.due));
+        let count = self.count.saturating_sub(returned.unwrap_or(0));
+        (count > 0).then_some(Self { count, ..self })
     }
 }
 

@@ -38,7 +38,8 @@ struct Users {
     has_guard: bool,
     views: usize,
     watchers: usize,
-    is_writing_mark: bool,
+    /// The tasks that record the success of a job, or return its try.
+    mark_writes: usize,
     wait: Wait,
     /// The weakest viewer for which a hold that winds down is kept.
     awaited: Viewer,
@@ -160,17 +161,17 @@ impl HoldUsers {
     }
 
     pub(super) fn begin_mark_write(&self) {
-        lock(&self.state).is_writing_mark = true;
+        lock(&self.state).mark_writes += 1;
     }
 
     pub(super) fn end_mark_write(&self) {
-        lock(&self.state).is_writing_mark = false;
+        lock(&self.state).mark_writes -= 1;
         self.changed.notify_waiters();
     }
 
-    /// Waits while a job that has succeeded under the hold is writing its mark.
+    /// Waits while a job is recording how its try under the hold has ended.
     pub(super) async fn mark_write_ended(&self) {
-        notified_until(&self.changed, || !lock(&self.state).is_writing_mark).await;
+        notified_until(&self.changed, || lock(&self.state).mark_writes == 0).await;
     }
 
     pub(super) fn wait(&self) -> Wait {

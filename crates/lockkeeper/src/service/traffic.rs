@@ -62,10 +62,14 @@ pub(super) enum RequestClass {
     Waiter,
     /// The last releases of a closing keeper on a minority of a quorum's masters.
     Leftover,
-    /// The requests with which a job's call or loop begins, up to its first attempt.
+    /// The first reads of the marks of jobs that have come due (`job/burst.rs`).
+    DueJob,
+    /// The other requests with which a job's call or loop begins, up to its first attempt.
     NewJob,
     /// The later requests of a job. Other replicas are waiting for those, so they overtake the new jobs.
     StartedJob,
+    /// The returns of tries. A closing keeper has only the margin for all of them.
+    ReturnedTry,
     /// Inspections and forced releases, which are not retried. They and a burst of locks do not delay each other.
     Inspection,
     /// All other requests, such as first attempts and operations.
@@ -76,7 +80,7 @@ pub(super) enum RequestClass {
 #[derive(Debug)]
 pub(super) struct ServerTraffic {
     /// The slots of each [`RequestClass`].
-    slots: [Semaphore; 7],
+    slots: [Semaphore; 9],
     /// The slots for requests that callers send from their own futures.
     direct: Semaphore,
     direct_for_jobs: Semaphore,
@@ -98,6 +102,8 @@ impl Default for ServerTraffic {
                 MAX_LEFTOVERS,
                 MAX_JOB_CALLS,
                 MAX_JOB_CALLS,
+                MAX_JOB_CALLS,
+                MAX_CALLS,
                 MAX_CALLS,
                 MAX_CALLS,
             ]
@@ -120,7 +126,9 @@ impl ServerTraffic {
     /// futures, and a future that is neither polled nor dropped keeps its slot for good.
     pub(super) fn direct_slot(&self, class: RequestClass) -> Option<SemaphorePermit<'_>> {
         match class {
-            RequestClass::NewJob | RequestClass::StartedJob => self.direct_for_jobs.try_acquire().ok(),
+            RequestClass::DueJob | RequestClass::NewJob | RequestClass::StartedJob => {
+                self.direct_for_jobs.try_acquire().ok()
+            }
             _ => self.direct.try_acquire().ok(),
         }
     }

@@ -338,13 +338,29 @@ async fn with_stalled_client(deployment: &Deployment) -> (Replica, TcpStream) {
 }
 
 #[test(timed)]
-async fn a_stalled_client_does_not_prevent_the_shutdown() {
+async fn a_stalled_client_neither_prevents_the_shutdown_nor_lets_a_report_start() {
     let server = RedisServer::start();
     let deployment = Deployment::on(&server.url(), server.address());
     let (mut replica, _stalled) = with_stalled_client(&deployment).await;
 
+    // The next report comes due while the service waits for that client.
+    let lead_time = Duration::from_secs(3);
+    let due = wait_until("the time before a report", TIMEOUT, async || {
+        let due = deployment.observer.job("lock:report").once_per(GAP).next_due().unwrap();
+        let left = due.duration_since(SystemTime::now()).unwrap_or_default();
+        (left < lead_time && left > lead_time / 2).then_some(due).ok_or(left)
+    })
+    .await;
     replica.process.terminate();
+
     assert!(replica.process.wait(TIMEOUT).await.unwrap().success());
+    assert_in_time!(
+        !deployment
+            .log
+            .read()
+            .contains(&format!("report {}", Timestamp::try_from(due).unwrap())),
+        "a report has started"
+    );
     assert!(!deployment.observer.inspect("lock:janitor").await.unwrap().is_held());
 }
 

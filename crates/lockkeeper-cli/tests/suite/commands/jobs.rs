@@ -412,6 +412,59 @@ fn the_command_knows_its_try_and_show_counts_the_failed_ones() {
 }
 
 #[test(wire)]
+fn a_command_that_a_stop_signal_has_ended_gets_its_try_back() {
+    let server = RedisServer::start();
+    let cli = "$(cut -d ' ' -f 4 /proc/$PPID/stat)";
+    let one_try = |script: &str| call(&server, &["--tries", "1"], &format!("echo $LOCKKEEPER_TRY; {script}")).stdout;
+
+    for (number, trap) in (1..).zip(["", "trap 'exit 3' TERM;", "trap 'exit 0' TERM;"]) {
+        let printed = one_try(&format!("{trap} kill -TERM {cli}; while :; do sleep 0.02; done"));
+        assert_eq!(printed, format!("{number}\n").as_bytes());
+        assert!(show(&server, "job")["failed_tries"].is_null());
+    }
+
+    // Only the command gets this signal.
+    assert_eq!(one_try("kill -INT $$"), b"4\n");
+    assert_eq!(one_try("true"), b"");
+    assert_eq!(show(&server, "job")["failed_tries"]["count"], 1);
+}
+
+#[test(wire)]
+fn the_command_gets_its_scheduled_time_in_the_zone_of_its_job() {
+    let server = RedisServer::start();
+    let due = |name, schedule: &[&str]| {
+        let words = [&["run"], schedule, &["--shell", name, "--", "echo $LOCKKEEPER_DUE"]].concat();
+        outcome(&run(&server, &words)).printed
+    };
+
+    let new_year = due("yearly", &["--once-per=30 0 1 1 *", "--time-zone=Asia/Tokyo"]);
+    assert!(new_year.ends_with("-01-01T00:30:00+09:00\n"), "{new_year}");
+    assert!(due("periodic", &[ONCE]).ends_with("T00:00:00+00:00\n"));
+    assert_eq!(due("mutex", &[]), "\n");
+}
+
+/// The README's advice for a cron command that leaves a worker behind.
+#[test(wire)]
+fn a_job_under_setsid_does_not_wait_for_its_worker() {
+    let server = RedisServer::start();
+    let gate = server.folder().join("gate");
+    let worker = format!(
+        "(for _ in $(seq 600); do [ -e {0} ] && rm {0} && exit; sleep 0.05; done) >/dev/null 2>&1 &",
+        gate.display()
+    );
+
+    let started = run(
+        &server,
+        &["run", ONCE, "job", "--", "setsid", "-w", "sh", "-c", &worker],
+    );
+
+    assert_eq!(outcome(&started), success(""));
+    assert!(show(&server, "job")["mark"].is_string());
+    std::fs::write(&gate, "").unwrap();
+    wait_for("the worker", || !gate.exists());
+}
+
+#[test(wire)]
 fn calls_whose_tries_are_used_up_say_so() {
     let server = RedisServer::start();
     let limited = || outcome(&call(&server, &["--tries", "2"], "echo $LOCKKEEPER_TRY; exit 3"));

@@ -157,6 +157,7 @@ pub(crate) fn main(words: &[OsString]) -> Exit {
 fn environment(deadline: Moment) -> HoldEnvironment {
     HoldEnvironment {
         try_number: None,
+        due: None,
         names: vec![HeldName {
             name: "jobs:nightly".into(),
             token: Some(TOKEN),

@@ -8,6 +8,9 @@ mod tests;
 use std::ops::Range;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use jiff::Timestamp;
+use jiff::tz::Offset;
+
 use crate::error::{Error, InvalidInput};
 
 const MIN_PERIOD: Duration = Duration::from_secs(1);
@@ -79,6 +82,17 @@ impl Schedule {
     pub(crate) fn gap_of_call(&self, now: SystemTime) -> Result<Range<SystemTime>, Error> {
         let allowance = EARLY_TIMER_ALLOWANCE.min(length(&self.gap_at(now)?) / 10);
         self.gap_at(now + allowance)
+    }
+
+    /// Formats a time by RFC 3339, in the schedule's time zone.
+    pub(crate) fn format(&self, time: SystemTime) -> Option<String> {
+        let time = Timestamp::try_from(time).ok()?;
+        let offset = match self {
+            Self::Multiples { .. } => Offset::UTC,
+            #[cfg(feature = "cron")]
+            Self::Cron(cron) => cron.offset_at(time),
+        };
+        Some(time.display_with_offset(offset).to_string())
     }
 
     pub(crate) fn includes(&self, time: SystemTime) -> bool {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::JobSpec;
+use super::burst::read_when_due;
 use super::outage::{LONGEST_OUTAGE, Outage, is_full};
 use super::plan::TryPlan;
 use crate::base::clock::Moment;
@@ -47,6 +48,16 @@ pub(super) struct JobCall {
     mark_ttl: Duration,
     /// Whether the job's name may contain a date, so that no later run would ever replace the mark.
     may_be_dated: bool,
+    /// Whether work for which a closing keeper waits has made the call. Only such a call goes on during the drain.
+    is_part_of_work: bool,
+}
+
+/// The moments at which a call reads its job's mark.
+#[derive(Clone, Copy)]
+enum MarkRead {
+    First,
+    AfterBusyLock,
+    UnderLock,
 }
 
 impl JobCall {
@@ -69,6 +80,7 @@ impl JobCall {
             gap,
             mark_ttl: length(&covered).max(MIN_MARK_TTL),
             may_be_dated: false,
+            is_part_of_work: false,
         };
         if job.options.is_at_most_once {
             call.cap_wait_at_mark_ttl();
@@ -81,6 +93,32 @@ impl JobCall {
         Self {
             may_be_dated: true,
             ..self
+        }
+    }
+
+    /// Lets the call go on during the drain, if its caller is work for which that drain waits.
+    pub(super) fn in_scope_of_caller(self) -> Self {
+        Self {
+            is_part_of_work: self.core().drain.waits_for_caller(),
+            ..self
+        }
+    }
+
+    /// Fails once the keeper's closing keeps the call from starting its work.
+    pub(super) fn check_not_stopped(&self) -> Result<(), Error> {
+        if self.is_part_of_work {
+            self.core().check_open()
+        } else {
+            self.core().drain.check_not_begun()
+        }
+    }
+
+    /// Waits for that moment. The call must then read nothing more, or the marks of finished runs would queue behind it.
+    pub(super) async fn stops(&self) {
+        if self.is_part_of_work {
+            self.core().closes().await;
+        } else {
+            self.core().drain.begins().await;
         }
     }
 
@@ -197,7 +235,7 @@ impl JobCall {
         };
 
         // Without this read, a late caller would wait for the lock, perhaps behind the next run.
-        if self.is_done(Freshness::MayLag, retry_deadline()).await? {
+        if self.is_done(MarkRead::First, retry_deadline()).await? {
             return Ok(None);
         }
 
@@ -212,13 +250,13 @@ impl JobCall {
         }
 
         match locked {
-            Ok(guard) => Ok((!self.is_done(Freshness::Current, retry_deadline()).await?).then_some(guard)),
+            Ok(guard) => Ok((!self.is_done(MarkRead::UnderLock, retry_deadline()).await?).then_some(guard)),
             // The lock is busy, but its holder need not be running this time's job. That run may have written its
             // mark since the first read. So read the mark once more, to skip the job in that case instead of failing.
             //
             // Only a call without a wait timeout does this. Any other has used up its time.
             Err(busy) if busy.is_busy() && round.deadline.is_none() => {
-                match self.is_done(Freshness::MayLag, retry_deadline()).await {
+                match self.is_done(MarkRead::AfterBusyLock, retry_deadline()).await {
                     Ok(true) => Ok(None),
                     Err(later @ (Error::Superseded { .. } | Error::MarkInFuture { .. })) => Err(later),
                     _ => Err(busy),
@@ -276,7 +314,12 @@ impl JobCall {
         let read = Inspect::holders_of(self.mark.name.clone());
         let retry_deadline = core.settings.retry_deadline(WaitTimeout::Unlimited, core.now());
 
-        match operate_in_class(core, RequestClass::NewJob, read, retry_deadline).await {
+        let result = tokio::select! {
+            biased;
+            () = self.stops() => return Err(Error::Closed),
+            result = operate_in_class(core, RequestClass::NewJob, read, retry_deadline) => result,
+        };
+        match result {
             Ok(answer) => Ok(answer.reply),
             Err(failures) => {
                 let error = failures.error_at(core.now()).into_error(READING, &self.mark);
@@ -296,15 +339,21 @@ impl JobCall {
     }
 
     /// Reads whether the run of the call's time is recorded.
-    async fn is_done(&self, freshness: Freshness, retry_deadline: RetryDeadline) -> Result<bool, Error> {
+    async fn is_done(&self, moment: MarkRead, retry_deadline: RetryDeadline) -> Result<bool, Error> {
         let core = self.core();
-        let read = Operation::new(&self.mark, Action::ReadMark(freshness), &core.owners.next());
+        let read = |freshness| Operation::new(&self.mark, Action::ReadMark(freshness), &core.owners.next());
+        let read_in_class =
+            |freshness| operate_in_class(core, class_of_read(freshness), read(freshness), retry_deadline);
+        let reading = match moment {
+            MarkRead::First => Box::pin(read_when_due(core, read(Freshness::MayLag), retry_deadline)),
+            MarkRead::AfterBusyLock => read_in_class(Freshness::MayLag),
+            MarkRead::UnderLock => read_in_class(Freshness::Current),
+        };
 
-        // A closed keeper has no sessions, so the read could otherwise be retried for the whole wait timeout.
         let result = tokio::select! {
             biased;
-            () = core.closes() => return Err(Error::Closed),
-            result = operate_in_class(core, class_of_read(freshness), read, retry_deadline) => result,
+            () = self.stops() => return Err(Error::Closed),
+            result = reading => result,
         };
 
         match result {

@@ -21,14 +21,20 @@ use crate::service::retry::FailureStreak;
 use crate::service::traffic::RequestClass;
 use crate::service::wait_queue::GuardInner;
 
+const WRITING: &str = "writing the mark of";
+
 impl JobCall {
     /// Raises the mark to the call's time before its work. It retries for about a lease, and never after a loss.
     ///
     /// A loss alone might never end it, because a server may accept renewals and still refuse to write the mark.
     pub(super) async fn record_start(&self, guard: &GuardInner) -> Result<(), Error> {
         let hold = Arc::clone(&guard.hold);
-        self.write_in_turn(move |call| async move {
+        self.write_in_turn(RequestClass::StartedJob, WRITING, move |call| async move {
             let (core, now) = (call.core(), call.core().now());
+            // Once the mark may be written, the work must start, even if the keeper is closing.
+            if call.check_not_stopped().is_err() {
+                return Err(FailureStreak::of(StepError::none(Cause::Closed), now));
+            }
             let not_held = FailureStreak::of(StepError::possible(Cause::NotHeld), now);
 
             // The caller's future may be blocked, so it cannot be relied on to cancel this.
@@ -48,7 +54,7 @@ impl JobCall {
         let mut outage = Outage::new(self.core(), &self.mark.name, self.job.options.on_outage);
         loop {
             let round = outage.round(end).at_most(end);
-            let written = self.write_in_turn(move |call| async move {
+            let written = self.write_in_turn(RequestClass::StartedJob, WRITING, move |call| async move {
                 let since = call.core().now();
                 call.write(RetryDeadline { since, ..round }).await
             });
@@ -63,7 +69,12 @@ impl JobCall {
     }
 
     /// Runs `write` on the keeper's thread, once it has a slot. A closing keeper does not end that wait.
-    async fn write_in_turn<F>(&self, write: impl FnOnce(Self) -> F + Send + 'static) -> Result<(), Error>
+    pub(super) async fn write_in_turn<F>(
+        &self,
+        class: RequestClass,
+        doing: &'static str,
+        write: impl FnOnce(Self) -> F + Send + 'static,
+    ) -> Result<(), Error>
     where
         F: Future<Output = Result<(), FailureStreak>> + Send,
     {
@@ -72,13 +83,13 @@ impl JobCall {
             let (core, name) = (Arc::clone(call.core()), call.mark.name.clone());
             let server = core.server_of(&name);
             let mut silence = RetryDeadline::for_silence(core.settings.unreachable_after, core.now());
-            let slot = server.slot(RequestClass::StartedJob);
+            let slot = server.slot(class);
             let _slot = core.wait_while_answered(&name, "reply", &mut silence, slot).await?;
             write(call).await
         };
 
         let written = self.core().overflow(writing, drop).await.flatten();
-        written.map_err(|failures| (failures.error_at(self.core().now())).into_error("writing the mark of", &self.mark))
+        written.map_err(|failures| (failures.error_at(self.core().now())).into_error(doing, &self.mark))
     }
 
     async fn write(&self, retry_deadline: RetryDeadline) -> Result<(), FailureStreak> {
@@ -99,7 +110,7 @@ impl Hold {
 }
 
 impl GuardInner {
-    /// Starts the task that writes the mark of a successful run and then releases this guard.
+    /// Starts the task that writes the mark of a successful run, or returns a try, and then releases this guard.
     ///
     /// A closing keeper keeps the lock until this task has ended, and the exit of the process waits for it too.
     pub(super) fn spawn_mark_write(self: Arc<Self>, task: impl FnOnce(Arc<Self>) -> BoxFuture<'static, ()>) {

@@ -7,17 +7,19 @@
 //! The mark is written before the mutex is released, and the next holder reads it after its own grant. So a run whose
 //! mark was confirmed never happens twice. After any other run, the next holder may run the job.
 //!
-//! - [`call`] reads the mark and acquires the lock, through an [`outage`] if need be.
-//! - [`tries`] counts the tries on the server, and the pure [`plan`] says when the next one is due.
+//! - [`call`] reads the mark and acquires the lock, through a [`burst`] or an [`outage`] if need be.
+//! - [`tries`] and [`returns`] count the tries on the server, and the pure [`plan`] says when the next one is due.
 //! - [`started`] has the steps before and after the work, such as the [`mark_write`].
 //! - [`single`] makes one try. The [`repeater`] follows the schedule, with a [`start_mark`] and within the [`slots`].
 
+mod burst;
 mod call;
 mod loops;
 mod mark_write;
 mod outage;
 mod plan;
 mod repeater;
+mod returns;
 mod single;
 mod slots;
 mod start_mark;
@@ -29,6 +31,8 @@ use std::sync::{Arc, Once};
 use self::loops::JobLoops;
 use self::outage::OutageReport;
 pub(crate) use self::repeater::Repeater;
+pub(crate) use self::returns::CountedTry;
+use self::returns::RunningTries;
 use self::slots::JobSlots;
 pub(crate) use self::started::StartedJob;
 use super::attempt::Request;
@@ -46,6 +50,8 @@ pub(crate) struct JobOptions {
     /// Whether a single call also keeps to that number.
     pub(crate) limits_single_calls: bool,
     pub(crate) is_at_most_once: bool,
+    /// Whether its loop runs without a slot.
+    pub(crate) is_exempt: bool,
     pub(crate) on_outage: Option<OutageReport>,
 }
 
@@ -86,6 +92,7 @@ pub(super) struct Jobs {
     loops: JobLoops,
     /// `None` if any number of loops may run their work at once.
     slots: Option<Arc<JobSlots>>,
+    running: RunningTries,
     /// Logs that the tries of a job could not be counted.
     tries_warning: Once,
 }
@@ -95,6 +102,7 @@ impl Jobs {
         Self {
             loops: JobLoops::default(),
             slots: max_running.map(JobSlots::new),
+            running: RunningTries::default(),
             tries_warning: Once::new(),
         }
     }

@@ -4,6 +4,8 @@
 
 use std::time::Duration;
 
+use crate::engine::Tally;
+
 const DEFAULT_TRIES: u32 = 5;
 
 /// The most tries that loops which start can bring about. Work that ends its process starts a loop each time.
@@ -29,50 +31,63 @@ pub(super) struct TryPlan {
     /// The number of tries, if the user has chosen one.
     chosen: Option<u32>,
     gap: Duration,
-    failed: u32,
-    /// How many more than the job's own number are allowed: for a loop that starts, or for tries that never did.
+    tally: Tally,
+    /// How many more than the job's own number are allowed, because a loop has started.
     extra: u32,
 }
 
 impl TryPlan {
-    pub(super) const fn new(chosen: Option<u32>, gap: Duration) -> Self {
+    pub(super) fn new(chosen: Option<u32>, gap: Duration) -> Self {
         Self {
             chosen,
             gap,
-            failed: 0,
+            tally: Tally::default(),
             extra: 0,
         }
     }
 
+    pub(super) const fn tally(&self) -> Tally {
+        self.tally
+    }
+
     pub(super) const fn failed(&self) -> u32 {
-        self.failed
+        self.tally.failed()
     }
 
     pub(super) fn is_used_up(&self) -> bool {
-        self.failed >= self.tries() + self.extra
+        self.failed() >= self.tries() + self.extra
     }
 
-    /// Notes how many tries have failed on all replicas together. Returns whether that is news.
-    pub(super) const fn note_failed(&mut self, failed: u32) -> bool {
-        std::mem::replace(&mut self.failed, failed) != failed
+    /// Notes the tries of all replicas together. Returns whether more have failed than was known.
+    pub(super) fn note(&mut self, tally: Tally) -> bool {
+        let known = self.failed();
+        self.tally = self.tally.merged(tally);
+        self.failed() > known
     }
 
-    /// Notes that the work of the try with this number never began. The store may have counted it all the same.
-    pub(super) const fn give_back(&mut self, number: u32) {
-        self.failed = number;
-        self.extra += 1;
+    /// Notes that this replica's try has failed.
+    pub(super) const fn note_own_failure(&mut self) {
+        self.tally.begun += 1;
     }
 
-    /// Lets a loop that starts add a try if all have `begun`, because a deployed fix should repair the job.
+    /// Notes the tries before one that is running. Their pauses are over, so none is due if that try is returned.
+    pub(super) fn note_running(&mut self, tally: Tally) {
+        let earlier = Tally::new(tally.begun.saturating_sub(1), tally.returned);
+        if earlier.failed() < self.tries() {
+            self.note(earlier);
+        }
+    }
+
+    /// Lets a loop that starts add a try if the `tally` leaves none, because a deployed fix should repair the job.
     ///
     /// Returns the pause before that try, or `None` if it adds none.
-    pub(super) fn add_for_restart(&mut self, begun: u32, time_left: Duration) -> Option<Duration> {
-        if self.chosen.is_some() || !(DEFAULT_TRIES..MAX_TRIES_WITH_RESTARTS).contains(&begun) {
+    pub(super) fn add_for_restart(&mut self, tally: Tally, time_left: Duration) -> Option<Duration> {
+        if self.chosen.is_some() || !(DEFAULT_TRIES..MAX_TRIES_WITH_RESTARTS).contains(&tally.failed()) {
             return None;
         }
 
-        self.failed = begun;
-        self.extra = begun + 1 - DEFAULT_TRIES;
+        self.tally = tally;
+        self.extra = tally.failed() + 1 - DEFAULT_TRIES;
         let pause = if self.extra > 1 { RESTART_PAUSE } else { Duration::ZERO };
         Some(in_time(pause, time_left))
     }
@@ -82,7 +97,7 @@ impl TryPlan {
         let full = |number: u32| PAUSES[(number as usize).clamp(1, PAUSES.len()) - 1];
         let total: Duration = (1..self.tries()).map(full).sum();
         let share = (self.gap / 2).div_duration_f64(total).min(1.0);
-        in_time(full(self.failed).mul_f64(share), time_left)
+        in_time(full(self.failed()).mul_f64(share), time_left)
     }
 
     pub(super) fn pause_after_own_try(&self, time_left: Duration) -> Duration {
@@ -117,10 +132,10 @@ mod tests {
         for chosen in (1..=100).map(Some).chain([None]) {
             for time_left in [DAY, Duration::from_mins(4), Duration::from_millis(1)] {
                 let mut plan = TryPlan::new(chosen, DAY);
-                plan.note_failed(4);
+                plan.note(Tally::new(4, 0));
                 assert!(plan.pause(time_left) < plan.pause_after_own_try(time_left));
                 assert!(plan.pause_after_own_try(time_left) < time_left);
-                assert!(plan.add_for_restart(7, time_left) < Some(time_left));
+                assert!(plan.add_for_restart(Tally::new(7, 0), time_left) < Some(time_left));
             }
         }
     }
@@ -129,11 +144,11 @@ mod tests {
     fn a_restart_adds_one_try_only_to_the_default_and_only_up_to_ten() {
         for (chosen, begun) in (0..20).flat_map(|begun| [(None, begun), (Some(1), begun), (Some(5), begun)]) {
             let mut plan = TryPlan::new(chosen, DAY);
-            let is_added = plan.add_for_restart(begun, DAY).is_some();
+            let is_added = plan.add_for_restart(Tally::new(begun + 3, 3), DAY).is_some();
             assert_eq!(is_added, chosen.is_none() && (5..10).contains(&begun));
             assert!(!plan.is_used_up());
 
-            plan.note_failed(begun + 1);
+            plan.note(Tally::new(begun + 4, 3));
             assert_eq!(plan.is_used_up(), begun + 1 >= chosen.unwrap_or(5));
         }
     }

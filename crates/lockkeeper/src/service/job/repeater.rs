@@ -16,13 +16,14 @@ use super::JobSpec;
 use super::call::JobCall;
 use super::loops::Registration;
 use super::plan::TryPlan;
+use super::returns::CountedTry;
 use super::slots::{Slot, SlotClaim};
 use super::started::{MarkRetries, StartedJob};
 use super::tries::Try;
 use crate::base::clock::Moment;
 use crate::base::schedule::length;
 use crate::base::timeouts::RetryDeadline;
-use crate::engine::Freshness;
+use crate::engine::{Freshness, Tally};
 use crate::error::{Error, LossReason, in_utc};
 use crate::service::Core;
 use crate::service::attempt::WaitTimeout;
@@ -35,13 +36,13 @@ use crate::service::work_end::WorkEnd;
 /// The longest sleep between two readings of the wall clock. Timers do not follow its steps.
 const WALL_CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// How often a replica reads a mark that is missing, to keep its gauge true.
+/// How often a loop reads a missing mark while it does not wait for the lock.
 const MARK_POLL_INTERVAL: Duration = Duration::from_mins(1);
 
 /// What the log says of a missed time if no error is known.
 const UNKNOWN_OBSTACLE: &str = "the run could not start before the next was due; check that the server is available";
 
-const NO_SLOT: &str = "no slot became free; raise max_running_jobs, or add replicas";
+const NO_SLOT: &str = "no slot became free; raise max_running_jobs, add replicas, or call Job::exempt_from_limit";
 
 /// What this replica still has to do about the latest scheduled time.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -51,7 +52,16 @@ enum Duty {
     Run,
     /// The time has no mark, and this replica will not run it. Another replica or an operator still may.
     WatchMark,
+    /// Like `WatchMark`, because the tries have failed. The late return of one makes this replica run the time again.
+    WatchTries,
     Nothing,
+}
+
+/// A scheduled time that has passed without a slot.
+struct Unserved {
+    due: SystemTime,
+    /// Some of the jobs that had the slots.
+    running: Vec<String>,
 }
 
 /// A try that the loop must now make.
@@ -67,11 +77,15 @@ pub(crate) struct Repeater<'a> {
     call: JobCall,
     duty: Duty,
     plan: TryPlan,
+    /// The tries after the return of this loop's last one, whose work never began. The store may have missed that return.
+    unstarted: Option<Tally>,
     pause_ends: Moment,
-    /// `None` if the keeper does not limit its running jobs.
+    /// The first scheduled time that is not known to be done.
+    awaited: SystemTime,
+    /// `None` if the keeper does not limit its running jobs, or this one is exempt.
     claim: Option<SlotClaim>,
     /// The previous scheduled time, if it has passed without a slot, and the loop has yet to ask whether it has run.
-    unserved: Option<SystemTime>,
+    unserved: Option<Unserved>,
     /// The latest time that this loop must not start again, whatever the store and the wall clock say later.
     finished: Option<SystemTime>,
     /// Why the latest attempt for that time has failed.
@@ -85,13 +99,20 @@ impl<'a> Repeater<'a> {
         let queue = &job.queue;
         let (jobs, name) = (&queue.core.jobs, &queue.target.name);
         let call = latest_call(job)?;
+        let slots = jobs.slots.as_ref().filter(|_| !job.options.is_exempt);
+        let claim = slots.map(|slots| SlotClaim::new(slots, name)).transpose()?;
+        let meters = JobMeters::new(name);
+        meters.set_due(call.due());
+
         Ok(Self {
             job,
             queue,
-            claim: jobs.slots.as_ref().map(SlotClaim::new).transpose()?,
+            claim,
             retries: Retries::new(queue),
-            meters: JobMeters::new(name),
+            meters,
             plan: call.plan(),
+            unstarted: None,
+            awaited: call.due(),
             call,
             duty: Duty::FindOut,
             pause_ends: Moment::default(),
@@ -117,7 +138,7 @@ impl<'a> Repeater<'a> {
                 let gap_ends = wall_clock_leaves(core, self.call.gap.clone()).map(|()| queue.deadline_error(began));
                 let step = tokio::select! {
                     biased;
-                    () = core.closes().then(|()| core.linger_if_closing()) => return Err(Error::Closed),
+                    () = core.drain.begins().then(|()| core.linger_if_closing()) => return Err(Error::Closed),
                     obstacle = gap_ends => self.follow_clock(&obstacle).map(|()| None),
                     step = self.attempt_duty() => step,
                 };
@@ -135,8 +156,8 @@ impl<'a> Repeater<'a> {
     #[inline]
     pub(crate) fn begin_run(&mut self, DueTry(next): DueTry) -> BoxFuture<'_, Result<Option<StartedJob>, Error>> {
         Box::pin(async move {
-            let number = next.number;
-            match StartedJob::begin(self.call.clone(), next, MarkRetries::UntilNextTime).await {
+            let counted = CountedTry::of(&self.call, &next);
+            match StartedJob::begin(self.call.clone(), next, counted.clone(), MarkRetries::UntilNextTime).await {
                 Ok(started) => {
                     if self.job.options.is_at_most_once {
                         self.note_mark(self.call.due());
@@ -145,13 +166,16 @@ impl<'a> Repeater<'a> {
                     Ok(Some(started))
                 }
                 Err(error) => {
-                    if !self.job.options.is_at_most_once {
-                        self.plan.give_back(number);
-                    }
+                    self.unstarted = counted.and_then(|counted| counted.after_return_if_sent());
                     self.retry_after(error).await.map(|()| None)
                 }
             }
         })
+    }
+
+    /// Whether a stop may cancel [`begin_run`](Self::begin_run). With `at_most_once`, that could leave a mark without a run.
+    pub(crate) fn may_cancel_start(&self) -> bool {
+        !self.job.options.is_at_most_once
     }
 
     fn finish_duty(&mut self) {
@@ -165,9 +189,17 @@ impl<'a> Repeater<'a> {
     }
 
     /// Notes that the latest time, or a later one, is recorded.
-    fn note_mark(&self, mark: SystemTime) {
+    fn note_mark(&mut self, mark: SystemTime) {
         self.meters.set_mark(mark);
         self.meters.set_failed_tries(0);
+        self.await_time_after(mark);
+    }
+
+    fn await_time_after(&mut self, done: SystemTime) {
+        if let Ok(gap) = self.job.schedule.gap_at(done) {
+            self.awaited = gap.end;
+            self.meters.set_due(gap.end);
+        }
     }
 
     async fn retry_after(&mut self, error: Error) -> Result<(), Error> {
@@ -183,12 +215,20 @@ impl<'a> Repeater<'a> {
 
         let (name, due) = (&self.queue.target.name, in_utc(self.call.due()));
         match self.duty {
-            Duty::Run if self.claim.as_ref().is_some_and(SlotClaim::is_unserved) => {
-                self.unserved = Some(self.call.due());
+            Duty::Run
+                if let Some(claim) = &self.claim
+                    && claim.is_unserved() =>
+            {
+                let (due, running) = (self.call.due(), claim.oldest_holders());
+                self.unserved = Some(Unserved { due, running });
             }
-            Duty::Run if self.plan.failed() > 0 && self.last_error.is_none() => self.give_up(),
             Duty::Run if obstacle.is_busy() => {
                 tracing::info!(%name, %due, "giving up a scheduled time, because the job's lock is still held");
+            }
+            // Another replica may have made a try since this one last looked, so the time may yet have had its run.
+            Duty::Run if self.plan.failed() > 0 && self.last_error.is_none() => {
+                let tries = self.plan.failed();
+                tracing::warn!(%name, %due, tries, "not trying a scheduled time again, because the next one has come");
             }
             Duty::Run => {
                 let error: &dyn Display = match (&self.last_error, obstacle) {
@@ -202,12 +242,15 @@ impl<'a> Repeater<'a> {
             Duty::FindOut if self.retries.is_failing() => {
                 tracing::warn!(%name, %due, "may have missed a scheduled time, because the mark could not be read");
             }
-            Duty::FindOut | Duty::WatchMark | Duty::Nothing => {}
+            Duty::FindOut | Duty::WatchMark | Duty::WatchTries | Duty::Nothing => {}
         }
 
         let is_new = call.due() > self.call.due() && Some(call.due()) != self.finished;
         self.duty = if is_new { Duty::Run } else { Duty::Nothing };
         self.plan = call.plan();
+        self.unstarted = None;
+        // Another loop of this name clears the gauge when it ends, as after a change of the schedule.
+        self.meters.set_due(self.awaited);
         self.pause_ends = Moment::default();
         self.meters.set_failed_tries(0);
         self.call = call;
@@ -226,13 +269,15 @@ impl<'a> Repeater<'a> {
                 self.duty = self.duty_at_start().await?;
                 Ok(None)
             }
-            Duty::WatchMark => {
+            Duty::WatchMark | Duty::WatchTries => {
                 self.pause_until(self.queue.core.clock_now().plus(MARK_POLL_INTERVAL))
                     .await?;
                 let found = self.call.inspect().await;
                 if found.is_ok_and(|found| found.mark == Some(self.call.due())) {
                     self.note_mark(self.call.due());
                     self.duty = Duty::Nothing;
+                } else if self.duty == Duty::WatchTries {
+                    self.resume_after_return().await;
                 }
                 Ok(None)
             }
@@ -265,6 +310,7 @@ impl<'a> Repeater<'a> {
                 biased;
                 () = self.queue.core.drain.begins() => return Err(Error::Closed),
                 both = join(claim.wait(), reporting) => both,
+                () = run_is_recorded(&self.call) => return Ok(None),
             };
 
             // The slot must not wait for another replica's run.
@@ -291,8 +337,16 @@ impl<'a> Repeater<'a> {
 
     /// Returns the next try, unless another replica has made one since this one last looked, or no slot is free.
     async fn try_under(&mut self, guard: Arc<GuardInner>, slot: Option<Slot>) -> Option<Try> {
-        let mut next = (self.call.next_try(guard, self.plan.failed(), self.retry_deadline())).await;
-        if self.plan.note_failed(next.number - 1) {
+        let mut next = (self.call.next_try(guard, self.plan.tally(), self.retry_deadline())).await;
+        // The close may have cut the read of the returns short, and those tries would then seem to have failed.
+        self.call.check_not_stopped().ok()?;
+        if let Some(returned) = self.unstarted.take()
+            && returned.begun <= next.earlier.begun
+        {
+            next.earlier = next.earlier.merged(returned);
+        }
+
+        if self.plan.note(next.earlier) {
             self.retries.served();
             self.plan_try_after(self.plan.pause(self.call.time_left()));
             return None;
@@ -316,20 +370,39 @@ impl<'a> Repeater<'a> {
 
     fn give_up(&mut self) {
         let (name, due, tries) = (&self.queue.target.name, in_utc(self.call.due()), self.plan.failed());
-        tracing::error!(
-            %name, %due, tries,
-            "giving up a scheduled time, because its tries have failed; to repeat it, call Job::run"
-        );
-        self.duty = Duty::WatchMark;
+        if self.call.time_left().is_zero() {
+            tracing::error!(%name, %due, tries, "giving up a scheduled time, because its tries have failed");
+        } else {
+            tracing::error!(
+                %name, %due, tries,
+                "giving up a scheduled time, because its tries have failed; to repeat it, call Job::run"
+            );
+        }
+        self.duty = Duty::WatchTries;
         self.give_up_place();
     }
 
-    async fn add_try_for_restart(&mut self) {
-        let begun = self.call.read_tries(Freshness::MayLag, self.retry_deadline()).await;
-        if let Some(pause) = begun.and_then(|begun| self.plan.add_for_restart(begun, self.call.time_left())) {
+    /// Takes a time up again if one of the tries that used it up has been returned since.
+    async fn resume_after_return(&mut self) {
+        if let Some(tally) = self.call.read_tries(Freshness::MayLag, self.retry_deadline()).await {
+            self.plan.note(tally);
+        }
+        if !self.plan.is_used_up() {
+            self.plan_try_after(Duration::ZERO);
+        }
+    }
+
+    async fn note_tries_at_start(&mut self, is_held: bool) {
+        let Some(tally) = self.call.read_tries(Freshness::MayLag, self.retry_deadline()).await else {
+            return;
+        };
+
+        if let Some(pause) = self.plan.add_for_restart(tally, self.call.time_left()) {
             let (name, due) = (&self.queue.target.name, in_utc(self.call.due()));
             tracing::info!(%name, %due, ?pause, "a loop that starts adds one try of a job");
             self.plan_try_after(pause);
+        } else if is_held {
+            self.plan.note_running(tally);
         }
     }
 
@@ -344,8 +417,9 @@ impl<'a> Repeater<'a> {
 
         let is_owed = match found.mark {
             Some(_) if own_mark.is_some() => true,
-            None if found.is_held() => true,
-            mark => self.was_deployed_in_time(mark).await?,
+            // The holder may be running the job, unless that is not due yet.
+            None if found.is_held() => !self.unless_refused(self.call.is_first_due_next().await)?,
+            mark => self.unless_refused(self.call.was_deployed_in_time(mark).await)?,
         };
         let duty = match found.mark {
             Some(mark) if mark >= self.call.due() => Duty::Nothing,
@@ -353,19 +427,23 @@ impl<'a> Repeater<'a> {
             _ => Duty::WatchMark,
         };
         if duty == Duty::Run && !self.job.options.is_at_most_once {
-            self.add_try_for_restart().await;
+            self.note_tries_at_start(found.is_held()).await;
         }
 
         self.retries.served();
         if let Err(error @ Error::MarkInFuture { .. }) = self.call.is_recorded_by(found.mark) {
             self.retries.log(&error);
+        } else if duty != Duty::Run {
+            self.await_time_after(self.call.due());
+        } else if let Some(mark) = own_mark {
+            self.await_time_after(mark);
         }
         Ok(duty)
     }
 
-    /// Asks the start mark. The job works without one, so only a transient error is returned.
-    async fn was_deployed_in_time(&self, mark: Option<SystemTime>) -> Result<bool, Error> {
-        match self.call.was_deployed_in_time(mark).await {
+    /// Takes a refused question to the start mark for a no. The job works without one.
+    fn unless_refused(&self, answer: Result<bool, Error>) -> Result<bool, Error> {
+        match answer {
             Err(error @ (Error::Refused { .. } | Error::WrongKind { .. })) if !error.is_retryable() => {
                 let name = &self.queue.target.name;
                 tracing::warn!(%name, %error, "cannot record a new job, so an interrupted first run may be missed");
@@ -408,7 +486,15 @@ impl<'a> Repeater<'a> {
                 self.finished = Some(self.call.due());
             }
 
+            let is_cut_by_close = matches!(
+                end,
+                WorkEnd::Lost(Error::Lost {
+                    reason: LossReason::KeeperClosed,
+                    ..
+                })
+            );
             let mut outcome = match (result, &end) {
+                _ if is_cut_by_close => RunResult::Interrupted,
                 (Some(Err(error)), _) => self.failed(number, &error),
                 (None, WorkEnd::Lost(error)) if !self.is_time_used_up(error) => RunResult::Interrupted,
                 (_, WorkEnd::Lost(error)) => self.failed(number, error),
@@ -427,10 +513,12 @@ impl<'a> Repeater<'a> {
                     tracing::info!(%name, %due, "a run of a job has succeeded");
                     self.note_mark(self.call.due());
                 }
+                // The keeper has returned the try, and the loop is about to end.
+                _ if is_cut_by_close => {}
                 _ if self.finished == Some(self.call.due()) => self.duty = Duty::WatchMark,
                 _ => {
-                    self.plan.note_failed(number);
-                    self.meters.set_failed_tries(number);
+                    self.plan.note_own_failure();
+                    self.meters.set_failed_tries(self.plan.failed());
                     if !self.plan.is_used_up() {
                         self.wait_for_failed_work(&hold).await;
                     }
@@ -478,14 +566,29 @@ fn latest_call(job: &Arc<JobSpec>) -> Result<JobCall, Error> {
 }
 
 /// Logs the time that has passed without a slot, if there is one, unless another replica has run it or is running it.
-async fn log_if_missed(call: &JobCall, unserved: Option<SystemTime>) {
-    let Some(due) = unserved else { return };
+async fn log_if_missed(call: &JobCall, unserved: Option<Unserved>) {
+    let Some(Unserved { due, running }) = unserved else {
+        return;
+    };
     let has_run = (call.inspect().await).map(|found| found.mark >= Some(due) || found.is_held());
     let (name, due) = (&call.mark.name, in_utc(due));
     match has_run {
         Ok(true) => {}
-        Ok(false) => tracing::warn!(%name, %due, error = NO_SLOT, "missed a scheduled time"),
+        Ok(false) => tracing::warn!(%name, %due, error = NO_SLOT, ?running, "missed a scheduled time"),
+        Err(Error::Closed) => {}
         Err(_) => tracing::warn!(%name, %due, "may have missed a scheduled time, because the mark could not be read"),
+    }
+}
+
+/// Waits until another replica has recorded the call's time. A loop that learns that only when it gets its slot would
+/// run the job again if the store lost the mark meanwhile.
+async fn run_is_recorded(call: &JobCall) {
+    let core = call.core();
+    loop {
+        core.sleep_until(core.clock_now().plus(MARK_POLL_INTERVAL)).await;
+        if call.inspect().await.is_ok_and(|found| found.mark == Some(call.due())) {
+            return;
+        }
     }
 }
 

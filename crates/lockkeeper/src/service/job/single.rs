@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 
 use super::JobSpec;
 use super::call::JobCall;
+use super::returns::CountedTry;
 use super::started::{MarkRetries, StartedJob};
 use super::tries::Try;
 use crate::error::Error;
@@ -24,12 +25,14 @@ impl JobSpec {
                 Some(due) => JobCall::begin(&self, self.schedule.gap_at(due)?)?.dated(),
                 None => JobCall::begin(&self, self.schedule.gap_of_call(self.queue.core.wall_time())?)?,
             };
+            let call = call.in_scope_of_caller();
             let Some(next) = call.acquire_for_try().await? else {
                 return Ok(None);
             };
 
             let retries = MarkRetries::For(call.longest_outage());
-            StartedJob::begin(call, next, retries).await.map(Some)
+            let counted = CountedTry::of(&call, &next);
+            StartedJob::begin(call, next, counted, retries).await.map(Some)
         })
     }
 }
@@ -53,10 +56,11 @@ impl JobCall {
                 return Ok(None);
             };
             let has_waited = plan.failed() > 0 || self.has_waited(began);
-            let next = self.next_try(guard, plan.failed(), whole_call).await;
-            let failed = next.number - 1;
-            let has_seen_failure = plan.note_failed(failed) && has_waited;
+            let next = self.next_try(guard, plan.tally(), whole_call).await;
+            let has_seen_failure = plan.note(next.earlier) && has_waited;
+            self.check_not_stopped()?;
 
+            let failed = plan.failed();
             if self.job.options.limits_single_calls && plan.is_used_up() {
                 return Err(Error::TriesUsedUp {
                     name: name.to_string(),

@@ -10,7 +10,11 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::oneshot;
 
 use crate::base::lock;
+use crate::base::name::Name;
 use crate::error::{Error, InvalidInput};
+
+/// How many of the jobs that have the slots a warning names.
+const NAMED_HOLDERS: usize = 5;
 
 #[derive(Debug)]
 pub(super) struct JobSlots {
@@ -21,9 +25,11 @@ pub(super) struct JobSlots {
 /// No slot is free while a loop waits.
 #[derive(Debug, Default)]
 struct SlotState {
-    taken: usize,
+    /// The jobs that have the slots, in the order in which they have got them.
+    taken: BTreeMap<u64, Name>,
+    last_serial: u64,
     last_place: u64,
-    waiting: BTreeMap<u64, oneshot::Sender<Slot>>,
+    waiting: BTreeMap<u64, (Name, oneshot::Sender<Slot>)>,
 }
 
 impl JobSlots {
@@ -34,33 +40,35 @@ impl JobSlots {
         })
     }
 
-    fn take_free(self: &Arc<Self>, state: &mut SlotState) -> Option<Slot> {
-        (state.taken < self.total).then(|| {
-            state.taken += 1;
-            Slot(Some(Arc::clone(self)))
-        })
+    fn take_free(self: &Arc<Self>, state: &mut SlotState, job: &Name) -> Option<Slot> {
+        (state.taken.len() < self.total).then(|| self.give_to(state, job.clone()))
+    }
+
+    fn give_to(self: &Arc<Self>, state: &mut SlotState, job: Name) -> Slot {
+        state.last_serial += 1;
+        state.taken.insert(state.last_serial, job);
+        Slot(Some((Arc::clone(self), state.last_serial)))
     }
 }
 
-/// The right to run one job. Dropping it passes it to the first loop that waits.
+/// The right to run one job, with its key among the taken slots. Dropping it passes it to the first loop that waits.
 #[derive(Debug)]
-pub(super) struct Slot(Option<Arc<JobSlots>>);
+pub(super) struct Slot(Option<(Arc<JobSlots>, u64)>);
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let Some(slots) = self.0.take() else { return };
-        loop {
+        while let Some((slots, serial)) = self.0.take() {
             let mut state = lock(&slots.state);
-            let Some((_, next)) = state.waiting.pop_first() else {
-                state.taken -= 1;
+            state.taken.remove(&serial);
+            let Some((_, (job, next))) = state.waiting.pop_first() else {
                 return;
             };
+            let slot = slots.give_to(&mut state, job);
             drop(state);
 
-            match next.send(Self(Some(Arc::clone(&slots)))) {
-                Ok(()) => return,
-                // That loop has just left. This call passes the slot on, so the rejected value must not.
-                Err(mut rejected) => rejected.0 = None,
+            // That loop has just left. This call passes the slot on, so the rejected value must not.
+            if let Err(mut rejected) = next.send(slot) {
+                self.0 = rejected.0.take();
             }
         }
     }
@@ -69,18 +77,20 @@ impl Drop for Slot {
 /// One loop's claim to a slot.
 pub(super) struct SlotClaim {
     slots: Arc<JobSlots>,
+    job: Name,
     place: Option<u64>,
     is_unserved: bool,
 }
 
 impl SlotClaim {
-    pub(super) fn new(slots: &Arc<JobSlots>) -> Result<Self, Error> {
+    pub(super) fn new(slots: &Arc<JobSlots>, job: &Name) -> Result<Self, Error> {
         if slots.total == 0 {
             let detail = "max_running_jobs is 0, so no job could ever run; allow at least 1";
             return Err(Error::invalid(InvalidInput::Configuration, detail));
         }
         Ok(Self {
             slots: Arc::clone(slots),
+            job: job.clone(),
             place: None,
             is_unserved: false,
         })
@@ -93,11 +103,11 @@ impl SlotClaim {
             let mut state = lock(&self.slots.state);
             state.last_place += 1;
             let place = *self.place.get_or_insert(state.last_place);
-            if let Some(slot) = self.slots.take_free(&mut state) {
+            if let Some(slot) = self.slots.take_free(&mut state, &self.job) {
                 self.is_unserved = false;
                 return slot;
             }
-            state.waiting.insert(place, sender);
+            state.waiting.insert(place, (self.job.clone(), sender));
             place
         };
 
@@ -112,7 +122,13 @@ impl SlotClaim {
     }
 
     pub(super) fn take_free(&self) -> Option<Slot> {
-        self.slots.take_free(&mut lock(&self.slots.state))
+        self.slots.take_free(&mut lock(&self.slots.state), &self.job)
+    }
+
+    /// The names of the jobs that have had their slots for the longest time.
+    pub(super) fn oldest_holders(&self) -> Vec<String> {
+        let state = lock(&self.slots.state);
+        state.taken.values().take(NAMED_HOLDERS).map(Name::to_string).collect()
     }
 
     /// Whether the latest wait has ended without a slot.

@@ -20,10 +20,9 @@ impl JobCall {
     ///
     /// `mark` is the job's mark, which is missing or belongs to another schedule.
     pub(super) async fn was_deployed_in_time(&self, mark: Option<SystemTime>) -> Result<bool, Error> {
-        let read = self.on_start_mark(Action::ReadMark(Freshness::MayLag), "reading the start mark of");
         let next = self.gap.end;
 
-        match read.await?.mark() {
+        match self.read_start_mark().await? {
             // It comes from another schedule or a wrong clock, and a write could not lower it.
             Some(start) if start > next => self.clear_start_mark().await?,
             Some(start) if self.job.schedule.includes(start) && Some(start) > mark => return Ok(start < next),
@@ -33,6 +32,16 @@ impl JobCall {
         self.on_start_mark(self.raising_to(next), "writing the start mark of")
             .await?;
         Ok(false)
+    }
+
+    /// Whether the start mark says that the job is first due at the time after the call's.
+    pub(super) async fn is_first_due_next(&self) -> Result<bool, Error> {
+        Ok(self.read_start_mark().await? == Some(self.gap.end))
+    }
+
+    async fn read_start_mark(&self) -> Result<Option<SystemTime>, Error> {
+        let read = self.on_start_mark(Action::ReadMark(Freshness::MayLag), "reading the start mark of");
+        Ok(read.await?.mark())
     }
 
     /// Makes one attempt to delete the start mark.
@@ -64,7 +73,12 @@ impl JobCall {
         let step = Operation::new(&self.start_mark(), action, &core.owners.next());
         let retry_deadline = core.settings.retry_deadline(WaitTimeout::Unlimited, core.now());
 
-        match operate_in_class(core, RequestClass::NewJob, step, retry_deadline).await {
+        let result = tokio::select! {
+            biased;
+            () = self.stops() => return Err(Error::Closed),
+            result = operate_in_class(core, RequestClass::NewJob, step, retry_deadline) => result,
+        };
+        match result {
             Ok(answer) => Ok(answer.reply),
             Err(failures) => Err(failures.error_at(core.now()).into_error(doing, &self.mark)),
         }

@@ -1,10 +1,11 @@
 //! The steps before and after the work of a job that holds its lock.
 //!
 //! The mark is written after successful work and before the release, or with `at_most_once` before the work. Any other
-//! try is counted before its work.
+//! try is counted before its work, and returned if that work does not begin.
 
 use std::future::pending;
-use std::sync::Arc;
+use std::mem::DropGuard;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt;
@@ -12,6 +13,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
 use super::call::JobCall;
+use super::returns::{CountedTry, RunningTry};
 use super::slots::Slot;
 use super::tries::Try;
 use crate::base::clock::Moment;
@@ -34,6 +36,8 @@ pub(crate) struct StartedJob {
     guard: Arc<GuardInner>,
     pub(crate) due: SystemTime,
     pub(crate) try_number: u32,
+    /// `None` if the store does not count the try.
+    counted: Option<RunningTry>,
     /// The call, if its mark has yet to be written.
     unrecorded: Option<(JobCall, MarkRetries)>,
     /// This must be dropped after `guard`.
@@ -63,35 +67,67 @@ impl Drop for RunningJob {
 
 impl StartedJob {
     /// Begins the run of a call that has got the lock, and has found no mark of its time.
-    pub(super) async fn begin(call: JobCall, next: Try, retries: MarkRetries) -> Result<Self, Error> {
+    pub(super) async fn begin(
+        call: JobCall,
+        next: Try,
+        counted: Option<Arc<CountedTry>>,
+        retries: MarkRetries,
+    ) -> Result<Self, Error> {
         // With `at_most_once`, a run that was rejected after the write of its mark would be lost.
         let work = RunningWork::admit(WorkKind::JobRun, std::slice::from_ref(&next.guard))?;
-        call.count(&next).await;
-        let (guard, try_number, due) = (next.guard, next.number, call.due());
-
-        // The lock may have been lost while the mark was read or written. Another replica may then have found the old
-        // mark and started the work, so this call must not start it too.
-        let unrecorded = if call.job.options.is_at_most_once {
-            record_start(&call, &guard).await.map(|()| None)?
-        } else {
-            guard.check().map(|()| Some((call, retries)))?
-        };
-
-        let name = &guard.hold.target().name;
-        tracing::info!(%name, due = %in_utc(due), try_number, "a run of a job is starting");
+        let (try_number, due) = (next.number(), call.due());
+        let guard = next.guard;
         let running = RunningJob {
             work,
             slot: next.slot,
             core: Arc::clone(guard.core()),
             hold: Arc::clone(&guard.hold),
         };
+
+        let unstarted = DropGuard::new(running, |running| {
+            if let Some(counted) = &counted {
+                Arc::clone(counted).spawn_return(running);
+            }
+        });
+        if let Some(counted) = &counted {
+            tokio::select! {
+                biased;
+                () = call.stops() => {}
+                _ = guard.lost() => {}
+                () = counted.count(next.retry_deadline) => {}
+            }
+        }
+
+        // The try is listed before the checks, so that a closing keeper either finds it or keeps it from starting.
+        let listed = (counted.clone()).map(|counted| RunningTry::register(counted, &guard));
+
+        // The lock may have been lost while the mark was read or written. Another replica may then have found the old
+        // mark and started the work, so this call must not start it too.
+        let unrecorded = if call.job.options.is_at_most_once {
+            record_start(&call, &guard).await?;
+            None
+        } else {
+            call.check_not_stopped()?;
+            guard.check()?;
+            Some((call, retries))
+        };
+        let running = DropGuard::dismiss(unstarted);
+
+        let name = &guard.hold.target().name;
+        tracing::info!(%name, due = %in_utc(due), try_number, "a run of a job is starting");
         Ok(Self {
             guard,
             due,
             try_number,
+            counted: listed,
             unrecorded,
             running,
         })
+    }
+
+    /// The try, for as long as its work runs.
+    pub(crate) fn counted_try(&self) -> Weak<CountedTry> {
+        (self.counted.as_ref()).map_or_else(Weak::new, |running| Arc::downgrade(&running.counted))
     }
 
     pub(crate) const fn guard(&self) -> &Arc<GuardInner> {
@@ -106,6 +142,7 @@ impl StartedJob {
     /// Writes the mark if the work has succeeded, and releases the lock.
     #[inline]
     pub(crate) fn record_and_release(self, end: WorkEnd) -> BoxFuture<'static, Result<(), Error>> {
+        drop(self.counted);
         let (WorkEnd::Succeeded, Some((call, retries))) = (&end, self.unrecorded) else {
             return end.release([self.guard]).inspect(|_| drop(self.running)).boxed();
         };

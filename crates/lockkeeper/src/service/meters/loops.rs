@@ -57,6 +57,17 @@ impl JobMeters {
         metrics::gauge!("lockkeeper_job_mark_timestamp_seconds", "name" => name).set(unix_time);
     }
 
+    /// Sets the first scheduled time that is not known to be done.
+    pub(crate) fn set_due(&self, due: SystemTime) {
+        self.set_due_seconds(length(&(UNIX_EPOCH..due)).as_secs_f64());
+    }
+
+    fn set_due_seconds(&self, unix_time: f64) {
+        let name = self.0.to_string();
+        #[cfg(feature = "metrics-0_25")]
+        metrics::gauge!("lockkeeper_job_due_timestamp_seconds", "name" => name).set(unix_time);
+    }
+
     pub(crate) fn set_failed_tries(&self, count: u32) {
         let name = self.0.to_string();
         #[cfg(feature = "metrics-0_25")]
@@ -72,8 +83,9 @@ impl JobMeters {
 }
 
 impl Drop for JobMeters {
-    /// No loop is left to clear the gauge, so an alert on it would fire until the process ends.
+    /// No loop is left to update the gauges, so an alert on them would fire until the process ends.
     fn drop(&mut self) {
+        self.set_due_seconds(f64::NAN);
         self.set_failed_tries(0);
     }
 }

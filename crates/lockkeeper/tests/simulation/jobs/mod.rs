@@ -4,6 +4,7 @@
 //! already has its time. A *gap* is the time from one scheduled time to the next.
 
 mod crowds;
+mod deployments;
 mod outages;
 mod random;
 mod random_loops;
@@ -48,14 +49,27 @@ fn working(job: &Job, length: Duration) -> JoinHandle<Result<bool, Error>> {
     spawn(async move { Ok(job.run(|_| succeeding(sleep(length))).await?.is_some()) })
 }
 
-/// Whether a request reads or writes the record of a job's tries.
+/// Whether a request reads or writes a record of a job's tries: that of the begun ones, or of the returned ones.
 fn is_for_tries(call: &Call) -> bool {
+    has_suffixes(call, 2)
+}
+
+fn is_for_returns(call: &Call) -> bool {
+    has_suffixes(call, 3)
+}
+
+fn has_suffixes(call: &Call, count: usize) -> bool {
     // A store with sessions keeps each mark under one more suffix.
-    let suffix = ":lockkeeper_mark".repeat(if call.kind == CallKind::Operate { 2 } else { 3 });
+    let suffix = ":lockkeeper_mark".repeat(count + usize::from(call.kind != CallKind::Operate));
     call.names.iter().any(|name| name.ends_with(&suffix))
 }
 
-/// Matches the requests that write a mark, other than the record of tries.
+/// Matches the requests that count a try.
+fn count_writes() -> Matcher {
+    Matcher::requests().when(|call| is_mark_write(call) && is_for_tries(call) && !is_for_returns(call))
+}
+
+/// Matches the requests that write a mark, other than the records of tries.
 pub(crate) fn mark_writes() -> Matcher {
     Matcher::requests().when(|call| is_mark_write(call) && !is_for_tries(call))
 }

@@ -2,22 +2,27 @@
 //!
 //! The server stays healthy, so the numbers of tries are exact. `random.rs` has its faults.
 
-use std::collections::BTreeMap;
+mod history;
+
+use std::mem::DropGuard;
 use std::sync::{Arc, Mutex};
-use std::time::SystemTime;
 
 use lockkeeper::{JobRun, KeeperBuilder, LossReason};
 use lockkeeper_testkit::{first_seed, repetitions, run_length};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
+use self::history::{CHECK_INTERVAL, End, History};
 use super::*;
 use crate::fixture::{WallClock, Warnings};
 
-const PERIOD: Duration = secs(600);
+const PERIOD: Duration = secs(1_800);
 const PERIODS: u32 = 2;
 const UNTIL_DUE: Duration = secs(10);
 const JOBS: usize = 6;
-const DEPLOYMENTS: usize = 8;
+/// Fewer than the tries that a scheduled time can get back.
+const DEPLOYMENTS: usize = 9;
+/// For how long a view keeps its lock.
+const LONGEST_WIND_DOWN: Duration = secs(300);
 
 /// A job's options, and how its work behaves.
 #[derive(Clone, Copy, Debug)]
@@ -25,40 +30,30 @@ struct Tenant {
     number: usize,
     tries: Option<u32>,
     is_at_most_once: bool,
-    /// How many tries of each time fail.
+    /// How many tries fail.
     failures: u32,
+    longest_run_ms: u64,
 }
 
 impl Tenant {
     fn random(number: usize) -> Self {
+        let failures = [0, 0, 0, 1, 2, u32::MAX][fastrand::usize(..6)];
+        let is_long = failures <= 1 && fastrand::bool();
         Self {
             number,
             tries: [None, None, Some(1), Some(3)][fastrand::usize(..4)],
             is_at_most_once: fastrand::u8(..5) == 0,
-            failures: [0, 0, 1, 2, u32::MAX][fastrand::usize(..5)],
+            failures,
+            longest_run_ms: if is_long { 60_000 } else { 3_000 },
         }
     }
 
-    /// The least and the most starts of one time.
-    fn starts(self) -> (u32, u32) {
-        let (least, most) = match self.tries {
-            _ if self.is_at_most_once => (1, 1),
-            Some(tries) => (tries, tries),
-            None => (5, 10),
-        };
+    /// The least and the most tries that are not cancelled.
+    fn tries(self) -> (u32, u32) {
+        let (least, most) = self.tries.map_or((5, 10), |tries| (tries, tries));
         let needed = self.failures.saturating_add(1);
         (least.min(needed), most.min(needed))
     }
-}
-
-/// The work runs in tasks whose panics a loop would hide, so its faults are collected here.
-#[derive(Default)]
-struct History {
-    /// The numbers of the tries of each tenant and time.
-    tries: BTreeMap<(usize, SystemTime), Vec<u32>>,
-    /// The replica and the tenant of each worker that is running.
-    workers: Vec<(usize, usize)>,
-    faults: Vec<String>,
 }
 
 #[derive(Clone)]
@@ -66,65 +61,67 @@ struct Worker {
     history: Arc<Mutex<History>>,
     tenant: Tenant,
     replica: usize,
-    slots: Option<usize>,
 }
 
 impl Worker {
-    /// Failing work leaves a task behind, which goes on until it is told to stop.
     async fn work(self, run: JobRun) -> anyhow::Result<()> {
-        self.note_start(&run);
-        sleep(ms(fastrand::u64(..3_000))).await;
-        if run.try_number() > self.tenant.failures {
-            self.note_end();
-            return Ok(());
-        }
+        let failures = (self.history.lock().unwrap()).note_start(self.replica, self.tenant, run.try_number());
+        let cancelled = DropGuard::new((), |()| self.clone().end(&run, End::Cancelled));
+        sleep(ms(fastrand::u64(..self.tenant.longest_run_ms))).await;
+        DropGuard::dismiss(cancelled);
 
-        let has_view = fastrand::bool();
-        let (lost, view) = (run.hold().lost(), has_view.then(|| run.hold().clone()));
-        if !has_view {
-            self.note_end();
+        let succeeds = failures >= self.tenant.failures;
+        self.end(&run, if succeeds { End::Succeeded } else { End::Failed });
+        anyhow::ensure!(succeeds, "the provider is down");
+        Ok(())
+    }
+
+    /// Work that has not succeeded leaves a task behind, which is told to stop, and may take its time.
+    fn end(self, run: &JobRun, end: End) {
+        let (tenant, number) = (self.tenant.number, run.try_number());
+        let time_to_stop = match fastrand::u8(..4) {
+            _ if end == End::Succeeded => None,
+            0 if (tenant, number) == (0, 1) => Some(LONGEST_WIND_DOWN + secs(30)),
+            0 => Some(secs(fastrand::u64(12..20))),
+            1 => Some(ms(fastrand::u64(..5_000))),
+            _ => None,
+        };
+        self.history.lock().unwrap().note_end(tenant, end);
+        if time_to_stop.is_none() {
+            self.history.lock().unwrap().note_stopped(tenant, number);
         }
+        let reason = match end {
+            End::Succeeded => return,
+            End::Failed => LossReason::WorkFailed,
+            End::Cancelled => LossReason::KeeperClosed,
+        };
+
+        let (lost, view) = (run.hold().lost(), time_to_stop.map(|_| run.hold().clone()));
         spawn(async move {
             let told = timeout(ms(1), lost).await;
-            if told != Ok(LossReason::WorkFailed) {
+            if told != Ok(reason) {
                 let fault = format!("a worker of {:?} was told {told:?}", self.tenant);
                 self.history.lock().unwrap().faults.push(fault);
             }
-            if view.is_some() {
-                sleep(ms(fastrand::u64(..5_000))).await;
-                self.note_end();
+
+            if let Some(time) = time_to_stop {
+                if timeout(LONGEST_WIND_DOWN - secs(1), sleep(time)).await.is_err() {
+                    self.history.lock().unwrap().note_overdue(tenant, number);
+                    sleep(time - LONGEST_WIND_DOWN).await;
+                }
+                self.history.lock().unwrap().note_stopped(tenant, number);
             }
+            drop(view);
         });
-        anyhow::bail!("the provider is down")
-    }
-
-    fn note_start(&self, run: &JobRun) {
-        let (history, tenant) = (&mut *self.history.lock().unwrap(), self.tenant.number);
-        if history.workers.iter().any(|worker| worker.1 == tenant) {
-            history.faults.push(format!("two workers of {:?}", self.tenant));
-        }
-        if Some(history.workers.iter().filter(|worker| worker.0 == self.replica).count()) == self.slots {
-            history.faults.push(format!("more than {:?} workers", self.slots));
-        }
-
-        history.workers.push((self.replica, tenant));
-        history
-            .tries
-            .entry((tenant, run.due()))
-            .or_default()
-            .push(run.try_number());
-    }
-
-    fn note_end(&self) {
-        let own = (self.replica, self.tenant.number);
-        self.history.lock().unwrap().workers.retain(|worker| *worker != own);
     }
 }
 
-fn deploy(fleet: &Fleet, clock: &WallClock, tenants: &[Tenant], history: &Arc<Mutex<History>>) -> Keeper {
+/// Returns the number of the new replica, and its keeper.
+fn deploy(fleet: &Fleet, clock: &WallClock, tenants: &[Tenant], history: &Arc<Mutex<History>>) -> (usize, Keeper) {
     let slots = [None, Some(1), Some(2)][fastrand::usize(..3)];
     let builder = Keeper::builder().clock(clock.clone());
     let (link, keeper) = fleet.process(slots.into_iter().fold(builder, KeeperBuilder::max_running_jobs));
+    history.lock().unwrap().note_deployment(link.number(), slots);
 
     for &tenant in tenants {
         let job = keeper.job(tenant.number.to_string()).once_per(PERIOD);
@@ -138,11 +135,22 @@ fn deploy(fleet: &Fleet, clock: &WallClock, tenants: &[Tenant], history: &Arc<Mu
             history: Arc::clone(history),
             tenant,
             replica: link.number(),
-            slots,
         };
         spawn(job.repeat(move |run| worker.work(run)));
     }
-    keeper
+    (link.number(), keeper)
+}
+
+/// Tells the history of each request that counts a try.
+fn watch_counts(fleet: &Fleet, history: &Arc<Mutex<History>>) {
+    let (history, counts) = (Arc::clone(history), count_writes());
+    fleet.network.choose(move |call| {
+        if counts.matches(call) {
+            let (tenant, _) = call.names[0].split_once(':').unwrap();
+            history.lock().unwrap().note_count(call.link, tenant.parse().unwrap());
+        }
+        None
+    });
 }
 
 /// `LOCKKEEPER_JOB_RUNS` sets the number of seeds.
@@ -153,35 +161,46 @@ async fn loops_keep_their_promises_through_deployments(store: Store) {
         note!("LOCKKEEPER_SEED={seed}");
         let (fleet, warnings) = (Fleet::seeded(store, seed), Warnings::collect());
         fleet.network.keep_log(false);
-        fleet.network.set_latency(ms(fastrand::u64(..10)));
-        let (clock, began) = (WallClock::at("2027-01-10 09:59:50"), Instant::now());
+        let latency_ms = fastrand::u64(1..10);
+        fleet.network.set_latency(ms(latency_ms));
+        let (clock, first_due) = (WallClock::at("2027-01-10 09:59:50"), Instant::now() + UNTIL_DUE);
         let (tenants, history) = (std::array::from_fn::<_, JOBS, _>(Tenant::random), Arc::default());
+        watch_counts(&fleet, &history);
         let deploy = || deploy(&fleet, &clock, &tenants, &history);
-
         let mut replicas: Vec<_> = (0..fastrand::usize(1..4)).map(|_| deploy()).collect();
-        for period in 0..PERIODS {
-            // Half of the deployments come while the first tries run.
-            let latest = |number: usize| if number.is_multiple_of(2) { 8_000 } else { 450_000 };
-            let mut times: [_; DEPLOYMENTS] = std::array::from_fn(|number| ms(fastrand::u64(..latest(number))));
-            times.sort_unstable();
-            for time in times {
-                tokio::time::sleep_until(began + UNTIL_DUE + PERIOD * period + time).await;
-                let old = replicas.remove(0);
-                spawn(async move { old.close().await });
-                replicas.push(deploy());
-            }
-        }
-        tokio::time::sleep_until(began + UNTIL_DUE + PERIOD * PERIODS - ms(1)).await;
 
-        let History { tries, faults, .. } = std::mem::take(&mut *history.lock().unwrap());
-        assert_eq!(faults, [""; 0]);
-        assert_eq!(tries.len(), JOBS * PERIODS as usize, "a job was lost: {tries:?}");
-        for ((tenant, _), numbers) in tries {
-            let (least, most) = tenants[tenant].starts();
-            let is_right = (least..=most).any(|count| numbers.iter().copied().eq(1..=count));
-            assert!(is_right, "{:?} had the tries {numbers:?}", tenants[tenant]);
+        for due in (0..PERIODS).map(|period| first_due + PERIOD * period) {
+            let deploying = async {
+                // They come among the first requests, while the first tries run, and during the pauses.
+                let latest = |number: usize| [20 * latency_ms, 30_000, 450_000][number % 3];
+                let mut times: [_; DEPLOYMENTS] = std::array::from_fn(|number| ms(fastrand::u64(..latest(number))));
+                times.sort_unstable();
+                for time in times {
+                    sleep_until(due + time).await;
+                    let ((number, old), history) = (replicas.remove(0), Arc::clone(&history));
+                    spawn(async move {
+                        history.lock().unwrap().note_close(number);
+                        match fastrand::u64(..4) {
+                            0 => old.close().await,
+                            seconds => old.close_within(secs(1 + seconds)).await,
+                        }
+                    });
+                    replicas.push(deploy());
+                }
+            };
+            let checking = async {
+                sleep_until(due).await;
+                while due.elapsed() + CHECK_INTERVAL < PERIOD {
+                    history.lock().unwrap().check_progress(&tenants);
+                    sleep(CHECK_INTERVAL).await;
+                }
+            };
+            tokio::join!(deploying, checking);
+
+            history.lock().unwrap().assert_right(&tenants);
+            history.lock().unwrap().forget_tries();
         }
-        assert_eq!(warnings.count("missed"), 0);
-        join_all(replicas.iter().map(Keeper::close)).await;
+        assert_eq!(warnings.count("missed") + warnings.count("cannot"), 0);
+        join_all(replicas.iter().map(|(_, keeper)| keeper.close())).await;
     }
 }

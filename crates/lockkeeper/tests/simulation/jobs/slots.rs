@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 use futures_util::FutureExt;
+use lockkeeper::simulation::{Network, RedisModel};
 use lockkeeper::{InvalidInput, JobRun};
 use lockkeeper_testkit::is_thorough;
 
@@ -220,6 +221,56 @@ async fn jobs_that_cannot_reach_their_server_starve_no_others() {
         link.on(Matcher::requests().when(is_far)).black_hole();
 
         assert_eq!(platform.tenants_within(secs(60)).await.last(), Some(&9));
+    }
+}
+
+#[test(paused)]
+async fn a_loop_that_waits_for_a_slot_learns_of_a_run_before_redis_forgets_it() {
+    let network = Network::new();
+    let (model, clock) = (RedisModel::new(&network), WallClock::at("2027-01-10 09:59:50"));
+    let (on_start, starts) = std::sync::mpsc::channel();
+    // The first replica's only slot is taken for ten minutes. The other runs the remaining jobs at once.
+    for slots in [1, 20] {
+        let builder = Keeper::builder().clock(clock.clone()).max_running_jobs(slots);
+        let keeper = model.keeper(&network.link(), builder);
+        for tenant in 0..20 {
+            let job = keeper.job(tenant.to_string()).cron("1 0 * * * *", "UTC");
+            let on_start = on_start.clone();
+            spawn(job.repeat(async move |_| {
+                on_start.send(()).unwrap();
+                succeeding(sleep(secs(1))).await
+            }));
+        }
+        if slots == 1 {
+            spawn(hourly(&keeper, "long").repeat(async |_| succeeding(sleep(secs(600))).await));
+        }
+    }
+
+    sleep(UNTIL_DUE + secs(70)).await;
+    assert_eq!(starts.try_iter().count(), 20);
+    model.servers()[0].flush();
+
+    sleep(secs(1_000)).await;
+    assert_eq!(starts.try_iter().count(), 0);
+}
+
+#[test(paused, model = STORES)]
+async fn a_frequent_job_waits_behind_others_unless_it_is_exempt(store: Store) {
+    for (is_exempt, runs, missed) in [(false, 0, 4), (true, 5, 0)] {
+        let platform = Platform::on(store);
+        let warnings = Warnings::collect();
+        let (link, keeper) = platform.replica(1);
+        platform.repeat(&link, hourly(&keeper, "slow"), 0, secs(600));
+        sleep(UNTIL_DUE + secs(1)).await;
+        let job = keeper.job("frequent").once_per(secs(60));
+        platform.repeat(&link, if is_exempt { job.exempt_from_limit() } else { job }, 1, secs(1));
+
+        assert_eq!(platform.tenants_within(secs(310)).await.len(), 1 + runs);
+        assert_eq!(
+            (warnings.total(), warnings.count(r#"running=["slow"]"#)),
+            (missed, missed)
+        );
+        keeper.close().await;
     }
 }
 

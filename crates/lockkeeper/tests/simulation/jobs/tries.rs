@@ -310,8 +310,7 @@ async fn an_inspection_shows_the_failed_tries_while_a_retry_runs(store: Store) {
 async fn a_try_that_loses_its_lock_before_its_work_is_not_the_last(store: Store) {
     let service = Service::on(store);
     let replica = service.replica();
-    let writes = Matcher::requests().when(|call| is_for_tries(call) && is_mark_write(call));
-    replica.link.on(writes).nth(1).delay_replies(ms(1_500));
+    replica.link.on(count_writes()).nth(1).delay_replies(ms(1_500));
     let job = replica.job.clone().tries(1).max_hold(secs(1));
     spawn(job.repeat(service.work(&replica, Duration::ZERO)));
 

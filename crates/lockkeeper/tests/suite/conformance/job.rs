@@ -326,3 +326,26 @@ async fn the_store_counts_the_tries_of_each_time(store: StoreUnderTest) {
     assert_eq!(failed_tries().await, None);
     assert_invalid_input(runs(&one.tries(0)).await, InvalidInput::Schedule);
 }
+
+#[test(on = STORES.core())]
+async fn a_try_that_a_closing_keeper_cancels_is_returned(store: StoreUnderTest) {
+    let (keeper, other) = (store.keeper().await, store.keeper().await);
+    let name = "n".repeat(512 - "shop:".len());
+    let [cancelled, next] = [&keeper, &other].map(|keeper| hourly(keeper, &name).layout(store.layout()));
+    let (on_start, started) = oneshot::channel();
+    let running = cancelled.run(async |_| {
+        on_start.send(()).unwrap();
+        pending::<Result<(), Error>>().await
+    });
+    let closing = async {
+        started.await.unwrap();
+        keeper.close_within(Duration::from_secs(2)).await
+    };
+
+    assert!(tokio::join!(running, closing).0.unwrap_err().is_lost());
+
+    let failing = async |run: JobRun| Err::<(), _>(anyhow::anyhow!("try {}", run.try_number()));
+    assert_eq!(next.run(failing).await.unwrap_err().to_string(), "try 2");
+    let failed = other.inspect(&name).await.unwrap().failed_tries;
+    assert_eq!(failed.map(|tries| tries.count), Some(1));
+}

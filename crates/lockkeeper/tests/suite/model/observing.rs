@@ -304,6 +304,41 @@ async fn the_gauge_follows_a_first_run_by_hand() {
 }
 
 #[test]
+async fn the_gauge_of_the_due_time_stays_until_a_run_succeeds() {
+    let exporter = PrometheusBuilder::new().build_recorder();
+    let _installed = metrics::set_default_local_recorder(&exporter);
+    let assert_due = |value| {
+        let line = format!("lockkeeper_job_due_timestamp_seconds{{name=\"job\"}} {value}");
+        assert_exported(&exporter, &[&line]);
+    };
+    let clock = ManualClock::new();
+    let minute = Duration::from_mins(1);
+    let job = Keeper::builder().clock(clock.clone()).embedded().job("job");
+    let job = job.once_per(10 * minute).tries(1);
+    let start = || spawn(job.clone().repeat(async |_| Err::<(), _>(Error::Closed)));
+
+    // A new job owes its first time, and its failures change nothing.
+    let repeating = start();
+    for _ in 0..2 {
+        clock.advance(6 * minute).await;
+        assert_due("600");
+    }
+
+    assert!(runs(&job).await.unwrap());
+    clock.advance(2 * minute).await;
+    assert_due("1200");
+
+    repeating.abort();
+    clock.advance(18 * minute).await;
+    assert_due("NaN");
+
+    // A loop that starts finds the first time after the mark.
+    start();
+    clock.advance(minute).await;
+    assert_due("1200");
+}
+
+#[test]
 async fn the_gauge_of_failed_tries_ends_with_its_loop() {
     let exporter = PrometheusBuilder::new().build_recorder();
     let _installed = metrics::set_default_local_recorder(&exporter);
