@@ -25,8 +25,15 @@ const PROBE_PAUSE: Duration = Duration::from_millis(20);
 const POLL_PAUSE: Duration = Duration::from_millis(500);
 const MAX_POLLS: u32 = 1_200;
 
-/// Runs `size` jobs once. Panics if any runs twice or not at all.
+/// Runs `size` jobs twice: with the locks of free names, and then without them for the server's time.
 pub(crate) async fn measure(server: &Server, size: u32) -> Figures {
+    let mut figures = run_once(server, size, true).await;
+    figures.extend(run_once(server, size, false).await.remove_entry(&Figure::ServerTime));
+    figures
+}
+
+/// Panics if any job runs twice or not at all.
+async fn run_once(server: &Server, size: u32, has_probes: bool) -> Figures {
     let due = SystemTime::now() + LEAD_TIME + LEAD_TIME_EACH * size;
     let shortly_before = due - 2 * POLL_PAUSE;
     let due = format!("{:.0}", Timestamp::try_from(due).expect("a time of this age"));
@@ -35,7 +42,7 @@ pub(crate) async fn measure(server: &Server, size: u32) -> Figures {
         worker.connect(&server.url(None), 2).await;
     }
     for worker in &mut workers {
-        worker.ask(&format!("repeat {size} {due}")).await;
+        worker.ask(&format!("repeat {size} {due} {has_probes}")).await;
     }
 
     sleep(shortly_before.duration_since(SystemTime::now()).unwrap_or_default()).await;
@@ -109,8 +116,8 @@ pub(crate) struct JobLoops {
 }
 
 impl JobLoops {
-    /// Starts `size` daily jobs that are next due at `due`, and the probes.
-    pub(crate) async fn start(keeper: Keeper, second: Keeper, size: u32, due: SystemTime) -> Self {
+    /// Starts `size` daily jobs that are next due at `due`, and perhaps the probes.
+    pub(crate) async fn start(keeper: Keeper, second: Keeper, size: u32, due: SystemTime, has_probes: bool) -> Self {
         let due = format!("{:.0}", Timestamp::try_from(due).expect("a time of this age"));
         let time_of_day: Vec<_> = due.trim_end_matches('Z').rsplit([':', 'T']).take(3).collect();
         let expression = format!("{} * * *", time_of_day.join(" "));
@@ -118,11 +125,15 @@ impl JobLoops {
         // The first lock opens a session.
         tokio::join!(time_of_lock(&keeper), time_of_lock(&second));
         let progress = Arc::<Mutex<Progress>>::default();
-        tokio::spawn(probe(keeper.clone(), second.clone(), Arc::clone(&progress)));
+        if has_probes {
+            tokio::spawn(probe(keeper.clone(), second.clone(), Arc::clone(&progress)));
+        }
 
         for number in 0..size {
             let progress = Arc::clone(&progress);
-            let job = keeper.job(format!("job:{size}:{number}")).cron(&expression, "UTC");
+            let job = keeper
+                .job(format!("job:{size}:{has_probes}:{number}"))
+                .cron(&expression, "UTC");
             let repeating = job.repeat(async move |run| {
                 let mut progress = progress.lock().expect("no task has panicked");
                 progress.runs.push(number);

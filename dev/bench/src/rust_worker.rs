@@ -57,6 +57,8 @@ enum Request {
     Repeat {
         size: u32,
         due: jiff::Timestamp,
+        #[arg(action = clap::ArgAction::Set)]
+        has_probes: bool,
     },
     Progress,
 }
@@ -121,7 +123,7 @@ pub(crate) fn serve(contender: Contender) {
                 runtime.block_on(crowd.take().expect("`gather` comes first").disperse());
                 println!("ok");
             }
-            Request::Repeat { size, due } => {
+            Request::Repeat { size, due, has_probes } => {
                 let Connected { clients, runtime, .. } = connected.as_ref().expect("`connect` comes first");
                 let [keeper, second] = [0, 1].map(|index| clients[index].keeper().expect("jobs need a keeper").clone());
                 jobs = Some(runtime.block_on(JobLoops::start(
@@ -129,6 +131,7 @@ pub(crate) fn serve(contender: Contender) {
                     second,
                     size,
                     due.try_into().expect("a time of this age"),
+                    has_probes,
                 )));
                 println!("ok");
             }

@@ -37,7 +37,7 @@ const MAX_CALLS: usize = 128;
 /// The number of slots of each class for jobs.
 ///
 /// Thousands of jobs come due at the same moment. Other calls of the keeper then wait behind only these few requests.
-const MAX_JOB_CALLS: usize = 32;
+const MAX_JOB_CALLS: usize = 64;
 
 /// The number of direct slots for jobs.
 const MAX_DIRECT_JOB_CALLS: usize = 4;
@@ -62,9 +62,9 @@ pub(super) enum RequestClass {
     Waiter,
     /// The last releases of a closing keeper on a minority of a quorum's masters.
     Leftover,
-    /// The first reads of the marks of jobs that have come due (`job/burst.rs`).
+    /// The admissions of jobs that have come due (`job/burst.rs`). Each covers several requests of the other classes.
     DueJob,
-    /// The other requests with which a job's call or loop begins, up to its first attempt.
+    /// The requests with which a job's call or loop begins, up to its first attempt.
     NewJob,
     /// The later requests of a job. Other replicas are waiting for those, so they overtake the new jobs.
     StartedJob,
@@ -100,7 +100,7 @@ impl Default for ServerTraffic {
                 MAX_CALLS,
                 MAX_CALLS,
                 MAX_LEFTOVERS,
-                MAX_JOB_CALLS,
+                MAX_CALLS,
                 MAX_JOB_CALLS,
                 MAX_JOB_CALLS,
                 MAX_CALLS,
@@ -126,9 +126,7 @@ impl ServerTraffic {
     /// futures, and a future that is neither polled nor dropped keeps its slot for good.
     pub(super) fn direct_slot(&self, class: RequestClass) -> Option<SemaphorePermit<'_>> {
         match class {
-            RequestClass::DueJob | RequestClass::NewJob | RequestClass::StartedJob => {
-                self.direct_for_jobs.try_acquire().ok()
-            }
+            RequestClass::NewJob | RequestClass::StartedJob => self.direct_for_jobs.try_acquire().ok(),
             _ => self.direct.try_acquire().ok(),
         }
     }

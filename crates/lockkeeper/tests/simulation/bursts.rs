@@ -324,7 +324,7 @@ async fn a_burst_of_reads_keeps_to_the_limit_on_requests_in_flight(reader: Reade
 
     // The callers' own futures have 128 slots, and so has the keeper's thread. Jobs have fewer.
     let slots = if matches!(reader, Reader::Repeat) {
-        4 + 32
+        4 + 64
     } else {
         2 * 128
     };

@@ -4,7 +4,7 @@ use super::*;
 
 fn utc(text: &str) -> SystemTime {
     format!("{}Z", text.trim_end_matches('Z'))
-        .parse::<jiff::Timestamp>()
+        .parse::<Timestamp>()
         .unwrap()
         .try_into()
         .unwrap()

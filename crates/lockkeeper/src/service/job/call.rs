@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::JobSpec;
-use super::burst::read_when_due;
 use super::outage::{LONGEST_OUTAGE, Outage, is_full};
 use super::plan::TryPlan;
 use crate::base::clock::Moment;
@@ -19,6 +18,7 @@ use crate::service::Core;
 use crate::service::attempt::{Request, WaitTimeout};
 use crate::service::holder_lookup::lookup_time;
 use crate::service::operation::operate_in_class;
+use crate::service::retry::FailureStreak;
 use crate::service::traffic::RequestClass;
 use crate::service::wait_queue::GuardInner;
 
@@ -50,14 +50,6 @@ pub(super) struct JobCall {
     may_be_dated: bool,
     /// Whether work for which a closing keeper waits has made the call. Only such a call goes on during the drain.
     is_part_of_work: bool,
-}
-
-/// The moments at which a call reads its job's mark.
-#[derive(Clone, Copy)]
-enum MarkRead {
-    First,
-    AfterBusyLock,
-    UnderLock,
 }
 
 impl JobCall {
@@ -234,8 +226,12 @@ impl JobCall {
             ..round
         };
 
+        let _admission = self
+            .for_read(self.admission(retry_deadline()), retry_deadline())
+            .await?;
+
         // Without this read, a late caller would wait for the lock, perhaps behind the next run.
-        if self.is_done(MarkRead::First, retry_deadline()).await? {
+        if self.is_done(Freshness::MayLag, retry_deadline()).await? {
             return Ok(None);
         }
 
@@ -250,13 +246,13 @@ impl JobCall {
         }
 
         match locked {
-            Ok(guard) => Ok((!self.is_done(MarkRead::UnderLock, retry_deadline()).await?).then_some(guard)),
+            Ok(guard) => Ok((!self.is_done(Freshness::Current, retry_deadline()).await?).then_some(guard)),
             // The lock is busy, but its holder need not be running this time's job. That run may have written its
             // mark since the first read. So read the mark once more, to skip the job in that case instead of failing.
             //
             // Only a call without a wait timeout does this. Any other has used up its time.
             Err(busy) if busy.is_busy() && round.deadline.is_none() => {
-                match self.is_done(MarkRead::AfterBusyLock, retry_deadline()).await {
+                match self.is_done(Freshness::MayLag, retry_deadline()).await {
                     Ok(true) => Ok(None),
                     Err(later @ (Error::Superseded { .. } | Error::MarkInFuture { .. })) => Err(later),
                     _ => Err(busy),
@@ -339,31 +335,34 @@ impl JobCall {
     }
 
     /// Reads whether the run of the call's time is recorded.
-    async fn is_done(&self, moment: MarkRead, retry_deadline: RetryDeadline) -> Result<bool, Error> {
+    async fn is_done(&self, freshness: Freshness, retry_deadline: RetryDeadline) -> Result<bool, Error> {
         let core = self.core();
-        let read = |freshness| Operation::new(&self.mark, Action::ReadMark(freshness), &core.owners.next());
-        let read_in_class =
-            |freshness| operate_in_class(core, class_of_read(freshness), read(freshness), retry_deadline);
-        let reading = match moment {
-            MarkRead::First => Box::pin(read_when_due(core, read(Freshness::MayLag), retry_deadline)),
-            MarkRead::AfterBusyLock => read_in_class(Freshness::MayLag),
-            MarkRead::UnderLock => read_in_class(Freshness::Current),
-        };
+        let read = Operation::new(&self.mark, Action::ReadMark(freshness), &core.owners.next());
+        let reading = operate_in_class(core, class_of_read(freshness), read, retry_deadline);
+        self.is_recorded_by(self.for_read(reading, retry_deadline).await?.reply.mark())
+    }
 
+    /// Runs a read of the mark, or the wait before one, unless the keeper's closing stops the call.
+    async fn for_read<T>(
+        &self,
+        step: impl Future<Output = Result<T, FailureStreak>>,
+        retry_deadline: RetryDeadline,
+    ) -> Result<T, Error> {
+        let core = self.core();
         let result = tokio::select! {
             biased;
             () = self.stops() => return Err(Error::Closed),
-            result = reading => result,
+            result = step => result,
         };
 
-        match result {
-            Ok(answer) => self.is_recorded_by(answer.reply.mark()),
-            Err(failures) if retry_deadline.has_timed_out(core.now()) => {
+        result.map_err(|failures| {
+            if retry_deadline.has_timed_out(core.now()) {
                 let started = retry_deadline.since;
-                Err(core.deadline_error(&self.mark, READING, started, Some(failures), TimeoutCause::SlowServer))
+                core.deadline_error(&self.mark, READING, started, Some(failures), TimeoutCause::SlowServer)
+            } else {
+                failures.error_at(core.now()).into_error(READING, &self.mark)
             }
-            Err(failures) => Err(failures.error_at(core.now()).into_error(READING, &self.mark)),
-        }
+        })
     }
 
     /// The action that raises a mark to a scheduled time.
