@@ -35,7 +35,8 @@ impl JobRun {
         self.due
     }
 
-    /// How long after its [scheduled time](Self::due) this try began, or zero if it began early.
+    /// How long after its [scheduled time](Self::due) this try began, or zero if it began early. For a retry,
+    /// that includes the earlier tries and their pauses.
     ///
     /// Unlike `due().elapsed()`, it follows the keeper's clock, so it is also right in tests with virtual time.
     ///

@@ -81,7 +81,7 @@ impl Worker {
         let (tenant, number) = (self.tenant.number, run.try_number());
         let time_to_stop = match fastrand::u8(..4) {
             _ if end == End::Succeeded => None,
-            0 if (tenant, number) == (0, 1) => Some(LONGEST_WIND_DOWN + secs(30)),
+            0 | 1 if tenant < 2 && number == 1 => Some(LONGEST_WIND_DOWN + secs(30)),
             0 => Some(secs(fastrand::u64(12..20))),
             1 => Some(ms(fastrand::u64(..5_000))),
             _ => None,
@@ -165,6 +165,8 @@ async fn loops_keep_their_promises_through_deployments(store: Store) {
         fleet.network.set_latency(ms(latency_ms));
         let (clock, first_due) = (WallClock::at("2027-01-10 09:59:50"), Instant::now() + UNTIL_DUE);
         let (tenants, history) = (std::array::from_fn::<_, JOBS, _>(Tenant::random), Arc::default());
+        // Two seconds leave the work no time, so a run with `at_most_once` is lost if its mark is on its way.
+        let shortest_close = secs(2 + u64::from(tenants.iter().any(|tenant| tenant.is_at_most_once)));
         watch_counts(&fleet, &history);
         let deploy = || deploy(&fleet, &clock, &tenants, &history);
         let mut replicas: Vec<_> = (0..fastrand::usize(1..4)).map(|_| deploy()).collect();
@@ -175,14 +177,15 @@ async fn loops_keep_their_promises_through_deployments(store: Store) {
                 let latest = |number: usize| [20 * latency_ms, 30_000, 450_000][number % 3];
                 let mut times: [_; DEPLOYMENTS] = std::array::from_fn(|number| ms(fastrand::u64(..latest(number))));
                 times.sort_unstable();
-                for time in times {
+                // The replicas of the last period live to see the end of a long wind-down.
+                for time in times.into_iter().take(if due == first_due { DEPLOYMENTS } else { 3 }) {
                     sleep_until(due + time).await;
                     let ((number, old), history) = (replicas.remove(0), Arc::clone(&history));
                     spawn(async move {
                         history.lock().unwrap().note_close(number);
                         match fastrand::u64(..4) {
                             0 => old.close().await,
-                            seconds => old.close_within(secs(1 + seconds)).await,
+                            seconds => old.close_within(shortest_close + secs(seconds - 1)).await,
                         }
                     });
                     replicas.push(deploy());
