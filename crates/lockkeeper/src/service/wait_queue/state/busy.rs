@@ -110,8 +110,8 @@ impl QueueState {
         }
     }
 
-    /// Notes a busy reply to a probe. The head's pause stays as it is.
-    pub(super) fn probe_found_busy(&mut self, now: Moment) {
+    /// Notes a busy reply to a side attempt. The head's pause stays as it is.
+    pub(super) fn side_attempt_found_busy(&mut self, now: Moment) {
         self.last_busy = now;
         self.last_wait = Some(now);
         self.mode.found_busy();

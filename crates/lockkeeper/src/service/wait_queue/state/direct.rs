@@ -2,7 +2,7 @@
 //!
 //! Direct attempts overlap, and end in any order. If each of them could set the queue entry and the pause, a late one
 //! would undo what the dispatcher has achieved. So only the *lead* does, and the dispatcher waits for it. Every other
-//! direct attempt is a *probe*, which asks for no entry.
+//! direct attempt is a *side attempt*, which asks for no entry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::service::wait_queue::waiter::LocalWaiter;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::service::wait_queue) enum DirectRole {
     Lead,
-    Probe,
+    Side,
 }
 
 /// A caller that makes a direct attempt.
@@ -105,7 +105,7 @@ impl QueueState {
 
     /// Until when the dispatcher waits for the lead, whose future may never be polled again.
     ///
-    /// After that time, the lead becomes a probe. Its entry is revoked, or it would block that of the dispatcher.
+    /// After that time, the lead becomes a side attempt. Its entry is revoked, or it would block that of the dispatcher.
     pub(super) fn wait_for_lead(&mut self, settings: &Settings, now: Moment) -> Option<Moment> {
         let patience = settings.response_timeout.saturating_add(settings.pickup_timeout);
         let until = self.lead.as_ref()?.since.plus(patience);
@@ -160,7 +160,7 @@ impl QueueState {
             return AfterDirect::Refused(error);
         }
 
-        // A probe that returns to an idle queue can disturb nobody, so it saves the dispatcher a request.
+        // A side attempt that returns to an idle queue can disturb nobody, so it saves the dispatcher a request.
         let speaks_for_queue = is_lead || self.lead.is_none() && !self.dispatcher.is_running;
         let waiter = self.enqueue(request, caller.serial, end.started, now);
         if is_lead {
@@ -171,9 +171,9 @@ impl QueueState {
 
         match reply {
             Some(Ok(busy)) if speaks_for_queue => self.found_busy(&waiter, busy, None, settings, now),
-            Some(Ok(_)) => self.probe_found_busy(now),
+            Some(Ok(_)) => self.side_attempt_found_busy(now),
             Some(Err(failures)) if speaks_for_queue => self.failed(&waiter, failures, settings, now),
-            Some(Err(failures)) => self.probe_failed(&waiter, failures, settings, now),
+            Some(Err(failures)) => self.side_attempt_failed(&waiter, failures, settings, now),
             None => {}
         }
         AfterDirect::Waits(waiter)

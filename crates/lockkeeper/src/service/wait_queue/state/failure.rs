@@ -40,8 +40,8 @@ impl QueueState {
         }
     }
 
-    /// Adds the transient failures of a probe to the outage so far, from which its caller gets its error.
-    pub(super) fn probe_failed(
+    /// Adds the transient failures of a side attempt to the outage so far, from which its caller gets its error.
+    pub(super) fn side_attempt_failed(
         &mut self,
         waiter: &Arc<LocalWaiter>,
         failures: FailureStreak,

@@ -173,7 +173,7 @@ fn a_try_does_not_ask_while_this_process_holds_the_lock() {
 
     // After 15 s without a renewal, the hold is doubtful. The try then needs a request.
     queue.now += 15_000;
-    assert_matches!(queue.arrive(&trying()), Admission::Direct(caller) if caller.role == DirectRole::Probe);
+    assert_matches!(queue.arrive(&trying()), Admission::Direct(caller) if caller.role == DirectRole::Side);
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn a_try_does_not_overtake_waiters() {
 
     // That reply counts for only 100 ms (`recheck_plain`). A later try asks the server itself.
     queue.now += 200;
-    assert_matches!(queue.arrive(&trying()), Admission::Direct(caller) if caller.role == DirectRole::Probe);
+    assert_matches!(queue.arrive(&trying()), Admission::Direct(caller) if caller.role == DirectRole::Side);
 }
 
 #[test]

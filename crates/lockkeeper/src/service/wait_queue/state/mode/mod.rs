@@ -69,10 +69,10 @@ impl QueueView<'_> {
         // Without an entry, there is no reason to make the dispatcher wait for a lead.
         let needs_lead = self.target.wakes_each_waiter() && !self.has_lead;
         match request.wait_timeout {
-            WaitTimeout::Try => Route::Direct(DirectRole::Probe),
+            WaitTimeout::Try => Route::Direct(DirectRole::Side),
             _ if !self.is_idle() => Route::Queue,
             _ if needs_lead => Route::Direct(DirectRole::Lead),
-            _ => Route::Direct(DirectRole::Probe),
+            _ => Route::Direct(DirectRole::Side),
         }
     }
 }
@@ -108,7 +108,7 @@ pub(super) trait LocalMode: fmt::Debug + Send {
 
     fn admit(&mut self, queue: &QueueView<'_>, request: &Request, _now: Moment) -> Route {
         match request.wait_timeout {
-            WaitTimeout::Try => Route::Direct(DirectRole::Probe),
+            WaitTimeout::Try => Route::Direct(DirectRole::Side),
             _ if queue.is_idle() && !queue.has_lead => Route::Direct(DirectRole::Lead),
             _ => Route::Queue,
         }

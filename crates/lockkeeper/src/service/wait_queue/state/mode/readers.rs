@@ -1,7 +1,7 @@
 //! The mode of the readers of a read-write lock on Redis, which share one ticket while they wait.
 //!
-//! Readers need no order among themselves, so each first probes. While they wait, only the head asks. Once it has
-//! entered, those that were waiting then follow with its ticket (`state/place.rs`).
+//! Readers need no order among themselves, so each first makes a side attempt. While they wait, only the head asks.
+//! Once it has entered, those that were waiting then follow with its ticket (`state/place.rs`).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ pub(super) struct Readers;
 impl LocalMode for Readers {
     /// If a reader queued behind others, a steady stream of them would never return to direct attempts.
     fn admit(&mut self, _queue: &QueueView<'_>, _request: &Request, _now: Moment) -> Route {
-        Route::Direct(DirectRole::Probe)
+        Route::Direct(DirectRole::Side)
     }
 
     fn plan_attempt(&mut self, queue: &QueueView<'_>, _settings: &Settings) -> AttemptPlan {

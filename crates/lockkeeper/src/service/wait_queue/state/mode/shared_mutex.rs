@@ -52,7 +52,7 @@ impl LocalMode for SharedMutex {
             return Route::Direct(DirectRole::Lead);
         }
         if request.wait_timeout == WaitTimeout::Try {
-            return known_busy(queue, now).unwrap_or(Route::Direct(DirectRole::Probe));
+            return known_busy(queue, now).unwrap_or(Route::Direct(DirectRole::Side));
         }
 
         self.is_contended |= is_taken || queue.releasing_since.is_some();
