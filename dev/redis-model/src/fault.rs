@@ -34,6 +34,8 @@ pub enum DataKept {
     All,
     /// All but the last one or two seconds, as with `everysec`.
     Older,
+    /// Its last snapshot, which it takes after a full copy and every twenty seconds.
+    Saved,
     /// As without persistence.
     Nothing,
 }
@@ -86,6 +88,8 @@ pub enum Fault {
     OutOfConnections(NodeId),
     /// The node denies a command such as `WAIT`, or a subcommand such as `SENTINEL REPLICAS`.
     Refuses(NodeId, &'static str),
+    /// The server denies commands whose first key contains this text.
+    ForbidsKeys(NodeId, &'static str),
     /// The node closes connections without subscriptions once they have been idle for this long.
     ClosesIdle(NodeId, Duration),
     /// The replica gets each write so much later.
@@ -136,7 +140,7 @@ impl Fault {
             | Self::OutOfConnections(faulty)
             | Self::Refuses(faulty, _) => faulty == node,
             Self::SilentConnections(client, faulty) => (client, faulty) == (process, node),
-            Self::ClosesIdle(..) | Self::Lags(..) | Self::ResolverSays(..) => false,
+            Self::ForbidsKeys(..) | Self::ClosesIdle(..) | Self::Lags(..) | Self::ResolverSays(..) => false,
         }
     }
 }

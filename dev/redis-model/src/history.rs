@@ -86,6 +86,8 @@ pub struct Run {
     pub data: DataKept,
     /// Whether it has a new address.
     pub has_moved: bool,
+    /// Whether a replica has returned as a master.
+    pub has_forgotten_master: bool,
 }
 
 /// A server that was made the master of its shard.
@@ -95,6 +97,8 @@ pub struct Promotion {
     pub time: Duration,
     /// The server.
     pub node: NodeId,
+    /// Whether its statistics show that this run has been a replica.
+    pub has_followed: bool,
 }
 
 /// The move of a slot from one master of a cluster to another.
@@ -108,7 +112,7 @@ pub struct SlotMove {
     pub target: NodeId,
     /// When the slot was marked as migrating.
     pub began: Duration,
-    /// When the target owned it, or the operator gave up.
+    /// When the target owned it, or a far later time while the move goes on.
     pub ended: Duration,
 }
 
@@ -121,6 +125,8 @@ pub enum Condition {
     Synchronizing,
     /// It is out of touch with most sentinels, or with most masters of its cluster.
     Isolated,
+    /// Its process is up, and calls itself a master.
+    Master,
 }
 
 /// A time in which a server was in some condition.
@@ -223,6 +229,7 @@ impl World {
             self.note_condition(node, Condition::Missing, is_missing);
             self.note_condition(node, Condition::Synchronizing, self.is_synchronizing(node));
             self.note_condition(node, Condition::Isolated, self.is_isolated(node));
+            self.note_condition(node, Condition::Master, self.is_master(node) && !self.is_down(node));
         }
     }
 

@@ -12,6 +12,8 @@ use crate::replication::{Position, Replication};
 use crate::sentinel::Sentinel;
 use crate::world::World;
 
+const SECONDS_BETWEEN_SNAPSHOTS: u64 = 20;
+
 pub(crate) struct Node {
     /// The last part of its IP address.
     pub(crate) host: u8,
@@ -28,6 +30,8 @@ pub(crate) struct Node {
     pub(crate) member: Option<Member>,
     /// Its keys and its position at the last two beats, the older first.
     synced: [(Keyspace, Option<Position>); 2],
+    /// The same at its last occasional snapshot.
+    pub(crate) saved: (Keyspace, Option<Position>),
     /// The worst loss since it has last run.
     lost: Option<DataKept>,
 }
@@ -45,14 +49,22 @@ impl Node {
             sentinel: None,
             member: None,
             synced: Default::default(),
+            saved: Default::default(),
             lost: None,
         }
     }
 
-    pub(crate) fn sync_disk(&mut self) {
+    pub(crate) fn sync_disk(&mut self, now: Duration) {
         self.synced.swap(0, 1);
         self.synced[1].0.clone_from(&self.database.keys);
         self.synced[1].1 = self.replication.position();
+        if (now.as_secs() + 1).is_multiple_of(SECONDS_BETWEEN_SNAPSHOTS) {
+            self.save();
+        }
+    }
+
+    pub(crate) fn save(&mut self) {
+        self.saved = (self.database.keys.clone(), self.replication.position());
     }
 }
 
@@ -71,9 +83,11 @@ impl World {
         let kept = match restart.data {
             DataKept::All if node.lost.is_none() => (node.database.keys.clone(), node.replication.position()),
             DataKept::All | DataKept::Older => node.synced[0].clone(),
+            DataKept::Saved => node.saved.clone(),
             DataKept::Nothing => Default::default(),
         };
         node.database.keys.clone_from(&kept.0);
+        node.saved.clone_from(&kept);
         node.synced.fill(kept);
         node.lost = node.lost.max(Some(restart.data));
         node.scripts.clear();
@@ -90,9 +104,7 @@ impl World {
         node.run_id = run_id;
         node.started = started;
         node.loading_until = self.now + restart.loading;
-        if restart.forgets_master {
-            node.replication.upstream = None;
-        }
+        let has_forgotten_master = node.replication.upstream.take_if(|_| restart.forgets_master).is_some();
         let snapshot = node.synced[1].1.clone().filter(|_| restart.has_snapshot);
         node.replication.restart(history_id, snapshot, self.now);
         if restart.moves {
@@ -104,6 +116,7 @@ impl World {
             loaded: node.loading_until,
             data: node.lost.take().unwrap_or(restart.data),
             has_moved: restart.moves,
+            has_forgotten_master,
         });
 
         if self.nodes[id].sentinel.is_some() {

@@ -67,6 +67,18 @@ impl RedisWorld {
         world.nodes[server].scripts.clear();
     }
 
+    /// Sends `CONFIG RESETSTAT`.
+    pub fn reset_statistics(&self, server: NodeId) {
+        self.world().nodes[server].replication.has_input = false;
+    }
+
+    /// Lets other clients write so much to a master without replicas that its backlog overflows.
+    pub fn overflow_backlog(&self, server: NodeId) {
+        let mut world = self.world();
+        world.note(format!("node {server} gets megabytes of writes"));
+        world.nodes[server].replication.overflow_backlog();
+    }
+
     /// Closes all connections of a node's clients.
     pub fn kill_clients(&self, node: NodeId) {
         let mut world = self.world();

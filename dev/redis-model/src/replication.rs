@@ -33,9 +33,11 @@ pub(crate) struct Replication {
     /// Set on a replica.
     pub(crate) upstream: Option<Upstream>,
     pub(crate) feeds: BTreeMap<NodeId, Feed>,
+    /// Whether a master has sent anything since the start of this run, or since the statistics were reset.
+    pub(crate) has_input: bool,
 }
 
-/// The writes that a server keeps for replicas which reconnect. In the model it never fills.
+/// The writes that a server keeps for replicas which reconnect. In the model it fills only on demand.
 #[derive(Clone, Copy)]
 pub(crate) struct Backlog {
     pub(crate) first_offset: u64,
@@ -84,6 +86,7 @@ impl Replication {
             backlog: None,
             upstream: None,
             feeds: BTreeMap::new(),
+            has_input: false,
         }
     }
 
@@ -110,6 +113,7 @@ impl Replication {
     pub(crate) fn restart(&mut self, new_id: String, snapshot: Option<Position>, now: Duration) {
         self.forget_history(new_id);
         self.offset = 1;
+        self.has_input = false;
         if let Some((id, offset)) = snapshot {
             self.offset = offset;
             self.begin_backlog(now);
@@ -117,6 +121,17 @@ impl Replication {
                 Some(_) => self.history_id = id,
                 None => self.former = Some((id, offset)),
             }
+        }
+    }
+
+    /// Drops the start of the backlog, as a few megabytes of writes do on a master without replicas.
+    pub(crate) fn overflow_backlog(&mut self) {
+        if let Some(backlog) = &mut self.backlog
+            && self.upstream.is_none()
+            && self.feeds.is_empty()
+        {
+            self.offset += 1_000;
+            backlog.first_offset = self.offset;
         }
     }
 
@@ -163,6 +178,8 @@ impl World {
             });
         }
         self.receive_acknowledgement(replica, self.nodes[master].replication.offset);
+        // A first copy is taken before the master counts any write.
+        self.nodes[replica].saved.1 = Some((self.nodes[master].replication.history_id.clone(), 0));
     }
 
     /// `REPLICAOF master`. The replica connects at its next beat.
@@ -187,7 +204,11 @@ impl World {
     /// `REPLICAOF NO ONE`.
     pub(crate) fn promote(&mut self, node: NodeId) {
         self.note(format!("node {node} is promoted"));
-        self.history.promotions.push(Promotion { time: self.now, node });
+        self.history.promotions.push(Promotion {
+            time: self.now,
+            node,
+            has_followed: self.nodes[node].replication.has_input,
+        });
 
         let new_id = self.new_id();
         let replication = &mut self.nodes[node].replication;
@@ -394,6 +415,7 @@ impl World {
             self.bring_online(replica, master);
             self.nodes[replica].replication.former = None;
             self.nodes[replica].replication.begin_backlog(self.now);
+            self.nodes[replica].save();
             self.note_conditions();
             self.announce(Step::FullCopy);
         } else {
@@ -404,6 +426,7 @@ impl World {
 
     fn bring_online(&mut self, replica: NodeId, master: NodeId) {
         self.catch_up(replica, master);
+        self.nodes[replica].replication.has_input = true;
 
         let now = self.now;
         let feed = self.feed_mut(replica).expect("the link is open");
@@ -441,6 +464,7 @@ impl World {
             .feed_mut(replica)
             .and_then(|feed| feed.in_flight.pop_front_if(is_due))
         {
+            self.nodes[replica].replication.has_input = true;
             match message {
                 Message::Acknowledge => self.acknowledge(replica),
                 Message::Write(changes, offset) => {

@@ -131,7 +131,7 @@ impl World {
             self.sentinel_beat(node);
             return;
         }
-        self.nodes[node].sync_disk();
+        self.nodes[node].sync_disk(self.now);
         self.replication_beat(node);
         if self.nodes[node].member.is_some() {
             self.cluster_beat(node);

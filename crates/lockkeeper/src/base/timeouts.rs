@@ -83,6 +83,8 @@ pub(crate) struct RetryDeadline {
     pub(crate) silence: Option<Duration>,
     /// The fixed end of the call.
     pub(crate) deadline: Option<Moment>,
+    /// Whether the call has no wait timeout, and is no try.
+    pub(crate) is_unlimited: bool,
 }
 
 impl RetryDeadline {
@@ -92,6 +94,7 @@ impl RetryDeadline {
             since,
             silence: Some(silence),
             deadline: None,
+            is_unlimited: false,
         }
     }
 
@@ -101,6 +104,7 @@ impl RetryDeadline {
             since: now,
             silence: None,
             deadline: Some(deadline),
+            is_unlimited: false,
         }
     }
 

@@ -315,7 +315,7 @@ impl Renewal {
     }
 
     fn retry(&self, hold: &Arc<Hold>, error: &StepError, now: Moment) {
-        if let Cause::TwoMasters(_) = error.cause {
+        if let Cause::TwoMasters { .. } = error.cause {
             let error = error.clone().into_error("renewing", hold.target());
             return hold.end(&HoldEnd::Expired(LossReason::RenewalFailed(error.into())));
         }

@@ -107,3 +107,22 @@ async fn a_holder_checks_a_node_at_its_new_address_at_once() {
         assert!(took < ms(1_500), "{outage:?}: {took:?}");
     }
 }
+
+#[test(paused)]
+async fn a_process_that_starts_just_before_a_node_returns_elsewhere_pauses() {
+    for lead_time in (50..2_500).step_by(150).map(ms) {
+        let model = without_full_coverage(0);
+        let keeper = model.connect("").await.unwrap();
+        let restart = Restart {
+            moves: true,
+            ..Restart::keeping(DataKept::Nothing)
+        };
+
+        sleep(lead_time).await;
+        model.end(model.begin(Fault::Down(0, restart)));
+        let (guard, took) = timed(keeper.mutex(name_on(&model, 0)).lock()).await;
+
+        // The node itself refuses keys for two seconds.
+        assert!(guard.is_ok() && took >= secs(4), "{lead_time:?}: {took:?}");
+    }
+}

@@ -7,6 +7,12 @@ use crate::address::NodeId;
 use crate::history::SlotMove;
 use crate::world::World;
 
+/// How often the operator's tool asks a source that is down.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The end of a move that goes on. It is later than any run, and leaves room for sums.
+const NOT_YET: Duration = Duration::from_hours(1_000_000);
+
 impl World {
     /// Marks the slot as migrating. Its keys move after half of `length`, and the target owns it after all of it.
     ///
@@ -32,14 +38,36 @@ impl World {
             source,
             target,
             began: self.now,
-            ended: self.now + length,
+            ended: NOT_YET,
         });
         self.split_ranges_around(slot);
         self.member_mut(source).migrating = Some((slot, target));
         self.member_mut(target).importing = Some(slot);
 
-        self.after(length / 2, move |world| world.move_keys(slot, source, target));
-        self.after(length, move |world| world.end_slot_move(slot, source, target));
+        self.continue_slot_move(slot, length / 2, move |world, owner| {
+            world.move_keys(slot, owner, target);
+            world.continue_slot_move(slot, length / 2, move |world, owner| {
+                world.member_mut(source).migrating = None;
+                world.end_slot_move(slot, owner, target);
+            });
+        });
+    }
+
+    /// Takes the move's next step after `delay`, or else as soon as the master that has the slot replies.
+    fn continue_slot_move(
+        &mut self,
+        slot: u16,
+        delay: Duration,
+        step: impl FnOnce(&mut Self, NodeId) + Send + 'static,
+    ) {
+        self.after(delay, move |world| {
+            let owner = world.latest_owner(slot);
+            if world.is_running(owner) && !world.is_loading(owner) {
+                step(world, owner);
+            } else {
+                world.continue_slot_move(slot, RETRY_PAUSE, step);
+            }
+        });
     }
 
     /// Ends the subscriptions to channels whose slot a node's shard no longer has.
@@ -76,11 +104,11 @@ impl World {
         self.replicate(source, &removed);
     }
 
-    /// The operator's tool reaches both masters, whatever fault has begun meanwhile.
+    /// The operator's tool reaches the target, whatever fault has begun meanwhile.
     fn end_slot_move(&mut self, slot: u16, source: NodeId, target: NodeId) {
         self.note(format!("node {target} owns slot {slot}"));
+        self.history.slot_moves.last_mut().expect("the move has begun").ended = self.now;
         self.move_keys(slot, source, target);
-        self.member_mut(source).migrating = None;
         self.member_mut(target).importing = None;
 
         let owner = self.master_of(target).unwrap_or(target);

@@ -42,6 +42,10 @@ impl World {
                 format!("# Server\r\nrun_id:{}\r\nuptime_in_seconds:{uptime}\r\n", node.run_id)
             }
             "memory" => MEMORY_INFO.to_owned(),
+            "stats" => {
+                let bytes = u8::from(node.replication.has_input);
+                format!("# Stats\r\ntotal_net_repl_input_bytes:{bytes}\r\n")
+            }
             "replication" => self.replication_info(caller),
             _ => panic!("the model lacks INFO {section}"),
         })

@@ -140,6 +140,12 @@ impl World {
             ));
         }
 
+        let key = String::from_utf8_lossy(words.get(1).map_or(&[], Vec::as_slice));
+        let forbids_key = |fault: &Fault| matches!(*fault, Fault::ForbidsKeys(node, text) if node == caller.node && key.contains(text));
+        if self.faults().any(forbids_key) {
+            return Some("NOPERM No permissions to access a key".to_owned());
+        }
+
         let circumstances = Circumstances {
             unix_time: self.unix_time(),
             is_replica: !self.is_master(caller.node),

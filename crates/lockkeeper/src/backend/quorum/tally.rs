@@ -71,7 +71,7 @@ impl<'a> NodeTally<'a> {
             Cause::Closed => NodeOutcome::Unreachable("the keeper is closed".to_owned()),
             Cause::ResultLost => NodeOutcome::Unreachable("the reply was lost".to_owned()),
             Cause::Refused(refusal, detail) => NodeOutcome::Refused(*refusal, detail.clone()),
-            Cause::Paused { detail, .. } | Cause::TwoMasters(detail) => {
+            Cause::Paused { detail, .. } | Cause::TwoMasters { detail, .. } => {
                 NodeOutcome::Refused(Refusal::NotReady, detail.clone())
             }
             Cause::WrongKind(found) => {

@@ -79,7 +79,7 @@ pub(super) fn list<'a>(
     until: Instant,
 ) -> BoxFuture<'a, Result<Page, StepError>> {
     Box::pin(async move {
-        let connection = reconnecting.checkout(until).await?;
+        let connection = reconnecting.for_read(until).await?;
         let failovers = Some(connection.master.number);
         if at.failovers.is_some() && at.failovers != failovers {
             return Err(StepError::master_replaced());

@@ -42,8 +42,8 @@ pub(super) struct ReconnectingConnection {
 
 struct ReconnectState {
     connection: Option<Arc<Connection>>,
-    /// Shows whether a `probe` task is pinging the connection, so that no second one starts. That task owns the `Arc`.
-    probe: Weak<()>,
+    /// Shows whether a task is pinging the connection, so that no second one starts. That task owns the `Arc`.
+    ping: Weak<()>,
 }
 
 impl ReconnectState {
@@ -59,7 +59,7 @@ impl ReconnectingConnection {
             runtime,
             state: RwLock::new(ReconnectState {
                 connection: None,
-                probe: Weak::new(),
+                ping: Weak::new(),
             }),
             pace: Arc::default(),
         })
@@ -79,6 +79,23 @@ impl ReconnectingConnection {
     /// replaced if the caller's request gets no reply.
     pub(super) async fn checkout(self: &Arc<Self>, until: Instant) -> Result<Checkout<'_>, StepError> {
         Ok(Checkout::new(self, self.connection(until).await?))
+    }
+
+    /// Like [`checkout`](Self::checkout), but also waits for the survey that a handshake may have requested.
+    pub(super) async fn surveyed(self: &Arc<Self>, until: Instant, is_last: bool) -> Result<Checkout<'_>, StepError> {
+        loop {
+            let connection = self.connection(until).await?;
+            self.server.master.survey.wait(until, is_last).await?;
+            if !connection.master.retired.initialized() {
+                return Ok(Checkout::new(self, connection));
+            }
+        }
+    }
+
+    /// Like [`surveyed`](Self::surveyed), but fails in a standoff.
+    pub(super) async fn for_read(self: &Arc<Self>, until: Instant) -> Result<Checkout<'_>, StepError> {
+        let connection = self.surveyed(until, true).await;
+        self.server.master.check_standoff().and(connection)
     }
 
     /// Returns an open connection. If there is none, waits for an attempt to connect, and starts one if necessary.
@@ -192,16 +209,16 @@ impl ReconnectingConnection {
     }
 
     /// Pings a connection in the background, and starts to replace it if it stays silent.
-    fn probe(self: &Arc<Self>, connection: &Arc<Connection>) {
+    fn ping_in_background(self: &Arc<Self>, connection: &Arc<Connection>) {
         let mut state = write_lock(&self.state);
-        if state.probe.strong_count() > 0 {
+        if state.ping.strong_count() > 0 {
             return;
         }
 
         let running = Arc::new(());
         let this = Arc::downgrade(self);
         let connection = Arc::clone(connection);
-        state.probe = Arc::downgrade(&running);
+        state.ping = Arc::downgrade(&running);
 
         spawn(&self.runtime, async move {
             let _running = running;
@@ -287,7 +304,7 @@ impl Deref for Checkout<'_> {
 impl Drop for Checkout<'_> {
     fn drop(&mut self) {
         if self.replies == self.connection.replies() && !self.is_closed() {
-            self.owner.probe(&self.connection);
+            self.owner.ping_in_background(&self.connection);
         }
     }
 }

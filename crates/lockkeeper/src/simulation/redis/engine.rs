@@ -112,7 +112,7 @@ impl ModelEngine {
         if self.options.quarantine.is_some() {
             let info = ::redis::Value::BulkString(info.into_bytes());
             let mut known = lock(&self.run);
-            *known = ReportedRun::parse(&info, &info).map(|found| ServerRun::after(known.take(), found, self.now()));
+            *known = ReportedRun::parse([&info; 3]).map(|found| ServerRun::after(known.take(), found, self.now()));
         }
         *lock(&self.connected_to) = Some(run);
         Ok(())

@@ -102,6 +102,7 @@ fn blur(place: &str, value: &str) -> String {
 
     match place.rsplit('/').next().unwrap() {
         "server" | "version" => "a name".to_owned(),
+        "total_net_repl_input_bytes" => if value == "0" { "none" } else { "some" }.to_owned(),
         "lag" => age(1_000),
         "last-ping-sent" | "last-ok-ping-reply" | "master-link-down-time" => age(1),
         "connected_slaves" | "num-slaves" | "repl_backlog_active" => value.to_owned(),

@@ -77,6 +77,7 @@ async fn a_master_and_its_replica_answer_alike() {
         "INFO server",
         "INFO memory",
         "INFO replication",
+        "INFO stats",
         "CLUSTER SLOTS",
         MISSING_SCRIPT,
     ];
@@ -101,7 +102,10 @@ async fn a_master_and_its_replica_answer_alike() {
 
 #[test(stores)]
 async fn a_promoted_replica_and_its_old_master_answer_alike() {
-    const ON_REPLICA: Questions = (Role::Replica, &["HELLO 3", "ROLE", "INFO replication", "SET {b}:key 1"]);
+    const ON_REPLICA: Questions = (
+        Role::Replica,
+        &["HELLO 3", "ROLE", "INFO replication", "INFO stats", "SET {b}:key 1"],
+    );
     let events = [Event::ReplicaIsPromoted, Event::BacklogsExpire];
     assert_alike(
         Topology::Standalone,

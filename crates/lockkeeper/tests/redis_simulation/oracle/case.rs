@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use lockkeeper_redis_model::{
-    DataKept, Fault, FaultRecord, History, NodeId, Promotion, Reply, Request, Run, SlotMove, Write, slot_of,
+    Condition, DataKept, Fault, FaultRecord, History, NodeId, Promotion, Reply, Request, Run, SlotMove, Spell, Write,
+    slot_of,
 };
 
 use crate::fixture::story::is_handshake;
@@ -24,7 +25,7 @@ pub(super) struct Overlap<'a> {
     pub(super) until: Duration,
 }
 
-/// The two holders of an [`Overlap`] on different masters, of which one was promoted later than the other.
+/// The two holders of an [`Overlap`] on different masters, of which one has become a master later than the other.
 pub(super) struct Split<'a> {
     pub(super) on_old: &'a Case<'a>,
     pub(super) on_new: &'a Case<'a>,
@@ -91,6 +92,31 @@ impl<'a> Case<'a> {
     pub(super) fn promotions(&self, end: Duration) -> impl Iterator<Item = &'a Promotion> {
         let promotions = self.history.promotions.iter();
         promotions.filter(move |promotion| promotion.time <= end && self.concerns(promotion.node))
+    }
+
+    /// When a replica has last restarted as a master, until `end`.
+    pub(super) fn forgot_master(&self, server: NodeId, end: Duration) -> Option<Duration> {
+        let mut runs = self.history.runs.iter();
+        let run = runs.rfind(|run| run.node == server && run.has_forgotten_master && run.started <= end)?;
+        Some(run.started)
+    }
+
+    /// Whether another server of the hold's shard has become a master until `end`.
+    pub(super) fn has_had_two_masters(&self, end: Duration) -> bool {
+        let mut servers = self.scenario.deployment.servers();
+        self.promotions(end).next().is_some() || servers.any(|server| self.forgot_master(server, end).is_some())
+    }
+
+    /// The time around `time` in which one run of a server has been a master.
+    pub(super) fn reign(&self, server: NodeId, time: Duration) -> Option<&'a Spell> {
+        let mut reigns = self.history.spells_of(server, Condition::Master);
+        reigns.find(|reign| (reign.began..reign.ended).contains(&time))
+    }
+
+    /// When the run that a server has at `time` has started, unless that is its first.
+    pub(super) fn restart_before(&self, server: NodeId, time: Duration) -> Option<Duration> {
+        let mut runs = self.history.runs.iter();
+        Some(runs.rfind(|run| run.node == server && run.started <= time)?.started)
     }
 
     /// The moves of the slot of the hold's name.
@@ -224,11 +250,9 @@ impl<'a> Overlap<'a> {
     pub(super) fn split(&self) -> Option<Split<'a>> {
         let side = |case: &'a Case<'a>| {
             let master = case.master_at(self.from);
-            let promotion = case
-                .promotions(self.from)
-                .filter(|promotion| promotion.node == master)
-                .last();
-            (promotion.map(|promotion| promotion.time), master, case)
+            let promotions = case.promotions(self.from).filter(|promotion| promotion.node == master);
+            let promoted = promotions.last().map(|promotion| promotion.time);
+            (promoted.max(case.forgot_master(master, self.from)), master, case)
         };
         let mut sides = [side(self.victim), side(self.rival)];
         sides.sort_by_key(|(promoted, ..)| *promoted);

@@ -22,9 +22,6 @@ pub(super) const CONNECT_INTERVAL: Duration = secs(5);
 /// master refuses keys.
 const NEW_PROCESS_AFTER_RESTART: Duration = secs(4);
 
-/// `rare-cases.md`: a process can miss a restart if it starts "up to two seconds before" a node returns elsewhere.
-const UPTIME_PRECISION: Duration = secs(2);
-
 /// A keeper works without confirmation for this long after a refusal.
 const REFUSAL_LAPSES_AFTER: Duration = secs(31);
 
@@ -80,6 +77,10 @@ pub(crate) enum Exception {
     ReleaseLostInRestart,
     /// The same, while an old master that no voters watch goes on beside a promoted one.
     ReleaseOnOneOfTwoMasters,
+    /// A read finds a held lock free, because a server has lost it, or there is another master that has never had it.
+    ReadAfterLoss,
+    /// "A replica's data can be stale", and inspections may use it.
+    ReadOnReplica,
     /// `fencing.md`: "Any loss of data breaks" the order of tokens, and so does "an old master that still grants".
     TokenAfterLoss,
     /// A keeper cannot find a cluster once every address in its URL has changed. This is an outage, not an overlap.
@@ -299,7 +300,7 @@ fn holder_is_cut_off_from_restart(overlap: &Overlap<'_>) -> bool {
 
         let mut answers = overlap.victim.answers(run.started, overlap.until).into_iter();
         let is_misled =
-            overlap.victim.scenario.setup == Setup::HostName && answers.any(|(_, answer)| answer != [run.node]);
+            overlap.victim.scenario.setup.has_host_name() && answers.any(|(_, answer)| answer != [run.node]);
 
         let could_check = |time| {
             let checked = time + TIME_TO_CHECK;
@@ -360,8 +361,7 @@ fn process_is_new_after_restart(overlap: &Overlap<'_>) -> bool {
         let is_later = |later: &&Run| later.node == run.node && later.started <= overlap.from;
         let run = overlap.victim.history.runs.iter().rfind(is_later).unwrap_or(run);
         let is_new = overlap.rival.handshakes(run.node).all(|time| time >= run.started);
-        let seems_new = run.has_moved && overlap.rival.first_contact() + UPTIME_PRECISION > run.started;
-        (is_new || seems_new) && overlap.until <= run.loaded + NEW_PROCESS_AFTER_RESTART
+        is_new && overlap.until <= run.loaded + NEW_PROCESS_AFTER_RESTART
     })
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lockkeeper::LossReason;
-use lockkeeper_redis_model::{Condition, DataKept, Fault, FaultRecord, Host, Run, Spell, Topology};
+use lockkeeper_redis_model::{Condition, Fault, FaultRecord, Host, Run, Spell};
 
 use super::case::Case;
 use super::splits::THREE_LOOKUPS;
@@ -45,7 +45,7 @@ pub(super) fn judge(case: &Case<'_>) -> Option<Finding> {
 fn verdict_on_missing_lock(case: &Case<'_>) -> Option<Verdict> {
     let end = case.hold.until;
     // Without voters, an old master goes on granting locks that the new one lacks.
-    let topology = case.scenario.deployment.topology;
+    let setup = case.scenario.setup;
     let granted = case.stored();
     let mut scripts = case
         .requests()
@@ -53,7 +53,7 @@ fn verdict_on_missing_lock(case: &Case<'_>) -> Option<Verdict> {
     let is_other = |node| node != case.master_at(granted);
     let since = case.promotions(granted).last().map_or(granted, |latest| latest.time);
     let mut rivals = case.promotions(end).filter(|promotion| promotion.time >= since);
-    let has_changed_masters = topology == Topology::Standalone
+    let has_changed_masters = (setup.has_host_name() || setup == Setup::Proxy)
         && (rivals.any(|promotion| is_other(promotion.node)) || scripts.any(|script| is_other(script.node)));
 
     let had_the_lock = |run: &Run| {
@@ -64,26 +64,11 @@ fn verdict_on_missing_lock(case: &Case<'_>) -> Option<Verdict> {
                 .any(|moved| (granted..run.started).contains(&moved.ended))
             || case.writes().any(|write| write.node == run.node)
     };
-    if has_changed_masters || case.lossy_restarts(end).any(had_the_lock) || has_lost_data_in_move(case) {
+    if has_changed_masters || case.lossy_restarts(end).any(had_the_lock) {
         return None;
     }
 
     Some(exceptions::for_failover(case, end).into())
-}
-
-/// Whether a master has crashed and lost data while it was giving the hold's slot up. The move does not wait for it.
-fn has_lost_data_in_move(case: &Case<'_>) -> bool {
-    let mut moves = case
-        .slot_moves()
-        .filter(|moved| (case.stored()..=case.hold.until).contains(&moved.ended));
-    moves.any(|moved| {
-        case.history.faults.iter().any(|record| match record.fault {
-            Fault::Down(node, restart) => {
-                node == moved.source && restart.data != DataKept::All && record.overlaps(moved.began, moved.ended)
-            }
-            _ => false,
-        })
-    })
 }
 
 /// Whether the holder's last lease has seen a restart, a failover, or other trouble that was not brief.
@@ -114,7 +99,7 @@ fn has_met_outage(case: &Case<'_>) -> bool {
 
     let master = latest.map_or(0, |promotion| promotion.node);
     let mut answers = case.answers(start.saturating_sub(TIME_TO_FOLLOW), end).into_iter();
-    let is_misled = case.scenario.setup == Setup::HostName && answers.any(|(_, answer)| answer != [master]);
+    let is_misled = case.scenario.setup.has_host_name() && answers.any(|(_, answer)| answer != [master]);
 
     let is_absent = |spell: &Spell| {
         let is_replica = spell.node != case.master_at(end) && case.concerns(spell.node);
@@ -132,7 +117,9 @@ fn can_stop_renewals(case: &Case<'_>, record: &FaultRecord) -> bool {
     };
     match &record.fault {
         Fault::Partition(_, one, other) => matters(one) && matters(other),
-        Fault::SilentConnections(..) | Fault::ClosesIdle(..) | Fault::ResolverSays(..) => false,
+        Fault::SilentConnections(..) | Fault::ForbidsKeys(..) | Fault::ClosesIdle(..) | Fault::ResolverSays(..) => {
+            false
+        }
         _ => true,
     }
 }

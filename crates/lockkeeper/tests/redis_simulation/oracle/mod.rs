@@ -1,12 +1,14 @@
 //! Judges the holds of a run by the guide.
 //!
-//! Two holders, a token that falls, a lost hold and an undone release are violations, unless the model's history
-//! matches one of the [`exceptions`] that the documents state.
+//! Two holders, a token that falls, a lost hold, an undone release and a read that misses a hold are violations, unless
+//! the model's history matches one of the [`exceptions`] that the documents state. So is a wrong choice among [`rivals`].
 
 mod case;
 mod exceptions;
 mod losses;
+mod reads;
 mod releases;
+mod rivals;
 mod splits;
 
 use std::fmt;
@@ -18,7 +20,7 @@ use lockkeeper_testkit::history::{self, Ending, Entry, Grant};
 
 use self::case::{Case, Overlap};
 pub(crate) use self::exceptions::Exception;
-use crate::search::calls::Hold;
+use crate::search::calls::{Hold, Results};
 use crate::search::scenario::{Object, PERMITS, Scenario};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,7 +58,13 @@ impl fmt::Display for Finding {
     }
 }
 
-pub(crate) fn judge(scenario: &Scenario, history: &History, holds: &[Hold], undone: &[[Hold; 2]]) -> Vec<Finding> {
+pub(crate) fn judge(scenario: &Scenario, history: &History, results: &Results) -> Vec<Finding> {
+    let Results {
+        holds,
+        undone,
+        absences,
+        standoffs,
+    } = results;
     let case = |hold| Case::new(scenario, history, hold);
     let mut findings = Vec::new();
 
@@ -78,6 +86,12 @@ pub(crate) fn judge(scenario: &Scenario, history: &History, holds: &[Hold], undo
 
     findings.extend(holds.iter().filter_map(|hold| losses::judge(&case(hold))));
     findings.extend((undone.iter()).map(|[release, extension]| releases::judge(&case(release), &case(extension))));
+    findings.extend(holds.iter().filter_map(|hold| rivals::judge_grant(&case(hold))));
+    findings.extend(standoffs.iter().filter_map(|call| rivals::judge_standoff(&case(call))));
+    for read in absences {
+        let is_missed = |hold: &&Hold| hold.name == read.name && hold.from < read.called && read.until < hold.until;
+        findings.extend((holds.iter().filter(is_missed)).map(|hold| reads::judge(&case(read), &case(hold))));
+    }
     findings
 }
 

@@ -12,7 +12,7 @@ pub(super) fn judge(release: &Case<'_>, extension: &Case<'_>) -> Finding {
         Verdict::Violation
     } else if release.lossy_restarts(end).next().is_some() {
         Verdict::Excepted(Exception::ReleaseLostInRestart)
-    } else if !release.scenario.setup.has_voters() && release.promotions(end).next().is_some() {
+    } else if !release.scenario.setup.has_voters() && release.has_had_two_masters(end) {
         Verdict::Excepted(Exception::ReleaseOnOneOfTwoMasters)
     } else {
         // The release may have been lost, or the extension may have reached an old master.

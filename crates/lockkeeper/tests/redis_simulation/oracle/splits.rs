@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockkeeper_redis_model::{Fault, NodeId, Reply, Run};
+use lockkeeper_redis_model::{Fault, NodeId, Promotion, Reply, Run};
 
 use super::case::{Case, Overlap, Split};
 use super::exceptions::{CONNECT_INTERVAL, Exception, TIME_TO_CHECK};
@@ -32,17 +32,15 @@ pub(super) fn for_split(overlap: &Overlap<'_>) -> Option<Exception> {
     // The keeper then has to check its holds.
     let end = overlap.until.saturating_sub(TIME_TO_CHECK);
     match overlap.victim.scenario.setup {
-        Setup::HostName if are_related(&split, overlap.from) && are_related(&split, end) => {
-            behind_host_name(&split, end)
-        }
-        Setup::HostName if have_settled(&split, end) || has_ignored_a_rival(&split, end) => None,
-        Setup::HostName => Some(Exception::MastersLookUnrelated),
         Setup::Proxy => proxy_hides_the_move(&split, end).then_some(Exception::ProxyKeepsItsAddress),
-        _ => None,
+        setup if !setup.has_host_name() => None,
+        _ if are_related(&split, overlap.from) && are_related(&split, end) => behind_host_name(&split, end),
+        _ if have_settled(&split, end) || has_ignored_a_rival(&split, end) => None,
+        _ => Some(Exception::MastersLookUnrelated),
     }
 }
 
-/// Whether the replication ids show that the new master was promoted from the old one.
+/// Whether the replication ids and the statistics show that the new master was promoted from the old one.
 fn are_related(split: &Split<'_>, time: Duration) -> bool {
     let history = split.on_old.history;
     let id = |node, name: &str| {
@@ -55,56 +53,64 @@ fn are_related(split: &Split<'_>, time: Duration) -> bool {
         ids.last()
     };
     let was_promoted = id(split.new_master, "master_replid2:");
-    let [end_of_former, start_of_backlog] =
-        ["second_repl_offset:", "repl_backlog_first_byte_offset:"].map(|name| id(split.new_master, name));
+    let restarted = split.on_new.restart_before(split.new_master, time);
+    let is_evident = |promotion: &Promotion| promotion.time == split.promoted && promotion.has_followed;
     was_promoted.is_some()
         && was_promoted == id(split.old_master, "master_replid:")
-        && end_of_former != start_of_backlog
+        && restarted < Some(split.promoted)
+        && history.promotions.iter().any(is_evident)
+}
+
+/// Whether the keeper's name has listed both `masters` from `start` to `end`, and it could ask all listed servers.
+pub(super) fn has_seen_both(case: &Case<'_>, masters: [NodeId; 2], start: Duration, end: Duration) -> bool {
+    // Any listed server that is silent delays the comparison.
+    let sees_both = |time| {
+        let listed = case.history.answer_of_resolver(case.hold.process, time);
+        let is_reachable = |node: &NodeId| {
+            case.faults_between(*node, time, time + STEP).next().is_none() && !may_hang(case, *node, time)
+        };
+        masters.iter().all(|master| listed.contains(master)) && listed.iter().all(is_reachable)
+    };
+    let is_starting = |run: &Run| masters.contains(&run.node) && run.started <= end && start <= run.loaded;
+
+    last_stretch(start, end, end.saturating_sub(start + STEP), sees_both) >= Some(end.saturating_sub(STEP))
+        && !case.history.runs.iter().any(is_starting)
+        && !case.was_refused("INFO", Duration::ZERO, end)
+}
+
+/// Since when a keeper must have seen a second master, if it is to use neither at `time`.
+pub(super) fn in_time_for(case: &Case<'_>, time: Duration) -> Duration {
+    (time.saturating_sub(2 * ONE_LOOKUP)).max(case.first_contact().saturating_sub(A_MOMENT))
+}
+
+/// A keeper "that has used its master since before the other one started" goes on during that one's first minute.
+pub(super) fn may_go_on(case: &Case<'_>, [own, rival]: [NodeId; 2], time: Duration) -> bool {
+    let met = case.first_question_to(own, case.restart_before(own, time).unwrap_or_default());
+    (case.restart_before(rival, time)).is_some_and(|started| met < started && time < started + YOUNG + ONE_LOOKUP)
 }
 
 /// Whether a keeper that could not order the two masters has acquired or kept its lock, although its name listed both.
 fn has_ignored_a_rival(split: &Split<'_>, end: Duration) -> bool {
-    let masters = [split.old_master, split.new_master];
-    let ignores = |case: &Case<'_>, rival: NodeId| {
-        // Any listed server that is silent delays the comparison.
-        let sees_both = |time| {
-            let listed = case.history.answer_of_resolver(case.hold.process, time);
-            let is_reachable = |node: &NodeId| {
-                case.faults_between(*node, time, time + STEP).next().is_none() && !may_hang(case, *node, time)
-            };
-            let is_loading = |run: &Run| masters.contains(&run.node) && (run.started..=run.loaded).contains(&time);
-            masters.iter().all(|master| listed.contains(master))
-                && listed.iter().all(is_reachable)
-                && !case.history.runs.iter().any(is_loading)
-        };
-        let has_seen_both = |start: Duration, end| {
-            let was_restarted = |run: &Run| masters.contains(&run.node) && (start..=end).contains(&run.started);
-            start >= split.promoted
-                && last_stretch(start, end, end.saturating_sub(start + STEP), sees_both)
-                    >= Some(end.saturating_sub(STEP))
-                && !case.history.runs.iter().any(was_restarted)
-        };
+    let ignores = |case: &Case<'_>, masters @ [_, rival]: [NodeId; 2]| {
+        let has_seen_both = |start, end| start >= split.promoted && has_seen_both(case, masters, start, end);
 
         let granted = case.stored();
-        let could_refuse = granted
-            .saturating_sub(2 * ONE_LOOKUP)
-            .max(case.first_contact().saturating_sub(A_MOMENT));
+        let has_acquired = has_seen_both(in_time_for(case, granted), granted) && !may_go_on(case, masters, granted);
         let could_give_up = end.saturating_sub(THREE_LOOKUPS + ONE_LOOKUP).max(granted);
         let has_kept = could_give_up > granted && uptime(case, rival, could_give_up) > YOUNG;
-        !case.was_refused("INFO", Duration::ZERO, end)
-            && (has_seen_both(could_refuse, granted) || (has_kept && has_seen_both(could_give_up, end)))
+        has_acquired || (has_kept && has_seen_both(could_give_up, end))
     };
 
     // A keeper on the new master may remember what the ids have once shown.
     let arrival = split.on_new.first_contact();
     let knows_nothing = arrival >= split.promoted && !are_related(split, arrival + ONE_LOOKUP);
-    ignores(split.on_old, split.new_master) || (knows_nothing && ignores(split.on_new, split.old_master))
+    let (old, new) = (split.old_master, split.new_master);
+    ignores(split.on_old, [old, new]) || (knows_nothing && ignores(split.on_new, [new, old]))
 }
 
 fn uptime(case: &Case<'_>, server: NodeId, time: Duration) -> Duration {
-    let mut runs = case.history.runs.iter();
-    let latest = runs.rfind(|run| run.node == server && run.started <= time);
-    latest.map_or(case.scenario.deployment.uptime + time, |run| time - run.started)
+    let restarted = case.restart_before(server, time);
+    restarted.map_or(case.scenario.deployment.uptime + time, |started| time - started)
 }
 
 /// Only for as long as neither keeper could know better.

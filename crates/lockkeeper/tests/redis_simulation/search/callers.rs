@@ -75,6 +75,7 @@ async fn serve_requests(context: &RunContext, client: &Client, mut chance: Rng) 
             work: chance.millis(if is_long { 8_000..=12_000 } else { 0..=100 }),
             unlocks: chance.bool(),
             detour: None,
+            looks: false,
         };
         turns.push(async move {
             sleep(start - model.now()).await;
@@ -118,6 +119,7 @@ fn random_turn(habit: Habit, names: &[&str], time_left: Duration, chance: &mut R
         },
         work: work.min(time_left.saturating_sub(max_wait)),
         unlocks: chance.bool(),
+        looks: chance.bool(),
         detour: match chance.u8(..10) {
             0 => Some(Detour::Detach),
             1 | 2 => Some(Detour::Resume),

@@ -31,6 +31,8 @@ pub(crate) struct Turn {
     /// Whether it unlocks, or only drops the guard.
     pub(crate) unlocks: bool,
     pub(crate) detour: Option<Detour>,
+    /// Whether it first reads whether the name is held.
+    pub(crate) looks: bool,
 }
 
 /// How a caller uses a mutex's detached holds. It then locks in the usual way, unless it has resumed one.
@@ -68,7 +70,11 @@ impl Hold {
     ) -> Result<Self, Error> {
         let called = world.now();
         call.await?;
-        Ok(Self {
+        Ok(Self::of_ended_call(world, client, turn, called))
+    }
+
+    fn of_ended_call(world: &RedisWorld, client: &Client, turn: &Turn, called: Duration) -> Self {
+        Self {
             process: client.process,
             name: turn.name.clone(),
             sharing: Sharing::Exclusive,
@@ -78,16 +84,26 @@ impl Hold {
             from: world.now(),
             until: world.now(),
             loss: None,
-        })
+        }
     }
+}
+
+/// The results of calls that the oracle judges.
+#[derive(Default)]
+pub(crate) struct Results {
+    pub(crate) holds: Vec<Hold>,
+    /// Each release that has come undone, and the extension that has found out.
+    pub(crate) undone: Vec<[Hold; 2]>,
+    /// The reads that have found no holder.
+    pub(crate) absences: Vec<Hold>,
+    /// The calls that have failed because of a second master.
+    pub(crate) standoffs: Vec<Hold>,
 }
 
 /// What the callers of one run have seen.
 #[derive(Default)]
 pub(crate) struct Journal {
-    pub(crate) holds: RefCell<Vec<Hold>>,
-    /// Each release that has come undone, and the extension that has found out.
-    pub(crate) undone: RefCell<Vec<[Hold; 2]>>,
+    pub(crate) results: RefCell<Results>,
     pub(crate) lines: RefCell<Vec<Line>>,
     /// The latest detached hold of each name.
     detached: RefCell<BTreeMap<String, DetachedHold>>,
@@ -149,7 +165,7 @@ impl Journal {
             let release = Hold::of_call(world, keeper, turn, mutex.release(&hold)).await?;
             sleep(turn.max_wait.min(scenario.lease / 2)).await;
             if let Ok(extension) = Hold::of_call(world, keeper, turn, mutex.extend(&hold, scenario.lease)).await {
-                self.undone.borrow_mut().push([release, extension]);
+                self.results.borrow_mut().undone.push([release, extension]);
             }
             return Ok(None);
         }
@@ -176,6 +192,31 @@ impl Journal {
         }
     }
 
+    async fn look(&self, world: &RedisWorld, client: &Client, scenario: &Scenario, turn: &Turn) {
+        let called = world.now();
+        let is_held = match scenario.object {
+            Object::Mutex if turn.unlocks => client.mutex(&turn.name).is_locked().await,
+            _ => (client.inspect_holders(&turn.name).await).map(|found| found.is_held() || found.is_undecided()),
+        };
+
+        let call = Hold::of_ended_call(world, client, turn, called);
+        match is_held {
+            Ok(true) => {}
+            Ok(false) => {
+                let line = format!("keeper {} finds {:?} free", client.process, turn.name);
+                self.lines.borrow_mut().push((world.now(), line));
+                self.results.borrow_mut().absences.push(call);
+            }
+            Err(error) => self.note_failure(call, &error),
+        }
+    }
+
+    fn note_failure(&self, call: Hold, error: &Error) {
+        if error.to_string().contains("two masters") {
+            self.results.borrow_mut().standoffs.push(call);
+        }
+    }
+
     /// Acquires, works until the end of the turn or a loss, and releases. Fails with the reason if it gets no guard.
     pub(crate) async fn take_turn(
         &self,
@@ -188,6 +229,10 @@ impl Journal {
         let note =
             |event: String| (self.lines.borrow_mut()).push((world.now(), format!("keeper {} {event}", client.process)));
 
+        if turn.looks {
+            self.look(world, client, scenario, turn).await;
+        }
+
         let called = world.now();
         let call = async {
             match self.take_detour(world, client, scenario, turn).await? {
@@ -196,7 +241,9 @@ impl Journal {
             }
         };
         let result = match timeout(turn.cancel_after, call.boxed_local()).await {
-            Ok(result) => result.map_err(|error| error.to_string()),
+            Ok(result) => result
+                .inspect_err(|error| self.note_failure(Hold::of_ended_call(world, client, turn, called), error))
+                .map_err(|error| error.to_string()),
             Err(_) => Err("the call is cancelled".to_owned()),
         };
         let Granted { view, token, unlock } =
@@ -223,7 +270,7 @@ impl Journal {
         // The hold also ends if this process is killed.
         let mut hold = DropGuard::new(hold, |hold| {
             let until = world.now();
-            self.holds.borrow_mut().push(Hold { until, ..hold });
+            self.results.borrow_mut().holds.push(Hold { until, ..hold });
         });
         hold.loss = timeout(turn.work, view.lost()).await.ok();
         match &hold.loss {

@@ -110,6 +110,14 @@ impl Incident {
             }
             Kind::FailOver => self.fail_over(master),
             Kind::PromoteFreshCopy => self.promote_fresh_copy(master),
+            Kind::ForgetMaster => self.forget_master(master),
+            Kind::CrashMaster => {
+                let downtime = context.scenario.deployment.down_after + self.chance.millis(1_000..=10_000);
+                self.length = downtime.min(CALM - context.model.now());
+                let restart = self.any_restart(master);
+                self.begin(Fault::Down(master, restart));
+            }
+            Kind::ForbidProbe => self.forbid_probe(),
             Kind::MoveSlot => {
                 let target = self.any_server();
                 context.model.move_slot(name, target, self.chance.millis(4..=1_000));
@@ -261,10 +269,10 @@ impl Incident {
         self.begin(fault);
     }
 
-    fn crash(&mut self, node: NodeId) {
+    fn any_restart(&mut self, node: NodeId) -> Restart {
         let deployment = self.context.scenario.deployment;
         let is_server = deployment.servers().contains(&node);
-        let restart = Restart {
+        Restart {
             data: self.chance.one_of(&[DataKept::All, DataKept::Older, DataKept::Nothing]),
             has_snapshot: self.chance.one_in(3),
             forgets_master: false,
@@ -275,7 +283,11 @@ impl Incident {
                 Duration::ZERO
             },
             moves: deployment.topology == Topology::Cluster && self.chance.one_in(3),
-        };
+        }
+    }
+
+    fn crash(&mut self, node: NodeId) {
+        let restart = self.any_restart(node);
 
         // A supervisor often restarts a process at once.
         if self.chance.bool() {
@@ -284,13 +296,49 @@ impl Incident {
         self.begin_loss(Fault::Down(node, restart));
     }
 
+    /// The name lists the replica, mostly first, until that is demoted again.
+    fn forget_master(&mut self, master: NodeId) {
+        let Some(replica) = self.replica_of(master) else { return };
+        let restart = Restart {
+            data: self
+                .chance
+                .one_of(&[DataKept::All, DataKept::Saved, DataKept::Saved, DataKept::Nothing]),
+            has_snapshot: !self.chance.one_in(4),
+            forgets_master: true,
+            ..self.any_restart(replica)
+        };
+        let model = &self.context.model;
+        model.end(model.begin(Fault::Down(replica, restart)));
+        if self.chance.bool() {
+            model.overflow_backlog(replica);
+        }
+
+        let mut servers: Vec<_> = self.context.scenario.deployment.servers().collect();
+        let first = self.chance.one_of(&[replica, replica, master]);
+        servers.sort_by_key(|server| *server != first);
+        model.point_name(&servers);
+        if self.context.scenario.setup == Setup::HostName {
+            self.after(self.length, demote_former_masters);
+            self.after(self.length, point_at_master);
+        }
+    }
+
+    /// The ACL lacks the probe's shared keys, or also those under the names of the locks.
+    fn forbid_probe(&mut self) {
+        let text = self.chance.one_of(&["lockkeeper_probe:{", "lockkeeper_probe:"]);
+        self.length = CALM - self.context.model.now();
+        for server in self.context.scenario.deployment.servers() {
+            self.begin(Fault::ForbidsKeys(server, text));
+        }
+    }
+
     /// An ACL is usually the same on all nodes.
     fn refuse(&mut self) {
         let deployment = self.context.scenario.deployment;
         let of_voters: &[_] = match deployment.topology {
+            _ if !self.context.scenario.setup.has_voters() => &[],
             Topology::Sentinel => &["SENTINEL REPLICAS", "SENTINEL SENTINELS"],
-            Topology::Cluster => &["CLUSTER NODES"],
-            Topology::Standalone | Topology::Quorum => &[],
+            _ => &["CLUSTER NODES"],
         };
         let command = if !of_voters.is_empty() && self.chance.bool() {
             self.chance.one_of(of_voters)

@@ -27,6 +27,11 @@ pub(super) enum Kind {
     KillKeeper,
     FailOver,
     PromoteFreshCopy,
+    /// Restarts a replica as a master, from any snapshot or from none.
+    ForgetMaster,
+    /// Crashes the master for long enough that the sentinels replace it.
+    CrashMaster,
+    ForbidProbe,
     MoveSlot,
     DemoteFormerMasters,
     MisleadResolver,
@@ -37,9 +42,9 @@ impl Kind {
     /// What can happen to a setup. The more important kinds are listed several times.
     fn all_for(setup: Setup) -> Vec<Self> {
         use Kind::{
-            CloseIdle, Crash, CutKeeper, DemoteFormerMasters, FailOver, Fill, FlushScripts, Freeze, IsolateMaster,
-            KillClients, KillKeeper, LoseReplica, MisleadResolver, MoveSlot, Refuse, RepointName, Silence,
-            SplitAtRandom,
+            CloseIdle, Crash, CrashMaster, CutKeeper, DemoteFormerMasters, FailOver, Fill, FlushScripts, ForbidProbe,
+            ForgetMaster, Freeze, IsolateMaster, KillClients, KillKeeper, LoseReplica, MisleadResolver, MoveSlot,
+            Refuse, RepointName, Silence, SplitAtRandom,
         };
 
         let common = [
@@ -66,10 +71,23 @@ impl Kind {
             FailOver,
         ];
         let by_hand = [LoseReplica, FailOver, DemoteFormerMasters];
+        let all_listed = [ForgetMaster, ForgetMaster, ForbidProbe];
         match setup {
             Setup::Server | Setup::Quorum => common.to_vec(),
             Setup::Proxy => [&common[..], &by_hand].concat(),
-            Setup::HostName => [&common[..], &by_hand, &[MisleadResolver, RepointName].repeat(3)].concat(),
+            Setup::HostName => [
+                &common[..],
+                &by_hand,
+                &all_listed,
+                &[MisleadResolver, RepointName].repeat(3),
+            ]
+            .concat(),
+            Setup::Headless => [
+                &common[..],
+                &all_listed,
+                &[CrashMaster, IsolateMaster, LoseReplica, FailOver],
+            ]
+            .concat(),
             Setup::Sentinel | Setup::SentinelService => [&common[..], &with_voters].concat(),
             Setup::Cluster => [&common[..], &with_voters, &[MoveSlot, Crash]].concat(),
         }
@@ -110,6 +128,12 @@ pub(super) fn random_plan(setup: Setup, chance: &mut Rng) -> Vec<(Kind, Span)> {
         plan.insert(chance.usize(..=plan.len()), (Kind::IsolateMaster, Span::Long));
     } else if matches!(setup, Setup::HostName | Setup::Proxy) && !chance.one_in(4) {
         let kind = chance.one_of(&[Kind::FailOver, Kind::FailOver, Kind::FailOver, Kind::PromoteFreshCopy]);
+        plan.insert(chance.usize(..2), (kind, Span::Any));
+    } else if setup.has_host_name() {
+        let kind = match setup {
+            Setup::Headless => chance.one_of(&[Kind::CrashMaster, Kind::ForgetMaster]),
+            _ => Kind::ForgetMaster,
+        };
         plan.insert(chance.usize(..2), (kind, Span::Any));
     }
     if chance.bool() {

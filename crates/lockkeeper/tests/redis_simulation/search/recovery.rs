@@ -94,6 +94,7 @@ async fn lock_all(
                 work: Duration::ZERO,
                 unlocks: true,
                 detour: None,
+                looks: false,
             };
             let taken = context.take_turn(client, &turn).await;
             if let Err(why) = taken {

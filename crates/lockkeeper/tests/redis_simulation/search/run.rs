@@ -47,11 +47,10 @@ pub(super) fn run(seed: u64, story: Option<Detail>) -> Outcome {
         let clients = play(&context, chance).await;
         let recovered = recovery::check(&context, &clients).await;
 
-        let holds = context.journal.holds.take();
-        let undone = context.journal.undone.take();
+        let results = context.journal.results.take();
         let mut findings = context
             .model
-            .history(|history| oracle::judge(&scenario, history, &holds, &undone));
+            .history(|history| oracle::judge(&scenario, history, &results));
         findings.extend(recovered.err());
         if panics() > panics_before {
             findings.push(Finding::violation("a task has panicked".to_owned()));
@@ -65,7 +64,7 @@ pub(super) fn run(seed: u64, story: Option<Detail>) -> Outcome {
         Outcome {
             story: story.map(tell).unwrap_or_default(),
             length: context.model.now(),
-            holds: holds.len(),
+            holds: results.holds.len(),
             findings,
             scenario,
         }

@@ -94,13 +94,15 @@ impl Chance for Rng {
 
 impl Scenario {
     pub(crate) fn random(chance: &mut Rng) -> Self {
-        use Setup::{Cluster, HostName, Proxy, Quorum, Sentinel, SentinelService, Server};
+        use Setup::{Cluster, Headless, HostName, Proxy, Quorum, Sentinel, SentinelService, Server};
 
         let setup = chance.one_of(&[
             Server,
             HostName,
             HostName,
             HostName,
+            Headless,
+            Headless,
             Proxy,
             Sentinel,
             Sentinel,
@@ -126,7 +128,7 @@ impl Scenario {
             backlog_ttl: secs(chance.one_of(&[3_600, 3_600, 3])),
             requires_full_coverage: chance.bool(),
             last_replica: match chance.u8(..6) {
-                _ if setup.topology() != Topology::Sentinel => ReplicaKind::Ordinary,
+                _ if setup.topology() != Topology::Sentinel || setup == Headless => ReplicaKind::Ordinary,
                 0 => ReplicaKind::Hidden,
                 1..=3 if replicas > 1 => ReplicaKind::Tool,
                 _ => ReplicaKind::Ordinary,

@@ -279,9 +279,9 @@ async fn a_standoff_ends_with_a_pause_once_only_one_master_is_left() {
     }
 }
 
-/// The restart gives the old master another replication id, so only the keeper's memory links the two.
+/// The restart gives the old master another replication id, so nothing orders the two any more.
 #[test(paused)]
-async fn a_promoted_master_that_was_given_up_is_followed_again() {
+async fn a_promoted_master_that_was_given_up_is_followed_again_after_a_demotion() {
     let model = Model::new(Setup::HostName, 1);
     let client = moved_keeper(&model).await;
     model.restart(OLD, DataKept::All);
@@ -291,7 +291,11 @@ async fn a_promoted_master_that_was_given_up_is_followed_again() {
 
     model.end(frozen);
     model.point_name(&[NEW]);
+    sleep(secs(3)).await;
+    let error = client.mutex("name").try_lock().await.unwrap_err();
+    assert!(error.to_string().contains("two masters"), "{error}");
 
+    model.demote(OLD, NEW);
     wait_for_move(&model, &client, NEW).await;
 }
 

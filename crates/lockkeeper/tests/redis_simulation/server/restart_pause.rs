@@ -254,7 +254,7 @@ async fn a_first_connection_and_a_mere_reconnection_are_not_paused() {
 async fn a_failover_is_not_paused() {
     // An old server would not be paused anyway.
     let deployment = Deployment {
-        uptime: Duration::ZERO,
+        uptime: secs(3),
         ..Deployment::new(Topology::Sentinel, 1)
     };
     let model = Model::of(Setup::Sentinel, deployment, 1);

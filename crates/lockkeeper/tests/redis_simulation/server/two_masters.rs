@@ -8,7 +8,7 @@ use lockkeeper_redis_model::{DataKept, Deployment, Entrance, Fault, NodeId, Requ
 use tokio::time::{sleep, timeout};
 
 use super::host_names::{NEW, OLD, keeper_on, locks_on, moved_keeper, unrelated_masters, wait_for_move};
-use crate::fixture::{Client, Model, Setup, hourly, ms, secs, timed};
+use crate::fixture::{Client, Model, Setup, Warnings, hourly, ms, runs, secs, timed};
 
 const THIRD: NodeId = 2;
 
@@ -16,14 +16,14 @@ const THIRD: NodeId = 2;
 #[derive(Clone, Copy, Debug)]
 enum Obscurity {
     BacklogExpired,
-    NoWriteSinceCopy,
+    StatisticsReset,
     SecondPromotion,
     Restart,
 }
 
 const OBSCURITIES: [Obscurity; 4] = [
     Obscurity::BacklogExpired,
-    Obscurity::NoWriteSinceCopy,
+    Obscurity::StatisticsReset,
     Obscurity::SecondPromotion,
     Obscurity::Restart,
 ];
@@ -32,11 +32,7 @@ impl Obscurity {
     /// Promotes [`NEW`]. Afterwards both masters have been up for over a minute.
     async fn promote(self, model: &Model) {
         match self {
-            Self::BacklogExpired | Self::Restart => {}
-            Self::NoWriteSinceCopy => {
-                model.restart(NEW, DataKept::Nothing);
-                model.next(Step::FullCopy).await;
-            }
+            Self::BacklogExpired | Self::StatisticsReset | Self::Restart => {}
             Self::SecondPromotion => {
                 model.promote(THIRD);
                 model.demote(NEW, THIRD);
@@ -44,8 +40,10 @@ impl Obscurity {
             }
         }
         model.promote(NEW);
-        if matches!(self, Self::Restart) {
-            model.restart(NEW, DataKept::All);
+        match self {
+            Self::Restart => model.restart(NEW, DataKept::All),
+            Self::StatisticsReset => model.reset_statistics(NEW),
+            Self::BacklogExpired | Self::SecondPromotion => {}
         }
 
         let has_to_expire = matches!(self, Self::BacklogExpired);
@@ -55,7 +53,7 @@ impl Obscurity {
 
 #[track_caller]
 fn assert_standoff<T: std::fmt::Debug>(result: &Result<T, Error>) {
-    assert_matches!(result, Err(error) if error.to_string().contains("demote one"));
+    assert_matches!(result, Err(error) if error.to_string().contains("two masters"));
 }
 
 async fn assert_acquires_nothing(client: &Client) {
@@ -97,6 +95,7 @@ async fn a_keeper_that_has_seen_the_promotion_goes_on_after_the_ids_are_gone() {
     let later = model.connect("").await.unwrap();
     let guards = [moved.mutex("a").lock().await, later.mutex("b").lock().await];
 
+    model.reset_statistics(NEW);
     sleep(secs(3_700)).await;
 
     for (client, guard) in [moved, later].iter().zip(guards) {
@@ -146,29 +145,164 @@ async fn a_predecessor_that_was_promoted_again_is_a_rival() {
     assert_acquires_nothing(&client).await;
 }
 
-#[test(paused, model = [DataKept::Nothing, DataKept::All])]
-async fn a_replica_that_is_a_master_for_some_seconds_costs_no_hold(data: DataKept) {
-    let model = Model::new(Setup::HostName, 1);
-    model.point_name(&[OLD, NEW]);
-    let holder = model.connect("").await.unwrap();
-    let guard = holder.mutex("seat").lock().await.unwrap();
-
+/// Restarts the replica as a master, which the name then lists first.
+fn forget_master(model: &Model, data: DataKept) {
     let restart = Restart {
         has_snapshot: true,
         forgets_master: true,
         ..Restart::keeping(data)
     };
     model.end(model.begin(Fault::Down(NEW, restart)));
+    model.overflow_backlog(NEW);
     model.point_name(&[NEW, OLD]);
-    let newcomer = model.connect_lazy("");
-    assert_standoff(&newcomer.mutex("seat").try_lock().await);
-    sleep(secs(50)).await;
-    model.demote(NEW, OLD);
+}
 
-    let (is_there, took) = timed(locks_on(&model, &holder, OLD)).await;
-    assert!(is_there && took < secs(3), "{took:?}");
-    assert!(locks_on(&model, &newcomer, OLD).await);
+#[test(paused, model = [DataKept::Nothing, DataKept::Saved, DataKept::All])]
+async fn a_replica_that_is_a_master_for_some_seconds_stops_only_new_keepers(data: DataKept) {
+    let model = Model::new(Setup::HostName, 1);
+    let warnings = Warnings::collect();
+    model.point_name(&[OLD, NEW]);
+    let holder = model.connect("").await.unwrap();
+    let guard = holder.mutex("seat").lock().await.unwrap();
+    let detached = holder
+        .mutex("detached")
+        .lock()
+        .await
+        .unwrap()
+        .detach(secs(3_600))
+        .await
+        .unwrap();
+    sleep(secs(3)).await;
+
+    forget_master(&model, data);
+    let newcomer = || model.connect_lazy("");
+    let [mutex, of_detached] = ["free", "detached"].map(|name| newcomer().mutex(name));
+    let job = hourly(&newcomer(), "job");
+    let latch = newcomer().latch("latch");
+    let demoting = async {
+        assert_standoff(&newcomer().mutex("seat").try_lock().await);
+        assert_standoff(&newcomer().mutex("seat").max_wait(secs(15)).lock().await);
+        assert_standoff(&newcomer().mutex("seat").is_locked().await);
+        assert_standoff(&newcomer().inspect("seat").await);
+        assert_standoff(&newcomer().scan("*").unwrap().next().await);
+        sleep(secs(30)).await;
+        assert!(locks_on(&model, &holder, OLD).await);
+        model.demote(NEW, OLD);
+    };
+    let (locked, released, ran, counted, ()) = tokio::join!(
+        mutex.lock(),
+        of_detached.release(&detached),
+        runs(&job),
+        latch.try_set_count(1),
+        demoting
+    );
+
+    assert!(locked.is_ok() && model.has(OLD, "free"), "{locked:?}");
+    assert!(released.is_ok() && !model.has(OLD, "detached"), "{released:?}");
+    assert!(ran.unwrap() && counted.unwrap());
     assert_eq!(guard.state(), HoldState::Held);
+    assert_eq!(warnings.count("demote"), 0);
+}
+
+/// The keeper's own master is the one that is listed first.
+#[test(paused, model = [[OLD, NEW], [NEW, OLD]])]
+async fn a_master_that_crashes_in_a_loop_keeps_a_call_waiting_for_only_a_minute(listed: [NodeId; 2]) {
+    let model = Model::new(Setup::HostName, 1);
+    forget_master(&model, DataKept::Nothing);
+    model.point_name(&listed);
+    let crashing = async {
+        for _ in 0..10 {
+            sleep(secs(20)).await;
+            model.restart(NEW, DataKept::Nothing);
+        }
+    };
+
+    let mutex = model.connect_lazy("").mutex("seat");
+    let ((locked, took), ()) = tokio::join!(timed(mutex.lock()), crashing);
+
+    assert_matches!(locked, Err(error) if error.to_string().contains("demote one"));
+    assert!((secs(60)..secs(72)).contains(&took), "{took:?}");
+}
+
+#[test(paused)]
+async fn closed_connections_do_not_make_a_young_master_a_rival() {
+    let model = Model::new(Setup::HostName, 1);
+    let client = keeper_on(&model, OLD).await;
+    sleep(secs(5)).await;
+    forget_master(&model, DataKept::Nothing);
+    model.point_name(&[OLD, NEW]);
+
+    for _ in 0..5 {
+        sleep(secs(3)).await;
+        model.kill_clients(OLD);
+        drop(client.mutex("tried").try_lock().await.unwrap());
+    }
+}
+
+/// The read is sent again on a new connection, whose handshake takes the empty server for the restarted master.
+#[test(paused)]
+async fn a_read_that_is_sent_again_waits_for_the_survey() {
+    let model = Model::new(Setup::HostName, 2);
+    let client = keeper_on(&model, OLD).await;
+    let _guard = client.mutex("seat").lock().await.unwrap();
+    sleep(secs(5)).await;
+
+    model.begin(Fault::Frozen(OLD));
+    model.promote(THIRD);
+    forget_master(&model, DataKept::Nothing);
+    model.set_latency(client.process, THIRD, ms(150));
+    model.point_name(&[NEW, THIRD]);
+
+    let found = client.inspect("seat").await.map(|found| found.is_held());
+    assert!(!matches!(found, Ok(false)));
+}
+
+#[test(paused)]
+async fn an_old_master_that_returns_under_sentinel_causes_no_second_outage() {
+    let model = Model::new(Setup::Headless, 1);
+    let client = model.connect("").await.unwrap();
+    assert!(locks_on(&model, &client, OLD).await);
+    let crash = model.crash(OLD);
+    wait_for_move(&model, &client, NEW).await;
+
+    model.end(crash);
+
+    for _ in 0..40 {
+        drop(client.mutex("tried").try_lock().await.unwrap());
+        sleep(ms(500)).await;
+    }
+    assert_eq!(model.master_of(OLD), Some(NEW));
+}
+
+/// The keepers of the master that has started first go on, so a hold on the other one is in danger.
+#[test(paused)]
+async fn of_two_young_masters_the_later_one_keeps_no_hold() {
+    let model = unrelated_masters();
+    let mut clients = Vec::new();
+    for server in [OLD, NEW] {
+        model.restart(server, DataKept::Nothing);
+        model.begin(Fault::ResolverSays(model.next_process() + 1, vec![server]));
+        clients.push(model.connect("").await.unwrap());
+        sleep(secs(5)).await;
+    }
+    let guard = clients[1].mutex("seat").lock().await.unwrap();
+
+    model.point_name(&[OLD, NEW]);
+    model.heal();
+
+    timeout(secs(7), guard.lost()).await.unwrap();
+    assert!(locks_on(&model, &clients[0], OLD).await);
+}
+
+#[test(paused)]
+async fn a_read_waits_for_the_move_to_a_promoted_master() {
+    let model = Model::new(Setup::HostName, 1);
+    model.promote(NEW);
+    let _guard = keeper_on(&model, NEW).await.mutex("seat").lock().await.unwrap();
+    model.point_name(&[OLD, NEW]);
+
+    assert!(model.connect_lazy("").mutex("seat").is_locked().await.unwrap());
+    assert!(model.connect_lazy("").inspect("seat").await.unwrap().is_held());
 }
 
 #[test(paused)]
@@ -240,6 +374,22 @@ async fn a_master_that_accepts_no_further_connection_is_not_trusted_beside_anoth
 async fn a_predecessor_that_has_been_a_replica_is_a_rival() {
     let model = Model::new(Setup::HostName, 1);
     let client = moved_keeper(&model).await;
+
+    model.demote(OLD, NEW);
+    model.next(Step::FullCopy).await;
+    model.promote(OLD);
+    // Nothing shows this promotion any more.
+    model.reset_statistics(OLD);
+    model.point_name(&[NEW, OLD]);
+    sleep(secs(3)).await;
+
+    assert_acquires_nothing(&client).await;
+}
+
+#[test(paused)]
+async fn a_predecessor_that_is_promoted_again_right_after_its_copy_is_followed() {
+    let model = Model::new(Setup::HostName, 1);
+    let client = moved_keeper(&model).await;
     model.point_name(&[NEW, OLD]);
 
     model.demote(OLD, NEW);
@@ -248,16 +398,16 @@ async fn a_predecessor_that_has_been_a_replica_is_a_rival() {
     model.promote(OLD);
     sleep(secs(3)).await;
 
-    assert_acquires_nothing(&client).await;
+    assert!(locks_on(&model, &client, OLD).await);
 }
 
 #[test(paused)]
 async fn a_job_that_finishes_beside_a_young_master_is_recorded() {
     let model = unrelated_masters();
+    model.restart(NEW, DataKept::Nothing);
     let client = keeper_on(&model, OLD).await;
 
     let work = async |_| {
-        model.restart(NEW, DataKept::Nothing);
         model.point_name(&[OLD, NEW]);
         sleep(secs(5)).await;
         Ok::<_, Error>(())
@@ -270,11 +420,11 @@ async fn a_job_that_finishes_beside_a_young_master_is_recorded() {
 #[test(paused)]
 async fn beside_a_young_master_a_hold_can_be_detached_and_downgraded_but_not_upgraded() {
     let model = unrelated_masters();
+    model.restart(NEW, DataKept::Nothing);
     let client = keeper_on(&model, OLD).await;
     let guard = client.mutex("detached").lock().await.unwrap();
     let writer = client.rwlock("downgraded").write().await.unwrap();
 
-    model.restart(NEW, DataKept::Nothing);
     model.point_name(&[OLD, NEW]);
     sleep(secs(3)).await;
 
@@ -298,25 +448,25 @@ async fn a_master_that_was_listed_alone_is_compared_once_both_are() {
 }
 
 #[test(paused)]
-async fn a_keeper_writes_nothing_until_it_acquires() {
-    let model = unrelated_masters();
-    model.point_name(&[OLD]);
+async fn a_keeper_that_only_reads_writes_a_probe_only_beside_a_second_master() {
+    let model = Model::new(Setup::Headless, 2);
     let client = model.connect("").await.unwrap();
-    model.point_name(&[OLD, NEW]);
-
     sleep(secs(61)).await;
     client.inspect("seat").await.unwrap();
     assert_eq!(model.count_since(Duration::ZERO, is_probe), 0);
 
-    assert_acquires_nothing(&client).await;
+    forget_master(&model, DataKept::Nothing);
+
+    assert_standoff(&model.connect_lazy("").inspect("seat").await);
+    assert!(model.count_since(Duration::ZERO, is_probe) > 0);
 }
 
-#[test(paused, model = ["INFO", "SET", "PEXPIRE"])]
-async fn without_a_proof_the_keeper_locks(refused: &'static str) {
+#[test(paused)]
+async fn masters_that_refuse_info_are_believed() {
     let model = unrelated_masters();
     model.point_name(&[OLD, NEW]);
     for server in [OLD, NEW] {
-        model.begin(Fault::Refuses(server, refused));
+        model.begin(Fault::Refuses(server, "INFO"));
     }
     let client = model.connect("").await.unwrap();
 
@@ -325,7 +475,56 @@ async fn without_a_proof_the_keeper_locks(refused: &'static str) {
 
     assert!(took < ms(100), "{took:?}");
     assert_eq!(guard.unwrap().state(), HoldState::Held);
-    assert!(model.count_since(Duration::ZERO, is_probe) <= 1);
+}
+
+#[test(paused)]
+async fn without_a_proof_there_is_no_lock() {
+    type Restriction = fn(NodeId) -> Fault;
+    let faults: [(Restriction, bool); 4] = [
+        (|server| Fault::ForbidsKeys(server, "lockkeeper_probe:{"), false),
+        (|server| Fault::ForbidsKeys(server, "lockkeeper_probe:"), true),
+        (|server| Fault::Refuses(server, "SET"), true),
+        (|server| Fault::Refuses(server, "PEXPIRE"), true),
+    ];
+    for (fault, names_permission) in faults {
+        let model = unrelated_masters();
+        let holder = keeper_on(&model, OLD).await;
+        let guard = holder.mutex("seat").lock().await.unwrap();
+        for server in [OLD, NEW] {
+            model.begin(fault(server));
+        }
+
+        model.point_name(&[NEW, OLD]);
+
+        let tried = model.connect("").await.unwrap().mutex("seat").try_lock().await;
+        assert_standoff(&tried);
+        assert_eq!(tried.unwrap_err().to_string().contains("+pexpire"), names_permission);
+        timeout(secs(7), guard.lost()).await.unwrap();
+    }
+}
+
+#[test(paused)]
+async fn a_short_call_stops_waiting_for_a_silent_address_but_not_for_a_comparison() {
+    for wait in [ms(100), ms(500), secs(1)] {
+        let model = unrelated_masters();
+        model.begin(Fault::Frozen(THIRD));
+        let lock = async || model.connect_lazy("").mutex("seat").max_wait(wait).lock().await;
+
+        model.point_name(&[OLD, THIRD]);
+        lock().await.unwrap().unlock().await.unwrap();
+        model.point_name(&[OLD, THIRD, NEW]);
+        lock().await.unwrap_err();
+    }
+}
+
+#[test(paused)]
+async fn a_call_without_a_limit_waits_for_a_slow_rival_whatever_its_response_timeout() {
+    let model = unrelated_masters();
+    model.point_name(&[OLD, NEW]);
+    let client = model.connect_lazy("response-timeout=200ms");
+    model.set_latency(client.process, NEW, ms(30));
+
+    assert_standoff(&client.mutex("seat").lock().await);
 }
 
 #[test(paused)]

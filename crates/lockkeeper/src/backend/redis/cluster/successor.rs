@@ -5,8 +5,6 @@
 //!
 //! Each query here opens a connection, and waits for it even through a slow DNS lookup.
 
-use std::collections::BTreeSet;
-
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
@@ -15,15 +13,8 @@ use crate::backend::redis::RedisConfig;
 use crate::backend::redis::master::membership::KnownNodes;
 use crate::backend::redis::reply::HostAndPort;
 
-/// Returns a map of the known cluster if any of its nodes has one, or else the map of more than half of the `seeds`.
-///
-/// One node's word does not bring back one of the `replaced_masters`.
-pub(super) async fn find(
-    template: &RedisConfig,
-    known: &KnownNodes,
-    seeds: &[HostAndPort],
-    replaced_masters: &BTreeSet<HostAndPort>,
-) -> Option<SlotMap> {
+/// Returns the map of more than half of the `seeds`, unless a node of the known cluster still has one.
+pub(super) async fn find(template: &RedisConfig, known: &KnownNodes, seeds: &[HostAndPort]) -> Option<SlotMap> {
     let mut nodes = [&known.addresses(), seeds].concat();
     nodes.sort_unstable();
     nodes.dedup();
@@ -31,22 +22,12 @@ pub(super) async fn find(
     let read = |node: HostAndPort| async move { (SlotMap::read(&template.at(&node.0, node.1)).await, node) };
     let mut replies: FuturesUnordered<_> = nodes.into_iter().map(read).collect();
     let mut others = Vec::new();
-    let mut is_known_cluster_up = false;
     while let Some((reply, node)) = replies.next().await {
         match reply {
-            Ok(map) if known.is_same_cluster(&map.nodes) => {
-                if !map.names_any(replaced_masters) {
-                    return Some(map);
-                }
-                is_known_cluster_up = true;
-            }
+            Ok(map) if known.is_same_cluster(&map.nodes) => return None,
             Ok(map) if seeds.contains(&node) => others.push(map),
             _ => {}
         }
-    }
-
-    if is_known_cluster_up {
-        return None;
     }
 
     let votes = |map: &SlotMap| {

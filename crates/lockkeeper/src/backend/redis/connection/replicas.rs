@@ -176,7 +176,7 @@ impl MasterConnection for Connection {
             let info = replies.pop_if(|_| detail == CensusDetail::Links);
             let mut census = self.census_from(replies.first().ok_or_else(not_understood)?)?;
             if let Some(info) = &info {
-                self.server.master.note_history(&self.master, info);
+                self.server.master.note_history(self.run_id.as_ref(), info);
                 census.listed = replica_links(info).unwrap_or(census.listed);
             }
 

@@ -18,15 +18,16 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::former::Relation;
 use super::lookups::{LOOKUP_INTERVAL, MISSES_TO_MOVE};
-use super::pause::RECENT;
-use super::question::{Identity, have_same_data, identify};
-use super::rule::Comparison;
+use super::question::{Identity, identify};
+use super::rule::Rejection;
+use super::standoff::Rivalry;
 use super::{Contact, CurrentMaster, Master};
+use crate::backend::redis::probe_key::{have_same_data, probe_key_under, random_probe_key};
 use crate::backend::redis::raw::DriverConnection;
 use crate::backend::redis::reply::Role;
 use crate::base::random::{HashMap, HashSet};
+use crate::base::read_lock;
 use crate::base::task::join_all;
 use crate::connect::ask_resolver;
 use crate::engine::{Cause, StepError};
@@ -41,8 +42,8 @@ const ROUNDS_BETWEEN_HINTS: u32 = 4;
 /// After this number of rounds, ten minutes, the settled addresses are forgotten. One can pass to another server.
 const ROUNDS_PER_MEMORY: u32 = 300;
 
-/// How long a [survey](super::survey) waits for a silent address, while acquires wait for the survey.
-const SURVEY_PATIENCE: Duration = Duration::from_secs(1);
+/// How long a [survey](super::survey) waits for a silent address, while calls wait for the survey.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state of the lookout's task.
 pub(in crate::backend::redis) struct Lookout {
@@ -58,12 +59,11 @@ pub(in crate::backend::redis) struct Lookout {
     settled_for: u64,
     /// The addresses that have ever led to the same data as the master.
     twins: HashSet<SocketAddr>,
-    has_put_off_proof: bool,
 }
 
 enum Watch {
     Idle(DriverConnection),
-    /// A slow server's question goes on in the next round. A fleet that began again each time could keep it silent.
+    /// A slow server's question goes on in the next round. If a whole fleet reconnected instead, it would stay overloaded.
     Asking(BoxFuture<'static, Result<Identity, StepError>>),
 }
 
@@ -73,8 +73,6 @@ enum Settled {
     Home,
     /// The address leads to another run with the same data, or to a server that refuses to tell.
     Other,
-    /// The address leads to a master whose data the lookout has had no reason to compare yet.
-    Uncompared,
 }
 
 /// A server's reply, and whether the rule has admitted it.
@@ -94,7 +92,6 @@ impl Lookout {
             settled: HashMap::default(),
             settled_for: 0,
             twins: HashSet::default(),
-            has_put_off_proof: false,
         }
     }
 
@@ -108,7 +105,7 @@ impl Lookout {
                 biased;
                 listed = current.survey.begin() => {
                     self.next_round = Instant::now() + LOOKUP_INTERVAL;
-                    self.round(listed, SURVEY_PATIENCE).await;
+                    self.round(listed, SURVEY_TIMEOUT).await;
                 }
                 () = self.ordinary_round() => {}
             }
@@ -133,26 +130,26 @@ impl Lookout {
         self.rounds_since_hint = self.rounds_since_hint.saturating_add(1);
     }
 
-    /// Asks the `listed` servers that are due, and waits for the others than the master for at most `patience`.
-    async fn round(&mut self, listed: Vec<SocketAddr>, patience: Duration) {
-        let may_write = self.current.survey.has_acquirer();
+    /// Asks the `listed` servers that are due, and waits at most `wait_timeout` for each but the master.
+    async fn round(&mut self, listed: Vec<SocketAddr>, wait_timeout: Duration) {
         if let Some(home) = self.current.address() {
-            self.ask_all(home, &listed, patience).await;
+            self.ask_all(home, &listed, wait_timeout).await;
         }
         self.rounds = self.rounds.wrapping_add(1);
-        self.current.survey.finish(listed, self.has_put_off_proof && !may_write);
+        self.current.survey.finish(listed);
     }
 
-    async fn ask_all(&mut self, home: SocketAddr, listed: &[SocketAddr], patience: Duration) {
+    async fn ask_all(&mut self, home: SocketAddr, listed: &[SocketAddr], wait_timeout: Duration) {
         let current = Arc::clone(&self.current);
         let master = current.get();
         let others = self.others_to_ask(&master, home, listed);
 
         let mut open = std::mem::take(&mut self.watched);
-        let ask_other = |other: &SocketAddr| propose(&current, &master, *other, listed, open.remove(other), patience);
+        let ask_other =
+            |other: &SocketAddr| propose(&current, &master, *other, listed, open.remove(other), wait_timeout);
         let answers = join_all(others.iter().map(ask_other)).await;
 
-        // The master's own history may have changed since its last handshake, so a rejection is not final yet.
+        // After a rejection, the master is asked too: its history may have changed, which would change the verdict.
         let is_rival_at_home = current.update(|state, _| state.rule.rivals.contains(Some(home)));
         let needs_new_connection = is_rival_at_home || ROUNDS_AFTER_HINT.contains(&self.rounds_since_hint);
         let has_rejected = answers
@@ -195,12 +192,10 @@ impl Lookout {
             state.rule.misses
         });
 
-        let may_compare = is_home_listed && self.current.survey.has_acquirer();
         let is_due = |address: &SocketAddr| match self.settled.get(address) {
             None => true,
-            Some(Settled::Uncompared) if may_compare => true,
             // A proxy may lead to the missing replica soon.
-            Some(Settled::Home | Settled::Other) if ROUNDS_AFTER_HINT.contains(&self.rounds_since_hint) => true,
+            Some(_) if ROUNDS_AFTER_HINT.contains(&self.rounds_since_hint) => true,
             Some(_) => misses > 0 && misses.is_multiple_of(MISSES_TO_MOVE),
         };
         let others = listed.iter().copied().filter(|other| *other != home);
@@ -219,57 +214,71 @@ impl Lookout {
         if contact.role == Role::Replica {
             return None;
         }
-        if is_admitted || self.current.admit(master, &contact).is_ok() {
+        if is_admitted {
             return Some(Settled::Home);
         }
-
-        let mut settled = Settled::Uncompared;
-        if !master.retired.initialized() && self.current.update(|state, now| state.rule.is_unordered(&contact, now)) {
-            let comparison = self.compare(master, home, address).await;
-            self.current.note_comparison(master, &contact, comparison);
-            match comparison {
-                Comparison::SameData => {
-                    self.twins.insert(address);
-                    return Some(Settled::Other);
-                }
-                Comparison::OtherData | Comparison::Unanswered | Comparison::Failed => return None,
-                Comparison::Refused => settled = Settled::Other,
-                Comparison::PutOff => self.has_put_off_proof = true,
-            }
+        match self.current.judge(master, &contact) {
+            Ok(_) => return Some(Settled::Home),
+            Err(Rejection::Unordered) => {}
+            // It may be demoted, or be listed in another way.
+            Err(_) => return None,
         }
 
-        // A relative may be demoted, and a young master may be about to become a replica.
-        let is_young = contact.run.as_ref().is_ok_and(|run| run.uptime < RECENT);
-        let needs_watching = self.current.update(|state, _| {
-            state.rule.relation(&contact) != Relation::Unrelated || state.rule.rivals.contains(contact.address)
+        let comparison = self.compare(master, home, address).await;
+        let is_twin = comparison == Ok(true);
+        if is_twin {
+            self.twins.insert(address);
+        }
+        self.current.update(|state, now| {
+            let was_rival = state.rule.rivals.contains(contact.address);
+            let rivalry = rivalry_after(comparison, self.twins.contains(&address), was_rival);
+            if !master.retired.initialized() {
+                // Such a rival was never one, so no pause follows.
+                (state.rule.rivals)
+                    .remove(|it| is_twin && it.address == contact.address && it.rivalry == Rivalry::Forbidden);
+                state.rule.note_rivalry(&contact, rivalry, now);
+            }
         });
-        (!is_young && !needs_watching).then_some(settled)
+        is_twin.then_some(Settled::Other)
     }
 
-    /// Compares the data behind two addresses. It borrows mutably only to be `Send`, because a [`Watch`] is not `Sync`.
-    async fn compare(&mut self, master: &Master, home: SocketAddr, other: SocketAddr) -> Comparison {
-        if !self.current.survey.has_acquirer() {
-            return Comparison::PutOff;
-        }
-        let unanswered = if self.twins.contains(&other) {
-            Comparison::Failed
-        } else {
-            Comparison::Unanswered
-        };
+    /// Whether two addresses have the same data. It borrows mutably only to be `Send`, because a [`Watch`] is not `Sync`.
+    async fn compare(&mut self, master: &Master, home: SocketAddr, other: SocketAddr) -> Result<bool, StepError> {
         let (Some(Watch::Idle(home)), Some(Watch::Idle(other))) = (self.watched.get(&home), self.watched.get(&other))
         else {
-            return unanswered;
+            return Err(StepError::not_sent("no connection"));
         };
 
-        match have_same_data(&master.config, home, other).await {
-            Ok(true) => Comparison::SameData,
-            Ok(false) => Comparison::OtherData,
-            Err(error) if !error.cause.is_reply() => unanswered,
-            Err(error) if error.is_transient() => Comparison::Failed,
-            Err(error) if matches!(error.cause, Cause::Refused(Refusal::OutOfMemory, _)) => Comparison::Failed,
-            Err(_) => Comparison::Refused,
+        let comparison = have_same_data(&master.config, [home, other], &random_probe_key()).await;
+        let own_name = read_lock(&self.current.own_name).clone();
+        match (&comparison, &own_name) {
+            (Err(error), Some(name)) if is_forbidden(error) => {
+                have_same_data(&master.config, [home, other], &probe_key_under(name)).await
+            }
+            _ => comparison,
         }
     }
+}
+
+/// What a comparison makes of an unordered master. A *twin* has once had the same data as the current one.
+fn rivalry_after(comparison: Result<bool, StepError>, is_twin: bool, was_rival: bool) -> Option<Rivalry> {
+    match comparison {
+        Ok(is_same) => (!is_same).then_some(Rivalry::OtherData),
+        Err(error) if is_forbidden(&error) => Some(Rivalry::Forbidden),
+        Err(error) => (was_rival || !(is_twin || rules_out_rival(&error))).then_some(Rivalry::Unproven),
+    }
+}
+
+fn is_forbidden(error: &StepError) -> bool {
+    !error.is_transient() && !rules_out_rival(error)
+}
+
+/// Whether the error comes from a replica, from a cluster's node, or from both addresses of one full server.
+const fn rules_out_rival(error: &StepError) -> bool {
+    matches!(
+        error.cause,
+        Cause::Refused(Refusal::ReadOnly | Refusal::Slot | Refusal::OutOfMemory, _)
+    )
 }
 
 /// Asks a server who it is, and has it judged. Also returns how to ask it in the next round.
@@ -279,18 +288,18 @@ async fn propose<'a>(
     address: SocketAddr,
     listed: &'a [SocketAddr],
     watch: Option<Watch>,
-    patience: Duration,
+    wait_timeout: Duration,
 ) -> (Result<Answer<'a>, StepError>, Option<Watch>) {
     let mut question = match watch {
         Some(Watch::Asking(question)) => question,
         Some(Watch::Idle(connection)) => identify(master.config.clone(), address, Some(connection)).boxed(),
         None => identify(master.config.clone(), address, None).boxed(),
     };
-    let (reply, watch) = match timeout(patience, &mut question).await {
+    let (reply, watch) = match timeout(wait_timeout, &mut question).await {
         Ok(Ok((connection, role, run))) => (Ok((role, run)), Some(Watch::Idle(connection))),
         Ok(Err(error)) => (Err(error), None),
         Err(_) => (
-            Err(StepError::no_answer(address, patience)),
+            Err(StepError::no_answer(address, wait_timeout)),
             Some(Watch::Asking(question)),
         ),
     };
@@ -304,7 +313,7 @@ async fn propose<'a>(
             run: Ok(run),
         };
         Answer {
-            is_admitted: current.admit(master, &contact).is_ok(),
+            is_admitted: current.judge(master, &contact).is_ok(),
             contact,
         }
     });

@@ -18,7 +18,7 @@ pub(super) const UNLISTED_AFTER: Duration = least_time_for(MISSES_TO_MOVE);
 /// A rival that was first seen this long ago has been in [`MISSES_TO_MOVE`] lookups.
 pub(super) const LASTING_AFTER: Duration = least_time_for(MISSES_TO_MOVE - 1);
 
-/// The time that further `lookups` take. It allows for a first reply that was slower than the last.
+/// The time from one lookup until `lookups` more are done. It allows for a first reply that was slower than the last.
 const fn least_time_for(lookups: u32) -> Duration {
     let slack = Duration::from_millis(500);
     LOOKUP_INTERVAL.saturating_mul(lookups).saturating_sub(slack)

@@ -11,11 +11,11 @@
 //! - [`run`] is what a server says about itself.
 //! - [`former`] remembers how other masters are related to the current one.
 //! - [`lookout`] finds other masters behind a host name or a proxy, with the [`question`]s that it asks them.
-//! - [`survey`] makes the first acquire wait for that, and a [`standoff`] stops all acquires.
-//! - [`lookups`] sets the pace of the lookout.
+//! - [`survey`] makes calls wait for that, a [`standoff`] stops them, and [`gate`] says which. [`lookups`] sets the pace.
 //! - [`membership`] tells the nodes of the keeper's cluster from other servers.
 
 mod former;
+mod gate;
 pub(super) mod lookout;
 mod lookups;
 pub(super) mod membership;
@@ -26,26 +26,30 @@ pub(crate) mod run;
 mod standoff;
 mod survey;
 
+#[cfg(test)]
+mod tests;
+
 use std::future::pending;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, RwLock};
 
 use redis::Value;
 use tokio::sync::{Notify, SetOnce};
 
 pub(super) use self::rule::Contact;
-use self::rule::{Admission, Comparison, MasterRule, Rejection};
+use self::rule::{Admission, MasterRule, Rejection};
 use self::run::ServerRun;
+use self::standoff::shown;
 use self::survey::Survey;
 use super::config::RedisConfig;
 use super::confirmation::Confirmer;
 use super::reply::info_field;
 use crate::base::clock::{Clock, Moment};
+use crate::base::name::Name;
 use crate::base::random::HashSet;
 use crate::base::{SETUP_TARGET, lock, watch};
-use crate::engine::{Action, BarrierAction, Cause, Step, StepError, WRITER};
+use crate::engine::{Cause, StepError};
 use crate::error::Refusal;
 
 pub(super) const MASTER_CHANGED: &str = "the master has changed";
@@ -127,13 +131,15 @@ pub(super) struct CurrentMaster {
     /// Hurries the [`lookout`], because a replica is missing, which may have been promoted.
     pub(super) hint: Notify,
     pub(super) survey: Survey,
+    /// A name that this keeper writes. If the usual keys for comparing two masters are forbidden, one under it serves.
+    own_name: RwLock<Option<Name>>,
     clock: Arc<dyn Clock>,
 }
 
 struct State {
     master: Arc<Master>,
     rule: MasterRule,
-    /// Why the latest handshake has not told its run.
+    /// Why the latest handshake has not reported its run.
     run_error: Option<StepError>,
     /// The second masters of which the keeper has warned since its last move.
     warned_of: HashSet<Option<SocketAddr>>,
@@ -154,6 +160,7 @@ impl CurrentMaster {
             alerts,
             hint: Notify::new(),
             survey: Survey::default(),
+            own_name: RwLock::default(),
             clock: Arc::clone(clock),
         })
     }
@@ -163,12 +170,12 @@ impl CurrentMaster {
         Arc::clone(&lock(&self.state).master)
     }
 
-    /// Where the master was last reached, if it has told its run.
+    /// Where the master was last reached, if it has reported its run.
     pub(super) fn address(&self) -> Option<SocketAddr> {
         lock(&self.state).rule.address
     }
 
-    /// The master's run. `None` before the first handshake, and an error if the latest has not told it.
+    /// The master's run. `None` before the first handshake, and an error if the latest has not reported it.
     pub(super) fn run(&self) -> Result<Option<ServerRun>, StepError> {
         let state = lock(&self.state);
         state.run_error.clone().map_or_else(|| Ok(state.rule.run.clone()), Err)
@@ -185,7 +192,12 @@ impl CurrentMaster {
             self.change(&mut state, Change::Standoff, config);
         }
 
-        let is_restricted = !state.rule.pause.is_over(now) || !state.rule.rivals.is_empty();
+        let rival = state.rule.rivals.worst();
+        let is_restricted = !state.rule.pause.is_over(now) || rival.is_some();
+        let proven = rival.filter(|rival| rival.is_proven() && now >= rival.young_until);
+        if let Some(address) = proven.map(|rival| rival.address) {
+            state.warn_of(address);
+        }
         self.is_restricted.store(is_restricted, Ordering::Release);
         result
     }
@@ -194,25 +206,39 @@ impl CurrentMaster {
 
     /// Judges a handshake that has begun while `earlier` was the master. Returns the connection's master.
     pub(super) fn admit(&self, earlier: &Master, contact: &Contact<'_>) -> Result<Arc<Master>, StepError> {
+        self.judge(earlier, contact).map_err(|rejection| {
+            if rejection == Rejection::Outdated {
+                return StepError::not_sent(MASTER_CHANGED);
+            }
+            match self.update(|state, now| state.standoff(now)) {
+                // `TwoMasters` would end the hold of a renewal that waits for this connection, even in a brief standoff.
+                Some(Cause::TwoMasters { detail, .. }) => StepError::refused(Refusal::NotReady, detail),
+                _ => StepError::not_sent(format!(
+                    "{} is not the master that this keeper uses",
+                    shown(contact.address)
+                )),
+            }
+        })
+    }
+
+    fn judge(&self, earlier: &Master, contact: &Contact<'_>) -> Result<Arc<Master>, Rejection> {
         self.update(|state, now| {
             let [known, found] = [
                 state.rule.run.as_ref().map(|run| &run.reported),
                 contact.run.as_ref().ok(),
             ];
             let is_known = known.zip(found).is_some_and(|(known, found)| known.id == found.id);
-            // Several handshakes find the same restart. But one that predates a demotion has a wrong role.
+            // A handshake from before a change counts if it has found the new run. A demotion keeps the run.
             if (earlier.retired.get()).is_some_and(|change| !is_known || *change == Change::Demotion) {
-                return Err(StepError::not_sent(MASTER_CHANGED));
+                return Err(Rejection::Outdated);
             }
 
             let _ = self.alerts.first_contact.set(now);
             let first_contact = self.alerts.first_contact.get().map_or(now, |first| *first);
-            // The keeper forgets the node that imports a slot again and again, and must not pause there each time.
-            let known_for = if earlier.config.asking {
-                Duration::ZERO
-            } else {
-                now.since(first_contact)
-            };
+            // The node that imports a slot is met anew for each redirect, and must not cause a pause each time.
+            let config = &earlier.config;
+            let can_move = !state.rule.is_plain && !config.is_quorum_node() && !config.asking;
+            let known_for = can_move.then(|| now.since(first_contact));
             let from = state.rule.address;
             let runs = state.rule.run.as_ref().map_or(1, |run| run.number);
             let is_first = known.is_none();
@@ -228,7 +254,7 @@ impl CurrentMaster {
                 Admission::Reject(_) => false,
             };
             if is_new_run && contact.listed.len() > 1 {
-                self.survey.request(contact.listed);
+                self.survey.request(Some(contact.listed));
             }
 
             match admission {
@@ -247,25 +273,17 @@ impl CurrentMaster {
                     }
                     self.change(state, change, earlier.config.clone());
                 }
-                Admission::Reject(rejection) => return Err(state.rejected(rejection, contact.address)),
+                Admission::Reject(rejection) => {
+                    match rejection {
+                        Rejection::Superseded => state.warn_of(contact.address),
+                        Rejection::Unordered => self.survey.note_suspect(),
+                        _ => {}
+                    }
+                    return Err(rejection);
+                }
             }
             Ok(Arc::clone(&state.master))
         })
-    }
-
-    /// Notes how the data of a rejected server compare with those of `master`.
-    fn note_comparison(&self, master: &Master, contact: &Contact<'_>, comparison: Comparison) {
-        self.update(|state, now| {
-            if !master.retired.initialized() {
-                state.rule.note_comparison(contact, comparison, now);
-                if matches!(
-                    comparison,
-                    Comparison::OtherData | Comparison::Refused | Comparison::PutOff
-                ) {
-                    state.warn_of(contact.address);
-                }
-            }
-        });
     }
 
     /// Follows the sentinels to this address, where they know these `replicas`. Returns whether that is a failover.
@@ -337,62 +355,20 @@ impl CurrentMaster {
         self.update(|state, now| state.rule.note_silence(now));
     }
 
-    /// Notes a reply of `master` to `INFO replication`. Its history changes when it gets its first replica.
-    pub(super) fn note_history(&self, master: &Master, info: &Value) {
+    /// Notes a run's reply to `INFO replication`. Its history changes when it gets its first replica.
+    ///
+    /// A proxy may keep a connection to another run. With that run's history, a promoted replica would seem unrelated.
+    pub(super) fn note_history(&self, run_id: Option<&Arc<str>>, info: &Value) {
         if let Some(run) = &mut lock(&self.state).rule.run
-            && !master.retired.initialized()
+            && run_id == Some(&run.reported.id)
+            && let Some(history) = info_field(info, "master_replid")
         {
-            run.reported.history = info_field(info, "master_replid")
-                .map(Arc::from)
-                .or(run.reported.history.take());
+            run.reported.history = Some(history.into());
         }
-    }
-
-    // Restrictions.
-
-    pub(super) fn is_restricted(&self) -> bool {
-        self.is_restricted.load(Ordering::Acquire)
-    }
-
-    /// Fails if a standoff forbids the step. A release harms nobody, and running work goes on until it lasts.
-    pub(super) fn check_standoff(&self, step: &Step) -> Result<(), StepError> {
-        if !self.is_restricted() {
-            return Ok(());
-        }
-        self.update(|state, _| match step {
-            Step::Release(_) | Step::ReturnTicket(_) => Ok(()),
-            _ if serves_running_work(step) && !state.rule.rivals.has_lasting() => Ok(()),
-            _ => state.standoff().map_or(Ok(()), |cause| Err(StepError::none(cause))),
-        })
-    }
-
-    /// Fails while acquires must wait. Returns `false` if a pause is due, but begins only with the next script.
-    pub(super) fn check_pause(&self, server: &str) -> Result<bool, StepError> {
-        let result = self.update(|state, now| match state.standoff() {
-            Some(cause) => Err(cause),
-            // The nodes of a quorum have a quarantine instead.
-            None if state.master.config.is_quorum_node() => Ok(true),
-            None if state.rule.pause.awaits_script() => Ok(false),
-            None => state.rule.pause.cause(server, now).map_or(Ok(true), Err),
-        });
-        result.map_err(StepError::none)
-    }
-
-    /// Notes that the master has run a script, or has refused it because it was not ready.
-    pub(super) fn note_script(&self, has_run: bool) {
-        self.update(|state, now| state.rule.pause.note_script(has_run, now));
     }
 }
 
 impl State {
-    fn rejected(&mut self, rejection: Rejection, address: Option<SocketAddr>) -> StepError {
-        if matches!(rejection, Rejection::Stranger | Rejection::Unordered) {
-            return StepError::not_sent(format!("{} is not the master that this keeper uses", shown(address)));
-        }
-        self.warn_of(address);
-        StepError::refused(Refusal::NotReady, self.two_masters(address))
-    }
-
     fn warn_of(&mut self, address: Option<SocketAddr>) {
         if self.warned_of.insert(address) {
             tracing::warn!(
@@ -402,35 +378,4 @@ impl State {
             );
         }
     }
-
-    fn standoff(&self) -> Option<Cause> {
-        let rivals = &self.rule.rivals;
-        (!rivals.is_empty()).then(|| Cause::TwoMasters(self.two_masters(rivals.first_address())))
-    }
-
-    fn two_masters(&self, other: Option<SocketAddr>) -> String {
-        format!(
-            "{} has led to two masters, which can grant the same lock: to {} and to {}; if both are still up, demote \
-             one (see \"Demoting one of two masters\" in the guide's Maintenance chapter)",
-            self.master.config.server(),
-            shown(self.rule.address),
-            shown(other)
-        )
-    }
-}
-
-fn serves_running_work(step: &Step) -> bool {
-    match step {
-        Step::Operate(operation) => matches!(
-            operation.action,
-            Action::RaiseMark { .. } | Action::Barrier(BarrierAction::Heartbeat { .. })
-        ),
-        // A downgrade, or a transfer by a live holder. An upgrade takes more, and a detached hold may be elsewhere.
-        Step::Acquire(acquire) => acquire.is_by_live_holder() && acquire.target.spec != &WRITER,
-        _ => matches!(step, Step::Renew(_)),
-    }
-}
-
-fn shown(address: Option<SocketAddr>) -> String {
-    address.map_or_else(|| "an unknown address".to_owned(), |address| address.to_string())
 }

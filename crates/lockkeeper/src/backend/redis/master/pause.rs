@@ -21,8 +21,8 @@ const SHORT: Duration = Duration::from_secs(4);
 #[derive(Default)]
 pub(super) struct Pause {
     ends: Moment,
-    /// After a restart, the time to stop counts from the first script that the server runs for this keeper, unless that
-    /// is later than this. It accepts connections while it loads its data or rejoins its cluster, but no renewals.
+    /// Until this moment, the first script after a restart begins the pause. A handshake would be too early: a server
+    /// that loads its data or rejoins its cluster accepts connections, but no renewals.
     awaits_script: Option<Moment>,
 }
 

@@ -6,11 +6,11 @@
 //! |---|---|---|
 //! | was promoted from the current one | takes over | takes over |
 //! | is its predecessor | is ignored | [standoff](super::standoff) |
-//! | was left by the keeper | standoff, if its data differ | standoff |
-//! | is a sibling, or the keeper has returned from it | the same | takes over |
-//! | is unrelated | the same | takes over after three lookups, or as a restart |
+//! | was left by the keeper | standoff, unless it has the same data | standoff |
+//! | is unrelated | standoff, unless it has the same data | takes over after three lookups, or as a restart |
 //!
-//! Any listed master takes over from one that was demoted or is gone.
+//! There are two exceptions. Any listed master takes over from one that was demoted or is gone. And for its first
+//! minute, a master causes no standoff beside one that the keeper has used since before it started.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use super::Change;
 use super::former::{FormerMasters, Relation};
 use super::lookups::{LOOKUP_INTERVAL, MISSES_TO_MOVE, MISSES_TO_RETURN, UNLISTED_AFTER};
 use super::pause::{Pause, RECENT};
-use super::run::{ReportedRun, ServerRun};
+use super::run::{ROUNDING, ReportedRun, ServerRun};
 use super::standoff::{Rival, Rivalry, Rivals};
 use crate::backend::redis::reply::Role;
 use crate::base::clock::Moment;
@@ -73,7 +73,9 @@ const STRANGER: Admission = Admission::Reject(Rejection::Stranger);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rejection {
-    /// The name does not list the server, or has only just begun to.
+    /// The master has changed since the handshake began.
+    Outdated,
+    /// The name does not list the server, or has only just begun to. Or the server has just started beside the master.
     Stranger,
     /// The name lists the server beside the master, which was promoted from it.
     Superseded,
@@ -81,20 +83,6 @@ pub(super) enum Rejection {
     Unordered,
     /// The name leads back to a former master. The resolver may be stale, or the name may have moved back for good.
     LedBack,
-}
-
-/// Whether an [unordered](Rejection::Unordered) master is really a second one. Proxies often have ids of their own.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Comparison {
-    SameData,
-    OtherData,
-    /// A reply or a connection is missing, and the address has never led to the same data.
-    Unanswered,
-    /// One of the two servers accepts no writes for now, so it grants nothing either.
-    Failed,
-    Refused,
-    /// The keeper has never acquired, so it writes nothing.
-    PutOff,
 }
 
 /// What has happened to the master since its last handshake.
@@ -116,7 +104,7 @@ enum Health {
 #[derive(Default)]
 pub(super) struct MasterRule {
     /// Whether the URL's address alone leads to the master, so that it may also lead to other servers.
-    is_plain: bool,
+    pub(super) is_plain: bool,
     pub(super) run: Option<ServerRun>,
     pub(super) address: Option<SocketAddr>,
     health: Health,
@@ -135,13 +123,6 @@ impl MasterRule {
         }
     }
 
-    pub(super) fn relation(&self, contact: &Contact<'_>) -> Relation {
-        match (&contact.run, &self.run) {
-            (Ok(found), Some(current)) => self.former_masters.relation(contact.address, found, &current.reported),
-            _ => Relation::Unrelated,
-        }
-    }
-
     fn listing(&self, contact: &Contact<'_>) -> Listing {
         if !contact.lists(contact.address) {
             Listing::Unlisted
@@ -154,8 +135,10 @@ impl MasterRule {
         }
     }
 
-    /// Judges a server, and notes the result. The keeper first reached the deployment `known_for` ago.
-    pub(super) fn admit(&mut self, contact: &Contact<'_>, known_for: Duration, now: Moment) -> Admission {
+    /// Judges a server, and notes the result.
+    ///
+    /// `known_for` is the time since the keeper's first contact with any node, if a restart can change a node's address.
+    pub(super) fn admit(&mut self, contact: &Contact<'_>, known_for: Option<Duration>, now: Moment) -> Admission {
         if let Ok(found) = &contact.run {
             self.former_masters.note_meeting(found, contact.role, now);
         }
@@ -164,13 +147,12 @@ impl MasterRule {
         let (found, current) = match (&contact.run, self.run.clone()) {
             (Ok(found), Some(current)) if found.id == current.reported.id => return self.confirm(contact, found, now),
             (Ok(found), Some(current)) if !is_replica => (found, current),
-            // A node of a cluster, or one that the sentinels name, may have restarted under another address.
             (Ok(found), None) if !is_replica => {
-                let has_restarted = !self.is_plain && found.is_younger_than(known_for.min(RECENT));
+                let has_restarted = known_for.is_some_and(|known_for| found.uptime < RECENT.min(known_for + ROUNDING));
                 let admission = if has_restarted { RESTART } else { Admission::Join };
                 return self.adopt(admission, contact, found, now);
             }
-            // A replica serves only inspections. A server that does not tell can only be believed.
+            // A replica serves only inspections. A server that refuses `INFO` cannot be judged, so it is admitted.
             _ => {
                 if is_replica {
                     self.note_replica_at(contact.address, now);
@@ -192,13 +174,19 @@ impl MasterRule {
     /// Applies the table above to a master that is not the `current` one.
     fn judge(&self, contact: &Contact<'_>, found: &ReportedRun, current: &ServerRun, now: Moment) -> Admission {
         use Listing::{AtSameAddress, Beside, Instead, Unlisted};
-        use Relation::{Left, Predecessor, Promoted, ReturnedFrom, Sibling, Unrelated};
+        use Relation::{Left, Predecessor, Promoted, Unrelated};
 
         let is_younger = current.is_older_than(found, now);
         // Some proxies report another id on each connection.
         let may_be_same_run = !is_younger && self.health == Health::Sound;
 
-        match (self.relation(contact), self.listing(contact)) {
+        // This holds for at most one of two masters, so the keepers of the other one stop.
+        let is_newcomer = found.is_younger_than(RECENT.min(now.since(current.first_seen)))
+            && !self.is_silent_for(LOOKUP_INTERVAL)
+            && !self.rivals.contains(contact.address);
+
+        let relation = self.former_masters.relation(contact.address, found, &current.reported);
+        match (relation, self.listing(contact)) {
             (Unrelated, AtSameAddress) if may_be_same_run => Admission::Join,
             (Unrelated, Unlisted) if may_be_same_run && contact.address == self.address => Admission::Join,
             (_, Unlisted) => STRANGER,
@@ -206,13 +194,13 @@ impl MasterRule {
             (Promoted, _) => MOVE,
             _ if self.is_given_up() => MOVE,
             (Predecessor, Beside) => Admission::Reject(Rejection::Superseded),
+            (_, Beside) if is_newcomer => STRANGER,
             (_, Beside) => Admission::Reject(Rejection::Unordered),
             (Predecessor | Left, _) => Admission::Reject(Rejection::LedBack),
-            (Sibling | ReturnedFrom, _) => MOVE,
             (Unrelated, Instead) => match self.health {
                 _ if self.misses >= MISSES_TO_MOVE => MOVE,
                 Health::Silent { .. } if is_younger && found.uptime < RECENT => RESTART,
-                // The keepers that still reach the master need their three lookups.
+                // Keepers that still reach the master leave it only after `MISSES_TO_MOVE` lookups.
                 Health::Silent { .. } => Admission::Change(Change::Move {
                     lookups: MISSES_TO_MOVE + 1 - self.misses,
                 }),
@@ -221,32 +209,21 @@ impl MasterRule {
         }
     }
 
-    /// Whether only a [`Comparison`] can tell if this master is a rival.
-    pub(super) fn is_unordered(&self, contact: &Contact<'_>, now: Moment) -> bool {
-        let (Ok(found), Some(current)) = (&contact.run, &self.run) else {
-            return false;
-        };
-        self.judge(contact, found, current, now) == Admission::Reject(Rejection::Unordered)
-    }
-
-    pub(super) fn note_comparison(&mut self, contact: &Contact<'_>, comparison: Comparison, now: Moment) {
-        let address = contact.address;
-        match comparison {
-            Comparison::OtherData => {
-                // A replica's pod can be an empty master for a few seconds.
-                let is_old = contact.run.as_ref().is_ok_and(|run| run.uptime >= RECENT);
-                let rivalry = if is_old { Rivalry::Listed } else { Rivalry::Tentative };
-                self.rivals.note(address, rivalry, now);
-            }
-            Comparison::Unanswered => self.rivals.note(address, Rivalry::Tentative, now),
-            Comparison::Failed if self.rivals.contains(address) => self.rivals.note(address, Rivalry::Tentative, now),
-            _ => self.remove_rivals(now, |rival| rival.address == address),
+    /// Notes whether a master that was not admitted is a rival, and why.
+    pub(super) fn note_rivalry(&mut self, contact: &Contact<'_>, rivalry: Option<Rivalry>, now: Moment) {
+        if let (Some(rivalry), Ok(found), Some(own)) = (rivalry, &contact.run, &self.run) {
+            (self.rivals).note(contact.address, rivalry, [found.uptime, own.uptime(now)], now);
+        } else {
+            self.remove_rivals(now, |rival| rival.address == contact.address);
         }
     }
 
     fn is_given_up(&self) -> bool {
-        let is_gone = matches!(self.health, Health::Silent { since, until } if until.since(since) >= GONE_AFTER);
-        is_gone || self.health == Health::Demoted || self.misses >= MISSES_TO_RETURN
+        self.is_silent_for(GONE_AFTER) || self.health == Health::Demoted || self.misses >= MISSES_TO_RETURN
+    }
+
+    fn is_silent_for(&self, time: Duration) -> bool {
+        matches!(self.health, Health::Silent { since, until } if until.since(since) >= time)
     }
 
     /// Notes that the server is the current master.
@@ -272,12 +249,10 @@ impl MasterRule {
 
     /// Makes the server the current master.
     fn adopt(&mut self, admission: Admission, contact: &Contact<'_>, found: &ReportedRun, now: Moment) -> Admission {
-        if let (Admission::Change(Change::Move { .. }), Some(old)) = (admission, &self.run) {
-            (self.former_masters).note_move((self.address, &old.reported), (contact.address, found), now);
-        }
-        if admission != Admission::Join {
-            // A survey follows, and judges them against the new master.
-            self.rivals = Rivals::default();
+        if let (Admission::Change(_), Some(old)) = (admission, &self.run) {
+            (self.former_masters).note_change((self.address, &old.reported), (contact.address, found), now);
+            // After a move, a survey judges them against the new master. A restart resolves nothing.
+            self.rivals.remove(|_| admission != RESTART);
         }
         self.use_run(contact, found, now);
 
@@ -285,7 +260,7 @@ impl MasterRule {
             self.pause.extend(LOOKUP_INTERVAL * lookups, now);
         }
         // A replica gets the locks from its master, so its promotion is no restart.
-        let was_promoted = admission != RESTART && found.former_history.is_some();
+        let was_promoted = admission != RESTART && self.former_masters.origin_of(found).is_some();
         if admission != Admission::Join && contact.role == Role::Master && !was_promoted {
             self.pause.note_restart(found.uptime, now);
         }
@@ -296,15 +271,15 @@ impl MasterRule {
     fn reject(&mut self, rejection: Rejection, contact: &Contact<'_>, now: Moment) -> Admission {
         match rejection {
             _ if contact.address != self.address => {}
-            // The master may only have restarted, and still serve the keepers whose resolvers list it.
+            // Another run at the master's address may be the restarted master, which must not count as gone.
             Rejection::Stranger => self.note_refusal(),
             _ => self.note_silence(now),
         }
 
         match rejection {
-            Rejection::LedBack => self.rivals.note(contact.address, Rivalry::LedBack, now),
-            Rejection::Superseded => self.remove_rivals(now, |rival| rival.address == contact.address),
-            Rejection::Stranger | Rejection::Unordered => {}
+            Rejection::LedBack => self.note_rivalry(contact, Some(Rivalry::LedBack), now),
+            Rejection::Superseded => self.note_rivalry(contact, None, now),
+            Rejection::Outdated | Rejection::Stranger | Rejection::Unordered => {}
         }
         Admission::Reject(rejection)
     }
@@ -353,15 +328,14 @@ impl MasterRule {
         self.remove_rivals(now, |rival| !lists(listed, rival.address) && has_left(rival));
     }
 
-    /// Notes a failed question to any address. Time alone ends no standoff, because the lookups may be failing.
+    /// Notes a failed question to any address. Mere time removes no rival, because this keeper may have been frozen.
     pub(super) fn note_failed_question(&mut self, address: Option<SocketAddr>, is_final: bool, now: Moment) {
         let is_gone = |rival: &Rival| is_final || now.since(rival.last_seen) >= GONE_AFTER;
         self.remove_rivals(now, |rival| rival.address == address && is_gone(rival));
     }
 
-    /// Forgets an old address, a silence that nobody has checked again, and a rival that nobody can ask.
+    /// Forgets a silence that nobody has checked again, and a rival that nobody can ask.
     pub(super) fn advance_to(&mut self, now: Moment) {
-        (self.former_masters).forget_addresses(LOOKUP_INTERVAL * MISSES_TO_RETURN, now);
         if let Health::Silent { until, .. } = self.health
             && now.since(until) > LOOKUP_INTERVAL * (MISSES_TO_MOVE + 1)
         {
@@ -372,7 +346,7 @@ impl MasterRule {
         });
     }
 
-    /// The processes that have started during a long standoff have locked on the rival, and must follow first.
+    /// After a long standoff, other processes may hold locks on the rival. A pause gives them the time to notice its end.
     fn remove_rivals(&mut self, now: Moment, is_over: impl Fn(&Rival) -> bool) {
         if self.rivals.remove(is_over) {
             self.pause.extend(LOOKUP_INTERVAL, now);

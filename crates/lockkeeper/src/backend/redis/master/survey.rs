@@ -1,100 +1,91 @@
-//! Makes the first acquire on a master wait for a *survey*, in which the lookout asks the other listed servers.
+//! Makes calls wait for the *survey* of a new master, in which the lookout asks the other servers that the name lists.
 //!
-//! One of them may be a second master. Proving that takes a write, so it is put off until the keeper acquires.
+//! One of them may be a second master, whose locks this one lacks.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::base::watch;
+use tokio::time::{Instant, timeout_at};
 
-/// How far a survey has got. The addresses in the variants are those that the host name has listed.
-#[derive(Default)]
-enum Progress {
-    #[default]
-    Finished,
-    Requested(Vec<SocketAddr>),
-    Running,
-    AwaitsAcquire(Vec<SocketAddr>),
-}
+use crate::base::timeouts::NO_REPLY_AFTER;
+use crate::base::watch;
+use crate::engine::StepError;
+use crate::error::Refusal;
 
 #[derive(Default)]
 struct State {
-    progress: Progress,
-    has_acquirer: bool,
+    /// The addresses of the latest lookup.
+    listed: Vec<SocketAddr>,
+    is_requested: bool,
+    /// Whether the survey has met a master whose data it must compare.
+    has_suspect: bool,
 }
 
 #[derive(Default)]
 pub(in crate::backend::redis) struct Survey {
     state: watch::Sender<State>,
-    /// Whether `state` lets an acquire begin. With this copy, an ordinary acquire need not lock the channel.
-    is_clear: AtomicBool,
+    /// Whether a survey is requested or running. It changes only with `state`, which an ordinary step need not lock.
+    is_due: AtomicBool,
 }
 
 impl Survey {
-    fn update(&self, update: impl FnOnce(&mut State)) {
-        self.state.send_modify(|state| {
-            update(state);
-            if let Progress::AwaitsAcquire(listed) = &state.progress
-                && state.has_acquirer
-            {
-                state.progress = Progress::Requested(listed.clone());
-            }
-
-            let is_clear = state.has_acquirer && matches!(state.progress, Progress::Finished);
-            self.is_clear.store(is_clear, Ordering::Release);
-        });
+    pub(in crate::backend::redis) fn is_due(&self) -> bool {
+        self.is_due.load(Ordering::Acquire)
     }
 
-    async fn wait_for<T>(&self, read: impl Fn(&Progress) -> Option<T>) -> T {
+    async fn wait_until(&self, condition: impl Fn() -> bool) {
         let mut changes = self.state.subscribe();
-        loop {
-            if let Some(result) = read(&self.state.borrow().progress) {
-                return result;
-            }
+        while !condition() {
             changes.changed().await.expect("`self` has the sender");
         }
     }
 
-    /// Whether an acquire may begin.
-    pub(in crate::backend::redis) fn is_clear(&self) -> bool {
-        self.is_clear.load(Ordering::Acquire)
+    pub(super) fn has_suspect(&self) -> bool {
+        self.state.borrow().has_suspect
     }
 
-    /// Notes that the keeper wants to acquire, and waits until no survey is due.
-    pub(in crate::backend::redis) async fn wait_until_clear(&self) {
-        self.update(|state| state.has_acquirer = true);
-        let is_finished = |progress: &Progress| matches!(progress, Progress::Finished).then_some(());
-        self.wait_for(is_finished).await;
+    /// Waits for the end of the survey, for a step that ends at `until`.
+    ///
+    /// A step that `is_last` of its call stops waiting for a silent address while it can still get a reply.
+    pub(in crate::backend::redis) async fn wait(&self, until: Instant, is_last: bool) -> Result<(), StepError> {
+        let for_reply = NO_REPLY_AFTER.min(until.saturating_duration_since(Instant::now()) / 2);
+        let ends_by = async |end| !self.is_due() || timeout_at(end, self.wait_until(|| !self.is_due())).await.is_ok();
+        if ends_by(until - for_reply).await || (is_last && !self.has_suspect()) || ends_by(until).await {
+            return Ok(());
+        }
+        let detail = "the host name has several addresses, and the check for a second master has not ended yet";
+        Err(StepError::refused(Refusal::NotReady, detail.to_owned()))
     }
 
-    pub(super) fn has_acquirer(&self) -> bool {
-        self.state.borrow().has_acquirer
+    /// Requests a survey of the `listed` addresses, or else of those of the latest lookup.
+    pub(super) fn request(&self, listed: Option<&[SocketAddr]>) {
+        self.state.send_modify(|state| {
+            if let Some(listed) = listed {
+                listed.clone_into(&mut state.listed);
+            }
+            state.is_requested = true;
+            self.is_due.store(true, Ordering::Release);
+        });
     }
 
-    pub(super) fn request(&self, listed: &[SocketAddr]) {
-        self.update(|state| state.progress = Progress::Requested(listed.to_vec()));
+    pub(super) fn note_suspect(&self) {
+        self.state.send_modify(|state| state.has_suspect = true);
     }
 
     /// Waits for a request, and returns the addresses to ask. The caller must [`finish`](Self::finish) the survey.
     pub(super) async fn begin(&self) -> Vec<SocketAddr> {
-        let is_requested = |progress: &Progress| matches!(progress, Progress::Requested(_)).then_some(());
-        self.wait_for(is_requested).await;
-
-        let mut addresses = Vec::new();
-        self.update(|state| {
-            if let Progress::Requested(listed) = std::mem::replace(&mut state.progress, Progress::Running) {
-                addresses = listed;
-            }
-        });
-        addresses
+        self.wait_until(|| self.state.borrow().is_requested).await;
+        self.state.send_modify(|state| state.is_requested = false);
+        self.state.borrow().listed.clone()
     }
 
-    /// Notes the end of any round of the lookout, and whether that has put off a proof. A newer request stays.
-    pub(super) fn finish(&self, listed: Vec<SocketAddr>, lacks_proof: bool) {
-        self.update(|state| match state.progress {
-            Progress::Requested(_) => {}
-            _ if lacks_proof => state.progress = Progress::AwaitsAcquire(listed),
-            _ => state.progress = Progress::Finished,
+    /// Notes the end of any round of the lookout. A newer request stays.
+    pub(super) fn finish(&self, listed: Vec<SocketAddr>) {
+        self.state.send_modify(|state| {
+            if !state.is_requested {
+                (state.listed, state.has_suspect) = (listed, false);
+                self.is_due.store(false, Ordering::Release);
+            }
         });
     }
 }

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use super::UpdateSlot;
 use crate::backend::recipes::stored::kind_of_found;
 use crate::backend::redis::connection::Connection;
+use crate::backend::redis::master::MASTER_CHANGED;
 use crate::backend::redis::refusal::server_refused;
 use crate::base::kind::ObjectKind;
 use crate::base::task::spawn;
@@ -61,9 +62,17 @@ impl<'a> Transaction<'a> {
     }
 
     async fn read(slot: &'a UpdateSlot<'a>, connection: Connection, keys: &[&[u8]]) -> Result<Self, Error> {
-        connection
-            .require_master()
-            .map_err(|error| failed(error.cause, error.effect))?;
+        let (server, current) = (&connection.server, &connection.server.master);
+        let surveyed = (current.survey)
+            .wait(Instant::now() + server.config.options.response_timeout, true)
+            .await;
+        let checked = surveyed
+            .and_then(|()| current.check_standoff())
+            .and_then(|()| connection.require_master());
+        checked.map_err(|error| failed(error.cause, error.effect))?;
+        if connection.master.retired.initialized() {
+            return Err(failed(Cause::Unreachable(MASTER_CHANGED.to_owned()), Effect::None));
+        }
 
         let values = Vec::with_capacity(keys.len());
         let mut this = Self {

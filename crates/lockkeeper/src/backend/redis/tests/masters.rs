@@ -11,7 +11,7 @@ use redis::{Cmd, cmd};
 use tokio::time::{sleep, timeout};
 
 use crate::connect::names_for_tests::{NEVER, delay_lookups, lookups_of, publish_addresses};
-use crate::{Error, HoldState, Keeper, Lease, LossReason, MutexGuard};
+use crate::{DetachedHold, Error, HoldState, Keeper, Lease, LossReason, MutexGuard};
 
 /// Enough for three lookups, the move and its pause.
 const MOVES_WITHIN: Duration = Duration::from_secs(16);
@@ -136,7 +136,7 @@ impl Split {
 
 #[track_caller]
 fn assert_names_both(error: &Error, masters: [SocketAddr; 2]) {
-    for text in [&masters[0].to_string(), &masters[1].to_string(), "demote one"] {
+    for text in [&masters[0].to_string(), &masters[1].to_string(), "two masters"] {
         assert!(error.to_string().contains(text), "{error}");
     }
 }
@@ -227,90 +227,211 @@ async fn of_two_listed_masters_the_promoted_one_is_used() {
     assert!(format!("{reports:?}").contains("several-servers"), "{reports:?}");
 }
 
-/// Its snapshot has the master's replication id, so it reports that as a promoted replica does.
+/// A master whose replica has restarted as a master, and a keeper that has had a hold since before.
+struct Usurpation {
+    master: RedisServer,
+    usurper: RedisServer,
+    keeper: Keeper,
+    guard: MutexGuard,
+    detached: DetachedHold,
+    _folder: RedisServer,
+}
+
+/// What the replica finds when it restarts. A snapshot has the master's replication id, as a promoted replica does.
+#[derive(Clone, Copy, Debug)]
+enum Snapshot {
+    None,
+    FirstCopy,
+    /// Afterwards, clients write more than its backlog holds.
+    Later,
+}
+
+impl Usurpation {
+    /// The name lists the former replica first.
+    async fn behind(host: &str, snapshot: Snapshot) -> Self {
+        let master = RedisServer::builder().config("repl-diskless-sync-delay", "0").start();
+        let replica = RedisServer::start();
+        let () = replica.query(&follow(&master)).await;
+        wait_for_confirmation(&master).await;
+        let keeper = keeper_on(host, &master).await;
+        if let Snapshot::Later = snapshot {
+            let () = replica.query(&cmd("SAVE")).await;
+        }
+        let guard = keeper.mutex("held").lock().await.unwrap();
+        let detached = keeper.mutex("detached").lock().await.unwrap();
+        let detached = detached.detach(Duration::from_hours(1)).await.unwrap();
+
+        // An uptime has whole seconds.
+        sleep(Duration::from_millis(2_100)).await;
+        replica.kill();
+        let usurper = match snapshot {
+            Snapshot::None => RedisServer::start(),
+            _ => (RedisServer::builder().config("dir", &replica.folder().to_string_lossy())).start(),
+        };
+        if let Snapshot::Later = snapshot {
+            let () = usurper.query(cmd("SET").arg(("large", vec![0_u8; 2 << 20]))).await;
+            let () = usurper.query(cmd("SET").arg(("large", vec![1_u8; 2 << 20]))).await;
+        }
+
+        publish_addresses(host, vec![usurper.address(), master.address()]);
+        Self {
+            master,
+            usurper,
+            keeper,
+            guard,
+            detached,
+            _folder: replica,
+        }
+    }
+
+    fn addresses(&self) -> [SocketAddr; 2] {
+        [self.master.address(), self.usurper.address()]
+    }
+}
+
+#[test(timed = [Snapshot::FirstCopy, Snapshot::Later], multi_thread)]
+async fn a_listed_replica_that_restarts_as_a_master_is_not_followed(snapshot: Snapshot) {
+    let host = format!("{snapshot:?}.moving.test").to_lowercase();
+    let servers = Usurpation::behind(&host, snapshot).await;
+    if matches!(snapshot, Snapshot::Later) && !servers.master.version().at_least(7, 0) {
+        // Such a server has no evidence of its past.
+        return;
+    }
+
+    let later = Keeper::connect_lazy(&format!("redis://{host}")).unwrap();
+    assert_names_both(&later.mutex("held").try_lock().await.unwrap_err(), servers.addresses());
+    wait_for_lookups(&host, 4).await;
+    assert!(locks_on(&servers.keeper, &servers.master).await);
+
+    let () = servers.usurper.query(&follow(&servers.master)).await;
+    assert!(locks_on(&later, &servers.master).await);
+    assert_eq!(servers.guard.state(), HoldState::Held);
+}
+
 #[test(timed, multi_thread)]
-async fn a_listed_replica_that_restarts_as_a_master_is_not_followed() {
-    const HOST: &str = "snapshot.moving.test";
-    let master = RedisServer::builder().config("repl-diskless-sync-delay", "0").start();
-    let replica = RedisServer::start();
-    let () = replica.query(&follow(&master)).await;
-    wait_for_confirmation(&master).await;
-    let keeper = keeper_on(HOST, &master).await;
-    let has_followed = async || replica.info_field("replication", "master_repl_offset").await != "0";
-    wait_until("a replicated write", MOVES_WITHIN, has_followed).await;
-    let () = replica.query(&cmd("SAVE")).await;
-    let guard = keeper.mutex("held").lock().await.unwrap();
+async fn a_new_process_beside_an_empty_master_reads_nothing_and_releases_later() {
+    const HOST: &str = "empty.moving.test";
+    let servers = Usurpation::behind(HOST, Snapshot::None).await;
+    let new_process = || Keeper::connect_lazy(&format!("redis://{HOST}")).unwrap();
 
-    replica.kill();
-    let restarted = RedisServer::builder()
-        .config("dir", &replica.folder().to_string_lossy())
-        .start();
-    assert_ne!(restarted.keys().await, [""; 0], "it has loaded the snapshot");
-    publish_addresses(HOST, vec![restarted.address(), master.address()]);
-    wait_for_standoff(&keeper, [master.address(), restarted.address()]).await;
+    let short = new_process().mutex("detached").max_wait(Duration::from_secs(1));
+    for error in [
+        new_process().inspect("held").await.unwrap_err(),
+        new_process().mutex("held").is_locked().await.unwrap_err(),
+        new_process().scan("*").unwrap().next().await.unwrap_err(),
+        short.release(&servers.detached).await.unwrap_err(),
+    ] {
+        assert_names_both(&error, servers.addresses());
+    }
 
-    let () = restarted.query(&follow(&master)).await;
-    assert!(locks_on(&keeper, &master).await);
-    assert_eq!(guard.state(), HoldState::Held);
+    let demoting = async {
+        sleep(Duration::from_secs(1)).await;
+        let () = servers.usurper.query(&follow(&servers.master)).await;
+    };
+    let mutex = new_process().mutex("detached");
+    tokio::join!(mutex.release(&servers.detached), demoting).0.unwrap();
+    assert!(!servers.master.query::<bool>(cmd("EXISTS").arg("detached")).await);
+}
+
+#[test(timed, multi_thread)]
+async fn an_old_master_that_returns_causes_no_second_outage() {
+    const HOST: &str = "sentinel.moving.test";
+    let group = ReplicatedGroup::builder().replicas(1).start().await;
+    let [old, new] = group.nodes() else {
+        panic!("one replica")
+    };
+    let keeper = keeper_on(HOST, old).await;
+    publish_addresses(HOST, vec![old.address(), new.address()]);
+
+    old.kill();
+    wait_for_move(&keeper, new).await;
+    // The sentinels would demote it soon, and perhaps before the keeper's next lookup.
+    group.sentinels().iter().for_each(RedisServer::kill);
+    old.restart_empty();
+
+    for _ in 0..3 {
+        wait_for_lookups(HOST, 1).await;
+        drop(keeper.mutex("tried").try_lock().await.unwrap());
+    }
+    assert_eq!(old.info_field("replication", "role").await, "master");
+}
+
+#[test(stores = [false, true], multi_thread)]
+async fn two_masters_grant_nothing_if_the_probe_is_forbidden(allows_names: bool) {
+    let host = format!("forbidden-{allows_names}.moving.test");
+    let servers = [(); 2].map(|()| RedisServer::start());
+    let keys = if allows_names { "~seat*" } else { "~seat" };
+    for server in &servers {
+        let rules = ["SETUSER", "default", "resetkeys", keys, "~lockkeeper_[^p]*"];
+        let () = server.query(cmd("ACL").arg(&rules)).await;
+    }
+    let masters = servers.each_ref().map(RedisServer::address);
+    publish_addresses(&host, masters.into());
+    let keeper = Keeper::connect(&format!("redis://{host}")).await.unwrap();
+
+    let read = keeper.inspect("seat").await.unwrap_err();
+    let acquired = keeper.mutex("seat").try_lock().await.unwrap_err();
+
+    for (error, names_permission) in [(read, true), (acquired, !allows_names)] {
+        assert_names_both(&error, masters);
+        assert_eq!(error.to_string().contains("~lockkeeper_probe:*"), names_permission);
+    }
+}
+
+#[test(stores, multi_thread)]
+async fn two_masters_that_refuse_writes_answer_no_reads() {
+    const HOST: &str = "refusing.moving.test";
+    let servers = [(); 2].map(|()| RedisServer::builder().config("min-replicas-to-write", "1").start());
+    let masters = servers.each_ref().map(RedisServer::address);
+    publish_addresses(HOST, masters.into());
+
+    let keeper = Keeper::connect_lazy(&format!("redis://{HOST}")).unwrap();
+
+    assert_names_both(&keeper.inspect("seat").await.unwrap_err(), masters);
+}
+
+#[test(timed, multi_thread)]
+async fn a_short_wait_gets_a_free_lock_beside_a_silent_address() {
+    const HOST: &str = "silent.moving.test";
+    let (server, silent) = (
+        RedisServer::start(),
+        std::net::TcpListener::bind("127.0.0.1:0").unwrap(),
+    );
+    publish_addresses(HOST, vec![server.address(), silent.local_addr().unwrap()]);
+
+    for wait in [500, 1_000].map(Duration::from_millis) {
+        let keeper = Keeper::connect_lazy(&format!("redis://{HOST}")).unwrap();
+        let locked = keeper.mutex(format!("{wait:?}")).max_wait(wait).lock().await;
+        assert_in_time!(locked.is_ok(), "{locked:?}");
+    }
 }
 
 fn follow(master: &RedisServer) -> Cmd {
     cmd("REPLICAOF").arg(("127.0.0.1", master.address().port())).take()
 }
 
-async fn wait_for_standoff(keeper: &Keeper, masters: [SocketAddr; 2]) {
+/// A master forgets its former id an hour after its last replica has left.
+#[test(stores, multi_thread)]
+async fn of_two_listed_masters_that_cannot_be_ordered_neither_is_used() {
+    const HOST: &str = "expired.moving.test";
+    let [old, new] = [(); 2].map(|()| RedisServer::builder().config("repl-diskless-sync-delay", "0").start());
+    let () = new.query(&follow(&old)).await;
+    wait_for_confirmation(&old).await;
+    new.set_config("repl-backlog-ttl", "1").await;
+    promote(&new).await;
+    let has_forgotten = async || new.info_field("replication", "repl_backlog_active").await == "0";
+    wait_until("the ids to fail", MOVES_WITHIN, has_forgotten).await;
+    let earlier = keeper_on(HOST, &old).await;
+
+    let masters = [new.address(), old.address()];
+    publish_addresses(HOST, masters.into());
+    let later = Keeper::connect_lazy(&format!("redis://{HOST}")).unwrap();
+    assert_names_both(&later.mutex("seat").try_lock().await.unwrap_err(), masters);
     let is_refused = async || {
-        let tried = keeper.mutex("tried").try_lock().await;
+        let tried = earlier.mutex("tried").try_lock().await;
         tried.inspect_err(|error| assert_names_both(error, masters)).is_err()
     };
     wait_until("the standoff", MOVES_WITHIN, is_refused).await;
-}
-
-/// Why the replication ids do not show a promotion.
-#[derive(Clone, Copy, Debug)]
-enum Obscurity {
-    BacklogExpired,
-    NoWriteSinceCopy,
-}
-
-#[test(stores = [Obscurity::BacklogExpired, Obscurity::NoWriteSinceCopy], multi_thread)]
-async fn of_two_listed_masters_that_cannot_be_ordered_neither_is_used(obscurity: Obscurity) {
-    let host = format!("{obscurity:?}.moving.test").to_lowercase();
-    let [old, new] = [(); 2].map(|()| {
-        let builder = RedisServer::builder().config("repl-diskless-sync-delay", "0");
-        builder.config("repl-ping-replica-period", "3600").start()
-    });
-
-    // After an earlier replica, the copy is taken at an offset other than zero on every version.
-    let earlier_replica = RedisServer::start();
-    let () = earlier_replica.query(&follow(&old)).await;
-    wait_for_confirmation(&old).await;
-    let () = old.query(cmd("SET").arg(("written", 1))).await;
-    drop(earlier_replica);
-    let () = new.query(&follow(&old)).await;
-    let has_copy = async || new.info_field("replication", "master_link_status").await == "up";
-    wait_until("the copy", MOVES_WITHIN, has_copy).await;
-    if matches!(obscurity, Obscurity::BacklogExpired) {
-        wait_for_confirmation(&old).await;
-        new.set_config("repl-backlog-ttl", "1").await;
-    }
-    promote(&new).await;
-    let field = async |name| new.info_field("replication", name).await;
-    let is_obscure = async || match obscurity {
-        Obscurity::BacklogExpired => field("repl_backlog_active").await == "0",
-        Obscurity::NoWriteSinceCopy => {
-            field("second_repl_offset").await == field("repl_backlog_first_byte_offset").await
-        }
-    };
-    wait_until("the ids to fail", MOVES_WITHIN, is_obscure).await;
-
-    let earlier = keeper_on(&host, &old).await;
-
-    let masters = [new.address(), old.address()];
-    publish_addresses(&host, masters.into());
-    let later = Keeper::connect_lazy(&format!("redis://{host}")).unwrap();
-    assert_names_both(&later.mutex("seat").try_lock().await.unwrap_err(), masters);
-    wait_for_standoff(&earlier, masters).await;
 
     let () = old.query(&follow(&new)).await;
     for keeper in [earlier, later] {
@@ -329,13 +450,32 @@ async fn two_proxies_with_ids_of_their_own_are_one_master(database: &'static str
     let keeper = Keeper::connect(&format!("redis://{host}{database}")).await.unwrap();
 
     keeper.inspect("seat").await.unwrap();
-    wait_for_lookups(&host, 1).await;
-    assert_eq!(server.calls("pexpire").await, 0, "looking changes nothing");
+    let reports = Keeper::builder()
+        .diagnose(&format!("redis://{host}{database}"), None)
+        .await;
+    assert!(!format!("{reports:?}").contains("several-servers"), "{reports:?}");
 
     drop(keeper.mutex("seat").try_lock().await.unwrap());
     wait_for_lookups(&host, 1).await;
     drop(keeper.mutex("other").try_lock().await.unwrap());
     assert!(!server.keys().await.iter().any(|key| key.contains("probe")));
+}
+
+#[test(stores, multi_thread)]
+async fn a_new_process_releases_through_two_proxies_although_the_usual_probe_is_forbidden() {
+    const HOST: &str = "restricted.moving.test";
+    let redis = ManagedRedis::start(Restriction::ChangingIds).await;
+    let rules = ["SETUSER", "default", "resetkeys", "~*seat*", "~lockkeeper_[^p]*"];
+    let () = redis.servers().next().unwrap().query(cmd("ACL").arg(&rules)).await;
+    let gateway = redis.url().trim_start_matches("redis://").parse().unwrap();
+    let proxies = [(); 2].map(|()| Relay::start(gateway));
+    publish_addresses(HOST, proxies.iter().map(Relay::address).collect());
+    let seat = async || Keeper::connect(&format!("redis://{HOST}")).await.unwrap().mutex("seat");
+
+    let guard = seat().await.lock().await.unwrap();
+    let detached = guard.detach(Duration::from_hours(1)).await.unwrap();
+
+    seat().await.release(&detached).await.unwrap();
 }
 
 #[test(timed, multi_thread)]
