@@ -517,6 +517,25 @@ async fn a_short_call_stops_waiting_for_a_silent_address_but_not_for_a_compariso
     }
 }
 
+/// The attempt then also needs the time to excuse that replica.
+#[test(paused)]
+async fn a_short_call_gets_a_free_lock_beside_a_listed_replica_that_is_frozen() {
+    let model = Model::new(Setup::HostName, 1);
+    model.point_name(&[OLD, NEW]);
+    model.begin(Fault::Frozen(NEW));
+    sleep(secs(30)).await;
+
+    for wait in [ms(1_500), secs(1), ms(750), ms(500)] {
+        let locked = model
+            .connect_lazy("")
+            .mutex(format!("{wait:?}"))
+            .max_wait(wait)
+            .lock()
+            .await;
+        assert!(locked.is_ok(), "{wait:?} {locked:?}");
+    }
+}
+
 #[test(paused)]
 async fn a_call_without_a_limit_waits_for_a_slow_rival_whatever_its_response_timeout() {
     let model = unrelated_masters();
