@@ -67,7 +67,10 @@ impl Evidence {
         let (excuses_all_missing, unexcused) = match &self.verdict {
             Verdict::Against(_) => return None,
             // A replica that has only just reconnected would be ignored too if it were still disconnected.
-            Verdict::NoVoters => (shortfall.is_conclusive(), self.unexcused_listed(MIN_ABSENCE, true)),
+            Verdict::NoVoters => (
+                shortfall.is_conclusive(),
+                self.unexcused_listed(MIN_ABSENCE, Duration::MAX),
+            ),
             Verdict::Vouched { heard, replicas } => {
                 let missing_since = shortfall.missing_since();
                 let has_lasted = shortfall.until >= missing_since.plus(MIN_ABSENCE);
@@ -75,7 +78,11 @@ impl Evidence {
 
                 // The voters may have replied at the start of the inquiry, and the ages may be from its end.
                 let min_age = (*heard + self.received.since(self.asked)).max(MIN_ABSENCE);
-                let listed = self.unexcused_listed(min_age, has_lasted);
+
+                // A replica that loads its copy keeps its lag low. One that was cut off right after it reconnected has
+                // no acknowledgement either, but a census this late shows its silence.
+                let is_late = has_lasted && self.asked >= missing_since.plus(MIN_ABSENCE);
+                let listed = self.unexcused_listed(min_age, if is_late { HEALTHY_LAG } else { Duration::ZERO });
                 let unlisted = self.unexcused_unlisted(min_age, replicas);
                 (has_lasted && has_heard_since, listed + unlisted)
             }
@@ -88,10 +95,11 @@ impl Evidence {
         })
     }
 
-    fn unexcused_listed(&self, min_age: Duration, excuses_unacknowledged: bool) -> u32 {
+    /// A replica without an acknowledgement counts as loading if its lag is below `loading_lag`.
+    fn unexcused_listed(&self, min_age: Duration, loading_lag: Duration) -> u32 {
         let is_excused = |replica: &ListedReplica| match replica.link {
             ReplicaLink::Synchronizing => true,
-            ReplicaLink::Unacknowledged { .. } if excuses_unacknowledged => true,
+            ReplicaLink::Unacknowledged { lag } if lag < loading_lag => true,
             ReplicaLink::Unacknowledged { lag } | ReplicaLink::Acknowledged { lag } => lag > min_age + HEALTHY_LAG,
             ReplicaLink::Online => false,
         };

@@ -126,6 +126,21 @@ fn a_replica_without_its_copy_needs_only_voters_that_are_in_touch() {
     }
 }
 
+/// The master may have been cut off right after the replica reconnected.
+#[test]
+fn a_replica_without_an_acknowledgement_must_show_signs_of_loading() {
+    for (lag, asked, expected) in [(1, 2_000, 0), (2, 2_000, 1), (3, 3_000, 1), (1, 1_200, 1)] {
+        let lag = Duration::from_secs(lag);
+        let evidence = evidence_of_listed(asked, &[ReplicaLink::Unacknowledged { lag }], 7_000);
+        let shortfall = Shortfall {
+            since: at(0),
+            until: at(3_000),
+            confirmed: 0,
+        };
+        assert_eq!(evidence.required(&shortfall), Some(expected), "{lag:?} {asked}");
+    }
+}
+
 #[test]
 fn an_unlisted_replica_must_have_been_missing_for_longer_than_the_voters() {
     for (missing_ms, heard_ms, expected) in [
