@@ -36,7 +36,12 @@ impl Publication {
         let source = with_parameters(&publisher.url(), "user=copier");
         let subscribe = format!("CREATE SUBSCRIPTION copy CONNECTION '{source}' PUBLICATION everything");
         subscriber.sql(&subscribe).await;
-        Self { publisher, subscriber }
+
+        // A crash can undo the end of a table's copy, whose slot is then gone for good.
+        let this = Self { publisher, subscriber };
+        this.wait_until_copied().await;
+        this.subscriber.sql("CHECKPOINT").await;
+        this
     }
 
     /// Does the first two steps. Each server crashes after its step.
